@@ -64,6 +64,7 @@ from pyswarm._core.node import (
     WrapKeys,
 )
 from pyswarm._core.node.calls import HandOver
+from pyswarm._core.node.effects import FetchPayloads
 from pyswarm._core.node.inputs import take_next_input
 from pyswarm._core.node.listeners import Interest, Listeners
 from pyswarm._core.node.manager import DISK_KEY, MANAGER_COUNT_KEY
@@ -196,9 +197,7 @@ class RunningNode:
         self.message_completers: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete an outgoing message of the machine and send it, by message
         class."""
-        self.drivers: SecretDrivers = SecretDrivers(
-            lambda: self.machine.store, self._send_now, machine.config.description.hostname
-        )
+        self.drivers: SecretDrivers = SecretDrivers(machine, lambda done: self.driver.post(done))
         self.driver: Driver = driver_class()(
             machine,
             clock,
@@ -553,9 +552,7 @@ class RunningNode:
                 if (waiter := self._waiters.pop(effect.token, None)) is not None:
                     waiter.answer(effect.value, effect.error)
             case SendTo():
-                to = f"{effect.node_id} {effect.addr}"
-                if not self.drivers.hold(to, effect.message):
-                    self._send_now(to, effect.message)
+                self._send_now(effect.node_id, effect.addr, effect.message)
             case PersistLog():
                 self._persist(effect.ready, effect.seat)
             case Published(commit):
@@ -578,6 +575,8 @@ class RunningNode:
                 self.disk.save(name, data)
             case SaveSnapshot(snapshot, member_id, keep_old):
                 self._save_snapshot(snapshot, member_id, keep_old)
+            case FetchPayloads():
+                self.drivers.fetch(effect)
             case WrapKeys():
                 self.keys.request_wrap(effect)
             case DropLog():
@@ -593,9 +592,8 @@ class RunningNode:
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 
-    def _send_now(self, to: str, message: Any) -> None:
-        """Send a message of the machine. ``to`` is a node id and an address, joined by a space."""
-        node_id, _, addr = to.partition(" ")
+    def _send_now(self, node_id: str, addr: str, message: Any) -> None:
+        """Send a message of the machine."""
         if isinstance(message, Assignments) and message.dependencies:
             message = attrs.evolve(
                 message,
@@ -610,11 +608,8 @@ class RunningNode:
         elif not self.endpoint.send(addr, message, node_id):
             self._on_broken(SessionBroken(addr, node_id=node_id))
 
-    def _unseal(self, payload: Sealed | Plain | Driven) -> Plain:
-        if isinstance(payload, Plain):
-            return payload
-        assert isinstance(payload, Sealed), "drivers were asked before"
-        return Plain(self.open_sealed(payload))
+    def _unseal(self, payload: Sealed | Plain | Driven) -> Plain | Driven:
+        return Plain(self.open_sealed(payload)) if isinstance(payload, Sealed) else payload
 
     def _current_sealer(self) -> Sealer:
         keys = self.machine.store.swarm.sealing_keys
@@ -702,8 +697,8 @@ class RunningNode:
                         executor,
                         lambda event: self.driver.post(FromExecutor(event)),
                         unseal=self.open_sealed,
-                        fetch=self.drivers.fetch,
                     ) as bridge,
+                    self.drivers.running(),
                     self.keys.running(self._ends_cleanly),
                     self.endpoint.serving(self._on_broken),
                     self.mesh.running(executor),

@@ -2,58 +2,50 @@
 
 A driver is called with a :class:`DriverRequest` and returns bytes or a string; it may be a
 coroutine function (awaited in the application's loop) or a plain function (called in a thread). The
-leader's runtime calls it when a node gets its first task that needs the payload (on the leader's
-own node, for every task). So every manager needs the driver.
+leader calls it for each task that is about to be prepared, so every manager needs the driver.
 
-A turn never waits for a driver. The machine emits the message to the agent with the driver's name
-in place of the payload, and this module holds the message until the driver returns. Later messages
-to that agent are queued behind it, so that they stay in order. If a driver fails, or takes longer
-than :data:`DRIVER_SECONDS_MAX`, only the tasks that need its payload are rejected, with the reason.
-A driver's payloads are never stored or shown.
+Only that task waits for the answer (:mod:`pyswarm._core.dispatch.driven`). If the driver fails, or
+takes longer than :data:`DRIVER_SECONDS_MAX`, the task is rejected with the reason. A driver's
+payloads are never stored or shown.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeAlias
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from typing import TypeAlias
 
 import attrs
 import trio
 
 from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
-from pyswarm._core.agent import FileSource, TaskRejected
+from pyswarm._core.node import NodeMachine
+from pyswarm._core.node.effects import FetchPayloads
+from pyswarm._core.node.inputs import PayloadsFetched
 from pyswarm._core.store import Reader
 from pyswarm._io.ioutil.user_calls import call_driver
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError
-from pyswarm.model import Task, TaskSpec
-from pyswarm.model.session import (
-    Assignments,
-    Dependency,
-    Driven,
-    HeartbeatAnswer,
-    Plain,
-    SessionChanged,
-    StatusRecorded,
-)
+from pyswarm.model import TaskState
+from pyswarm.model.session import Dependency, Driven, Plain
 from pyswarm.secretstore import check_payload_size
 
 logger: logging.Logger = logging.getLogger("pyswarm.drivers")
 
 DRIVER_SECONDS_MAX = 4.0
-"""The timeout of one call of a driver. It is shorter than a heartbeat period, so that an agent does
-not lose its session while its messages are held back."""
+"""The timeout of one call of a driver."""
 
-_IN_ORDER = (Assignments, HeartbeatAnswer, SessionChanged, StatusRecorded)
-"""Messages that an agent must get in order."""
+CALLS_MAX = 32
+"""The concurrent calls of one driver, limited so that a large service does not flood a vault. A
+call's timeout begins when it is its turn."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class DriverRequest:
-    """A request for a payload, made for the first task on a node that needs it."""
+    """A request for a payload, which only the task that it names will get."""
 
     kind: str
     """``"secret"`` or ``"config"``."""
@@ -85,8 +77,6 @@ DriverFunction: TypeAlias = Callable[[DriverRequest], bytes | str | Awaitable[by
 """A driver of secrets or configs. It returns the payload. A coroutine runs in the application's
 event loop, and a plain function in a thread."""
 
-Send = Callable[[str, Any], None]
-
 
 def checked_secret_drivers(given: Mapping[str, DriverFunction]) -> dict[str, DriverFunction]:
     """Check the ``secret_drivers`` argument of a node. Raises ``InvalidArgument``."""
@@ -108,14 +98,14 @@ def checked_secret_drivers(given: Mapping[str, DriverFunction]) -> dict[str, Dri
 
 
 class SecretDrivers:
-    """The drivers of one node, and the messages that wait for them."""
+    """The drivers of one node. ``post`` gives their answers to its machine."""
 
-    def __init__(self, store: Callable[[], Reader], send: Send, node_name: str = "") -> None:
-        self._node_name = node_name
-        self._store = store
-        self._send = send
+    def __init__(self, machine: NodeMachine, post: Callable[[PayloadsFetched], None]) -> None:
+        self._machine = machine
+        self._post = post
         self._functions: dict[str, DriverFunction] = {}
-        self._waiting: dict[str, deque[Any]] = {}
+        self._limits: dict[str, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CALLS_MAX))
+        self._nursery: trio.Nursery | None = None
 
     def register(self, name: str, function: DriverFunction) -> None:
         """Add or replace a driver. Raises ``InvalidArgument``."""
@@ -131,103 +121,80 @@ class SecretDrivers:
         if name not in self._functions:
             raise NotFound(
                 f'plugin "{name}" not found',
-                hint="the program that runs each manager must register this driver",
+                hint="give every manager this driver in its secret_drivers",
             )
 
-    def hold(self, addr: str, message: Any) -> bool:
-        """Queue ``message`` if it must wait for a driver, to be sent later. Return whether it was
-        queued."""
-        if addr in self._waiting:
-            if isinstance(message, _IN_ORDER):
-                self._waiting[addr].append(message)
-                return True
-            return False
-        if not _needs_driver(message):
-            return False
-        self._waiting[addr] = deque((message,))
-        trio.lowlevel.spawn_system_task(self._deliver, addr)
-        return True
-
-    async def fetch(self, source: FileSource) -> Plain:
-        """Return the payload for a task of the leader's own node, which gets no message."""
-        assert isinstance(source.payload, Driven)
-        dependency = Dependency(source.kind, source.id, source.name, source.payload)
-        resolved = await self._resolve_dependency(dependency, source.payload)
-        if resolved.error:
-            raise TaskRejected(resolved.error)
-        assert isinstance(resolved.payload, Plain)
-        return resolved.payload
-
-    async def _deliver(self, addr: str) -> None:
-        queue = self._waiting[addr]
-        try:
-            while queue:
-                message = queue[0]
-                if _needs_driver(message):
-                    message = await self._with_driver_payloads(message)
-                self._send(addr, message)
-                queue.popleft()
-        except SwarmError as error:
-            logger.info("messages to %s are lost: %s", addr, error)  # the agent asks again
-        except Exception:
-            logger.exception("messages to %s are lost", addr)
-        finally:
-            del self._waiting[addr]
-
-    async def _with_driver_payloads(self, message: Assignments) -> Assignments:
-        filled = list(message.dependencies)
-
-        async def fill(index: int, dependency: Dependency, driven: Driven) -> None:
-            filled[index] = await self._resolve_dependency(dependency, driven)
-
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Serve :meth:`fetch` during the block, and cancel the remaining calls at its end."""
         async with trio.open_nursery() as nursery:
-            for index, dependency in enumerate(message.dependencies):
-                if isinstance(dependency.payload, Driven):
-                    nursery.start_soon(fill, index, dependency, dependency.payload)
-        return attrs.evolve(message, dependencies=tuple(filled))
+            self._nursery = nursery
+            yield
+            nursery.cancel_scope.cancel()
 
-    async def _resolve_dependency(self, dependency: Dependency, driven: Driven) -> Dependency:
-        """Return the dependency with its driver's payload, or with the reason why there is none."""
-        subject = f"{dependency.kind} {dependency.name}: driver {driven.driver.name}"
+    def fetch(self, effect: FetchPayloads) -> None:
+        """Begin to ask the drivers for a task's payloads."""
+        assert self._nursery is not None
+        self._nursery.start_soon(self._fetch, effect)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _fetch(self, effect: FetchPayloads) -> None:
+        answers = list(effect.placeholders)
+        async with trio.open_nursery() as nursery:
+            for index in range(len(answers)):
+                nursery.start_soon(self._fill, answers, index, effect.task_id)
+        self._post(PayloadsFetched(effect.task_id, tuple(answers)))
+
+    @trio.lowlevel.enable_ki_protection
+    async def _fill(self, answers: list[Dependency], index: int, task_id: str) -> None:
+        """Replace a placeholder by its driver's payload, or by the reason why there is none."""
+        placeholder, machine = answers[index], self._machine
+        assert isinstance(placeholder.payload, Driven)
+        driver = placeholder.payload.driver.name
+        async with self._limits[driver]:
+            request = _request(machine.store, placeholder, task_id) if machine.is_leader else None
+            if request is None:
+                data, error = b"", f"{placeholder.kind} {placeholder.name} not found"
+            else:
+                data, error = await self._ask(driver, request)
+        answers[index] = attrs.evolve(placeholder, payload=Plain(data), error=error)
+
+    async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str]:
+        """Return a driver's payload and "", or no payload and the error."""
+        subject = f"{request.kind} {request.name}: driver {driver}"
         data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
         with trio.move_on_after(DRIVER_SECONDS_MAX):
             try:
-                data, error = await self._call(dependency, driven), ""
+                data, error = await self._call(driver, request), ""
             except SwarmError as problem:
                 error = f"{subject}: {problem}"
             except Exception as problem:  # the exception's text may contain secrets
                 error = f"{subject} failed: {type(problem).__name__}"
         if error:
             logger.warning("%s", error)
-        return attrs.evolve(dependency, payload=Plain(data), error=error)
+        return data, error
 
-    async def _call(self, dependency: Dependency, driven: Driven) -> bytes:
-        self.check(driven.driver.name)
-        function = self._functions[driven.driver.name]
-        request = _request(self._store(), dependency, driven)
-        result = await call_driver(
-            self._node_name, f"driver {driven.driver.name}", function, request
-        )
+    async def _call(self, driver: str, request: DriverRequest) -> bytes:
+        self.check(driver)
+        node_name = self._machine.config.description.hostname
+        result = await call_driver(node_name, f"driver {driver}", self._functions[driver], request)
         data = result.encode() if isinstance(result, str) else bytes(memoryview(result))
-        check_payload_size("secret" if dependency.kind == "secret" else "config", len(data))
+        check_payload_size("secret" if request.kind == "secret" else "config", len(data))
         return data
 
 
-def _needs_driver(message: Any) -> bool:
-    return isinstance(message, Assignments) and any(
-        isinstance(dependency.payload, Driven) for dependency in message.dependencies
-    )
-
-
-def _request(store: Reader, dependency: Dependency, driven: Driven) -> DriverRequest:
-    task = store.task(driven.task_id) or Task(driven.task_id, "", TaskSpec())
+def _request(store: Reader, dependency: Dependency, task_id: str) -> DriverRequest | None:
+    """Return the request for a task; None if the task was stopped or the object was removed."""
+    task, source = store.task(task_id), store.get(dependency.kind, dependency.id)
+    if source is None or task is None or task.desired_state >= TaskState.SHUTDOWN:
+        return None
     node = store.node(task.node_id)
     container = task.spec.container
     return DriverRequest(
         kind=dependency.kind,
         name=dependency.name,
-        labels=driven.labels,
-        options=driven.driver.options,
+        labels=source.spec.labels,
+        options=source.spec.driver.options,
         service_id=task.service_id,
         service_name=task.service_name,
         service_labels=task.service_labels,

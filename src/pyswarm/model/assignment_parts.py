@@ -15,7 +15,7 @@ import attrs
 
 from pyswarm.model.limits import size_of
 from pyswarm.model.objects import Sealed, Task
-from pyswarm.model.session import Assignments, Dependency, NetworkNews, Traffic
+from pyswarm.model.session import Assignments, Dependency, NetworkNews, Plain, Traffic
 
 PARTS_FORMAT = 3  # the first format whose agents join parts
 
@@ -26,8 +26,6 @@ Mbit/s."""
 
 ITEM_BYTES = 256  # an item's ids, addresses and other small fields
 PORT_BYTES = 24
-# An estimate for a payload that a driver supplies later (at most 500 KiB).
-DRIVEN_BYTES = 128 * 1024
 
 _Item = tuple[Any, str, Any]
 """One item of a message, as (owner, field name, item). The owner is the assignments, the traffic,
@@ -104,9 +102,10 @@ def _size(item: Any, known: dict[int, int]) -> int:
                 size += known[id(shared)]
         return size + sum(len(key) + len(text) for key, text in item.service_labels.items())
     if item.__class__ is Dependency:
-        return ITEM_BYTES + (
-            item.payload.length if item.payload.__class__ is Sealed else DRIVEN_BYTES
-        )
+        payload = item.payload
+        if isinstance(payload, Sealed):
+            return ITEM_BYTES + payload.length
+        return ITEM_BYTES + (len(payload.data) if isinstance(payload, Plain) else 0)
     aliases = sum(map(len, getattr(item, "aliases", ())))
     return ITEM_BYTES + PORT_BYTES * len(item.ports) + aliases
 

@@ -55,6 +55,10 @@ TUNNEL_LABEL = "pyswarm.overlay.key"
 """The label of nodes whose kernel encrypts networks: the public key that the node uses until it
 restarts, in Base64."""
 
+WAITS_FOR_DRIVER = ": waiting for a secret driver"
+"""The end of the status message of a task that waits for payloads. It makes the leader fetch them,
+so it is part of the protocol."""
+
 
 @value
 class ManagerAddress:
@@ -101,8 +105,8 @@ class Plain:
 
 @value
 class Driven:
-    """A payload that a custom driver provides on demand. The leader's runtime asks the driver
-    before it sends the message. ``task_id`` is the first task on the node that needs it."""
+    """The placeholder for a payload that a driver provides for each task. Only earlier releases
+    set more than the driver's name."""
 
     driver: Driver
     labels: Labels = no_labels
@@ -113,6 +117,7 @@ class Driven:
 class Dependency:
     """A secret or config (``kind``) that a task on this node refers to.
 
+    A driver's payload is for one task, and its ``id`` ends with a dot and that task's id.
     ``error`` says why a driver did not provide it; the task is rejected with this text.
     ``first_name`` is as in :class:`~pyswarm.model.engine.TaskFile`.
     """

@@ -1,37 +1,178 @@
-"""Secret and config drivers: valid and invalid payload types."""
+"""Secret and config drivers in a swarm: who is asked for, who waits, and what a task receives."""
 
 from __future__ import annotations
 
-from typing import Any
+from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
+import trio
 
-from pyswarm._core.agent import FileSource, TaskRejected
-from pyswarm._core.store import Store
-from pyswarm._runtime.secret_drivers import SecretDrivers
-from pyswarm.model.session import Driven
-from pyswarm.model.specs import Driver
+from pyswarm import Cluster, InvalidArgument, TaskState
+from pyswarm._runtime.secret_drivers import CALLS_MAX
+from pyswarm.testing import LocalSwarm
 
-SOURCE = FileSource("secret", "id", "key", "/run/secrets/key", Driven(Driver("vault"), {}, ""))
-
-
-def vault(answer: Any) -> SecretDrivers:
-    drivers = SecretDrivers(Store, lambda addr, message: None)
-
-    async def bring(request: object) -> Any:
-        return answer
-
-    drivers.register("vault", bring)
-    return drivers
+WEB = {"image": "app", "secrets": ["key"]}
+ON_WORKER = {**WEB, "constraints": ["node.role==worker"]}
 
 
-@pytest.mark.parametrize("answer", ["text", b"text", bytearray(b"text"), memoryview(b"text")])
-async def test_text_and_bytes_are_payloads(answer: Any) -> None:
-    assert (await vault(answer).fetch(SOURCE)).data == b"text"
+class Vault:
+    """A driver whose payload is the task's id, and an image that records what it receives."""
+
+    def __init__(self, delay=0):
+        self.delay, self.is_sealed = delay, False
+        self.asked, self.received = [], {}
+
+    async def __call__(self, request):
+        self.asked.append(request.task_id)
+        await trio.sleep(self.delay)
+        if self.is_sealed:
+            raise ConnectionError("the token s.1234 was refused")
+        return request.task_id
+
+    async def app(self, task):
+        assert task.id not in self.received
+        self.received[task.id] = {file.data.decode() for file in task.files.values()}
+        await trio.sleep_forever()
+
+    def assert_each_got_its_own(self, count):
+        assert len(self.asked) == count
+        assert self.received == {id: {id} for id in self.asked}
 
 
-@pytest.mark.parametrize("answer", [16, None, [1, 2], True])
-async def test_other_payload_types_reject_the_task(answer: Any) -> None:
+@asynccontextmanager
+async def swarm_with(vault, managers=1, workers=1, **others):
+    options = {"images": {"app": vault.app}, "secret_drivers": {"vault": vault, **others}}
+    async with LocalSwarm(
+        managers, workers, virtual_time=True, heartbeat_period=5, **options
+    ) as swarm:
+        leader = await swarm.leader()
+        await leader.secrets.create("key", driver="vault")
+        yield swarm, leader
+
+
+async def test_each_task_gets_its_own_payload_which_its_node_deletes_at_its_end():
+    async with swarm_with(vault := Vault()) as (swarm, leader):
+        web = await leader.services.create("web", replicas=4, **WEB)
+        await web.wait_converged()
+        await web.update(force=True)
+        await web.wait_converged()
+        vault.assert_each_got_its_own(8)
+        await web.scale(0)
+        await swarm.advance(2)
+        assert [node._store_backend.node.machine.agent.payloads() for node in swarm.nodes] == [
+            (),
+            (),
+        ]
+
+
+async def test_a_task_has_one_payload_in_its_file_its_variable_and_its_templates():
+    async with swarm_with(vault := Vault()) as (_, leader):
+        await leader.configs.create("conf", '{{ secret "key" }}', templating="golang")
+        uses = {"configs": ["conf"], "env_secrets": {"KEY": "key"}}
+        await (await leader.services.create("web", replicas=4, **WEB, **uses)).wait_converged()
+        vault.assert_each_got_its_own(4)
+
+
+async def test_a_new_leader_asks_only_for_the_tasks_that_wait():
+    async with swarm_with(vault := Vault(delay=3), managers=3) as (swarm, leader):
+        web = await leader.services.create("web", **ON_WORKER)
+        await web.wait_converged()
+        await web.scale(2)
+        await swarm.advance(1)
+        running, waiting = vault.asked
+        assert (await leader.tasks.get(waiting)).message == "preparing: waiting for a secret driver"
+        await swarm.crash(leader)
+        await swarm.advance(20)
+        assert vault.asked == [running, waiting, waiting]
+        assert vault.received == {running: {running}, waiting: {waiting}}
+
+
+@pytest.mark.parametrize("away_s", [0, 4])
+async def test_a_waiting_task_survives_the_restart_of_its_node(away_s):
+    async with swarm_with(vault := Vault(delay=3)) as (swarm, leader):
+        web = await leader.services.create("web", restart_condition="none", **ON_WORKER)
+        await swarm.advance(1)
+        name = await swarm.crash(swarm.workers[0])
+        await swarm.advance(away_s)
+        await swarm.restart(name)
+        await swarm.advance(5)
+        (task,) = await web.running()
+        assert vault.received == {task.id: {task.id}}
+        assert len(vault.asked) == (2 if away_s else 1)  # only a lost answer is fetched again
+
+
+async def test_a_hanging_driver_delays_no_other_task_driver_or_stop():
+    async def other(request):
+        return "other"
+
+    async with swarm_with(vault := Vault(delay=3600), other=other) as (swarm, leader):
+        await leader.secrets.create("other", driver="other")
+        web = await leader.services.create("web", replicas=CALLS_MAX + 5, **ON_WORKER)
+        await swarm.advance(0.5)
+        await leader.services.create("plain", **ON_WORKER | {"secrets": []})
+        await leader.services.create("other", **ON_WORKER | {"secrets": ["other"]})
+        await swarm.advance(0.5)
+        assert sorted(map(list, vault.received.values())) == [[], ["other"]]
+        await web.remove(wait=True, timeout=1)
+        await swarm.advance(10)
+        assert len(vault.asked) == CALLS_MAX  # the queued calls were dropped with their tasks
+
+
+async def test_the_time_in_the_queue_does_not_count_towards_the_timeout():
+    async with swarm_with(vault := Vault(delay=3), workers=0) as (swarm, leader):
+        await leader.services.create("web", replicas=CALLS_MAX + 1, **WEB)
+        await swarm.advance(7)
+        vault.assert_each_got_its_own(CALLS_MAX + 1)
+
+
+async def test_an_error_reaches_only_its_task_and_ends_with_its_cause():
+    async with swarm_with(vault := Vault()) as (swarm, leader):
+        web = await leader.services.create("web", **ON_WORKER)
+        await web.wait_converged()
+        vault.is_sealed = True
+        await web.scale(2)
+        await swarm.advance(10)
+        assert len(await web.running()) == 1
+        rejected = {(t.message, t.err) for t in await web.tasks() if t.state is TaskState.REJECTED}
+        assert rejected == {("preparing", "secret key: driver vault failed: ConnectionError")}
+        vault.is_sealed = False
+        await swarm.advance(30)
+        assert len(await web.running()) == 2
+
+
+async def test_only_text_and_bytes_are_payloads():
     """A number is the dangerous case, because ``bytes(n)`` would be a secret of n zero bytes."""
-    with pytest.raises(TaskRejected, match=r"^secret key: driver vault failed: TypeError$"):
-        await vault(answer).fetch(SOURCE)
+    answers = ["text", b"text", bytearray(b"text"), memoryview(b"text"), 16, None, [1, 2], True]
+
+    async def answer(request):
+        return answers[int(request.task_name.split(".")[1]) - 1]
+
+    async with swarm_with(vault := Vault(), workers=0) as (swarm, leader):
+        leader.secrets.register_driver("vault", answer)
+        web = await leader.services.create("web", replicas=8, restart_condition="none", **WEB)
+        await swarm.advance(1)
+        assert list(vault.received.values()) == [{"text"}] * 4
+        errors = [task.err for task in await web.tasks() if task.slot > 4]
+        assert errors == ["secret key: driver vault failed: TypeError"] * 4
+
+
+async def test_a_leader_without_the_driver_hands_over_to_a_manager_that_has_it():
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+        follower = next(node for node in swarm.managers if not node.is_leader)
+        node = await swarm.restart(await swarm.stop(follower), secret_drivers={"vault": Vault()})
+        await swarm.advance(5)
+        assert node.is_leader
+
+
+@pytest.mark.parametrize(
+    ("drivers", "error"),
+    [
+        (partial(print, "s.1234"), "must map names to functions, but it is a partial"),
+        *(({name: print}, "invalid name") for name in ("", "a,b", "a b", 1)),
+        ({"vault": lambda: b"x"}, "the driver vault"),
+    ],
+)
+async def test_invalid_drivers_are_refused_before_the_node_starts(drivers, error):
+    with pytest.raises(InvalidArgument, match=error):
+        await Cluster.init(secret_drivers=drivers).start()

@@ -18,7 +18,7 @@ from pyswarm.model.references import (
     references,
     target_path,
 )
-from pyswarm.model.session import Assignments, Dependency
+from pyswarm.model.session import Assignments, Dependency, Driven
 
 
 class Dependencies:
@@ -37,12 +37,12 @@ class Dependencies:
             self._by_key[dependency.kind, dependency.id] = dependency
 
     def find(self, kind: str, id: str, task_id: str) -> Dependency:
-        """Return the secret or config for a task. A secret driver may provide a separate one for
-        each task."""
+        """Return the secret or config for a task. For a driver's payload, this is a placeholder
+        until the task's own has arrived."""
         dependency = self._by_key.get((kind, f"{id}.{task_id}")) or self._by_key.get((kind, id))
         if dependency is None:
             raise TaskRejected(f"{kind} {id} not found")
-        if dependency.error:
+        if dependency.error and not isinstance(dependency.payload, Driven):
             raise TaskRejected(dependency.error)
         return dependency
 

@@ -26,6 +26,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.objects import UNHEALTHY, TaskStatus
 from pyswarm.model.replace import replace
+from pyswarm.model.session import WAITS_FOR_DRIVER
 from pyswarm.model.states import TaskState
 from pyswarm.model.step_notes import with_note
 
@@ -127,6 +128,19 @@ def with_progress(status: TaskStatus, message: str) -> TaskStatus:
     """Return the status of a task that is being prepared or started: ``preparing: MESSAGE``."""
     before = TaskState.READY if status.state is TaskState.STARTING else TaskState.ACCEPTED
     return replace(status, message=f"{STEPS[before].message}: {message}")
+
+
+def waits_for_driver(status: TaskStatus) -> bool:
+    """Return whether the task cannot be prepared before a secret driver has answered."""
+    return status.message.endswith(WAITS_FOR_DRIVER)
+
+
+def with_driver_wait(status: TaskStatus, waits: bool) -> TaskStatus:
+    """Return the status of a task that waits for a secret driver, or no longer does."""
+    if waits == waits_for_driver(status):
+        return status
+    step = status.message.partition(":")[0]
+    return replace(status, message=step + WAITS_FOR_DRIVER if waits else step)
 
 
 def after_stop(status: TaskStatus, step: TaskStep, result: Started | Exited | None) -> TaskStatus:

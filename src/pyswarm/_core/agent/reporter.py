@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from pyswarm.model.limits import storable
 from pyswarm.model.objects import TaskStatus
-from pyswarm.model.session import ReportStatus
+from pyswarm.model.session import WAITS_FOR_DRIVER, ReportStatus
 from pyswarm.model.states import TaskState
 
 REPORT_TASKS_MAX = 1024  # the maximum statuses in one report, as in Swarm; about 100 KiB
@@ -52,7 +52,8 @@ class Reporter:
             return
         self._latest[task_id] = status
         self._waiting[task_id] = status
-        if is_brief or status.state in TRANSIENT_STATES:
+        is_transient = is_brief or status.state in TRANSIENT_STATES
+        if is_transient and not status.message.endswith(WAITS_FOR_DRIVER):
             self._urgent.pop(task_id, None)
         else:
             self._urgent[task_id] = None

@@ -42,6 +42,8 @@ from pyswarm._core.agent.progress import (
     mark_interrupted,
     mark_unhealthy,
     next_step,
+    waits_for_driver,
+    with_driver_wait,
     with_progress,
 )
 from pyswarm._core.agent.reporter import Reporter
@@ -49,7 +51,7 @@ from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, Tempo
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.objects import NodeDescription, Task, TaskStatus
-from pyswarm.model.session import Assignments
+from pyswarm.model.session import Assignments, Driven
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import TaskState
 
@@ -246,6 +248,8 @@ class Worker:
             local.successor = task
             return
         elif task.desired_state <= local.task.desired_state:
+            if waits_for_driver(local.status):  # the leader sends the task again with its payloads
+                self._proceed(now, local)
             return
         else:
             local.task = task
@@ -305,7 +309,12 @@ class Worker:
                 if local.resumed and not self._sessions:
                     self._retries.set(local.task.id, now + FILES_TIMEOUT_SECONDS)
                 else:
+                    local.status = with_driver_wait(local.status, False)
                     self._set_failed(local, error)
+                return
+            waits = any(isinstance(file.payload, Driven) for file in files)
+            local.status = with_driver_wait(local.status, waits)
+            if waits:
                 return
         self._perform(local, operation, files)
 

@@ -37,6 +37,7 @@ from pyswarm.model.assignment_parts import PORT_BYTES
 from pyswarm.model.formats import FORMAT, format_of, within
 from pyswarm.model.limits import storable
 from pyswarm.model.session import (
+    Dependency,
     HeartbeatAnswer,
     ManagerAddress,
     SessionChanged,
@@ -169,6 +170,8 @@ class Dispatcher:
             else (None, ())
         )
         session.queue(session.full(view.tasks_of_node(node.id), view, *network_state))
+        if old is not None:
+            session.inherit_calls(old)
         self._send_assignments(session)
 
     def heartbeat(
@@ -207,6 +210,27 @@ class Dispatcher:
             known = report.statuses.get(task_id)
             if known is None or known.state <= status.state:
                 report.statuses[task_id] = storable(status)
+
+    # -- secret drivers ---------------------------------------------------------------------
+
+    def payloads_wanted(
+        self, node_id: str, session_id: str, statuses: Statuses
+    ) -> Iterator[tuple[str, tuple[Dependency, ...]]]:
+        """Yield the reported tasks that have begun to wait for drivers, with their placeholders.
+        The caller must pass the answers for each of them to :meth:`supply`."""
+        session = self._sessions.get(node_id)
+        if session is not None and session.id == session_id:
+            yield from session.payloads_wanted(statuses)
+
+    def supply(self, task_id: str, answers: Iterable[Dependency], view: Reader) -> None:
+        """Send the drivers' answers for a task to its node."""
+        task = view.task(task_id)
+        if task is None or (session := self._sessions.get(task.node_id)) is None:
+            return
+        session.supply(task, answers)
+        if (difference := session.difference(view)) is not None:
+            session.queue(difference)
+            self._send_assignments(session)
 
     # -- the leader's turns -----------------------------------------------------------------
 

@@ -13,16 +13,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 
+from pyswarm._core.dispatch.driven import DependencyKey, DrivenTasks
 from pyswarm._core.store import Reader
-from pyswarm.model import Config, Sealed, Secret, Task, TaskState
+from pyswarm.model import Config, Secret, Task, TaskState, TaskStatus
 from pyswarm.model.assignment_parts import PARTS_FORMAT, split
 from pyswarm.model.auth import sealed_auth
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.references import reference_parts, references
+from pyswarm.model.replace import replace
 from pyswarm.model.session import Assignments, Dependency, Driven, NetworkNews, Traffic
-
-DependencyKey = tuple[str, str]
-"""(kind, id) of a secret or config, or ("registry", task id) for a task's registry credentials."""
+from pyswarm.model.specs import Driver
 
 
 def _recorded_first_name(obj: Secret | Config) -> str:
@@ -67,6 +67,7 @@ class Session:
     __slots__ = (
         "_added_dependencies",
         "_changed",
+        "_driven",
         "_ref_counts",
         "_removed_dependencies",
         "_removed_tasks",
@@ -112,7 +113,9 @@ class Session:
         self._ref_counts: dict[DependencyKey, int] = {}
         self._changed: dict[str, Task] = {}
         self._removed_tasks: dict[str, None] = {}
-        self._added_dependencies: dict[DependencyKey, None] = {}
+        self._driven = DrivenTasks(format)
+        self._added_dependencies: dict[DependencyKey, Dependency | None] = {}
+        """The dependencies to send, with a driver's answer or with None for a stored one."""
         self._removed_dependencies: dict[DependencyKey, None] = {}
 
     def __len__(self) -> int:
@@ -139,6 +142,8 @@ class Session:
         if new.id in self._tasks and old is not None and is_stable(old, new):
             if old.state <= TaskState.RUNNING < new.state:
                 self._release(new.id)
+            elif new.id in self._driven.paused and new.state > TaskState.ACCEPTED:
+                self._note(new)  # it got its payloads in an earlier session
             return
         if new.state >= TaskState.ASSIGNED:
             self._note(new)
@@ -151,6 +156,29 @@ class Session:
         del self._tasks[task_id]
         self._changed.pop(task_id, None)
         self._removed_tasks[task_id] = None
+
+    def payloads_wanted(
+        self, statuses: Iterable[tuple[str, TaskStatus]]
+    ) -> Iterator[tuple[str, tuple[Dependency, ...]]]:
+        """Yield the reported tasks for which drivers must now be asked, with their placeholders."""
+        for task_id, status in statuses if self._driven.placeholders else ():
+            if wanted := self._driven.on_status(task_id, status, self._tasks.get(task_id, ())):
+                yield task_id, wanted
+
+    def supply(self, task: Task, answers: Iterable[Dependency]) -> None:
+        """Note the drivers' answers for a task, unless it has ended meanwhile."""
+        if not self._driven.on_answer(task.id):
+            return
+        for answer in answers:
+            key = answer.kind, f"{answer.id}.{task.id}"
+            self._tasks[task.id] += (key,)
+            self._ref_counts[key] = 1
+            self._added_dependencies[key] = replace(answer, id=key[1])
+        self._note(task)
+
+    def inherit_calls(self, earlier: Session) -> None:
+        """Take over the calls of drivers that the node's previous session was waiting for."""
+        self._driven.asked = {id: None for id in earlier._driven.asked if self._tasks.get(id)}
 
     def difference(
         self, reader: Reader, traffic: Traffic | None = None, networks: tuple[NetworkNews, ...] = ()
@@ -208,6 +236,8 @@ class Session:
 
     def _release(self, task_id: str) -> None:
         """Release the task's dependencies that no other task uses."""
+        if self._driven.placeholders:
+            self._driven.forget(task_id)
         for key in self._tasks.get(task_id, ()):
             self._ref_counts[key] -= 1
             if not self._ref_counts[key]:
@@ -228,13 +258,18 @@ class Session:
         full: bool,
     ) -> Assignments:
         self.sequence += 1
+        dependencies, tasks = tuple(self._payloads(reader)), tuple(self._changed.values())
+        if self._driven.placeholders:
+            tasks = tuple([self._driven.as_sent(task, self._tasks[task.id]) for task in tasks])
+            for key in self._removed_dependencies:
+                self._driven.placeholders.pop(key, None)
         message = Assignments(
             session_id=self.id,
             sequence=self.sequence,
             full=full,
-            tasks=tuple(self._changed.values()),
+            tasks=tasks,
             removed_tasks=tuple(self._removed_tasks),
-            dependencies=tuple(self._payloads(reader)),
+            dependencies=dependencies,
             removed_dependencies=tuple(self._removed_dependencies),
             traffic=traffic,
             networks=networks,
@@ -244,23 +279,21 @@ class Session:
 
     def _payloads(self, reader: Reader) -> Iterator[Dependency]:
         """Yield the payloads of new dependencies. A task fails on the node if one was deleted."""
-        for kind, id in self._added_dependencies:
+        for (kind, id), answer in self._added_dependencies.items():
+            if answer is not None:
+                yield answer
+                continue
             if kind == "registry":
                 yield from _credentials(reader, id)
                 continue
             obj: Secret | Config | None = reader.get(kind, id)
             if obj is None:
                 continue
-            spec = obj.spec
-            payload: Sealed | Driven | None = obj.payload
-            if spec.driver is not None:
-                payload = Driven(spec.driver, spec.labels, self._first_user(kind, id))
+            spec, first = obj.spec, _recorded_first_name(obj)
+            payload = obj.payload if spec.driver is None else Driven(Driver(spec.driver.name))
             if payload is not None:
-                first = _recorded_first_name(obj)
-                yield Dependency(kind, id, spec.name, payload, spec.templating, first_name=first)
-
-    def _first_user(self, kind: str, id: str) -> str:
-        return next((task for task, held in self._tasks.items() if (kind, id) in held), "")
+                found = Dependency(kind, id, spec.name, payload, spec.templating, first_name=first)
+                yield found if spec.driver is None else self._driven.add_placeholder(found)
 
     def _forget_changes(self) -> None:
         self._changed.clear()

@@ -178,10 +178,11 @@ def visible_payloads(task: Task) -> Iterator[Key]:
     container = task.spec.container
     if container is None or task.state > TaskState.RUNNING:
         return
-    for secret in container.secrets:
-        yield "secret", secret.secret_id
-    for config in container.configs:
-        yield "config", config.config_id
+    for suffix in ("", f".{task.id}"):  # a driver's payload is for one task
+        for secret in container.secrets:
+            yield "secret", secret.secret_id + suffix
+        for config in container.configs:
+            yield "config", config.config_id + suffix
 
 
 def check_lifecycles(view: Reader, held: Iterable[tuple[str, Iterable[Key]]]) -> list[Violation]:

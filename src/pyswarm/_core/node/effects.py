@@ -1,9 +1,9 @@
 """The effects of a node's machine: the I/O that it asks for.
 
 Effects go to another node (``SendTo``), the disk (``PersistLog``, ``SaveSnapshot``, ``SaveBlob``,
-``DropLog``, ``WrapKeys``), the executor (the agent's ``Perform``), the caller (``Reply``), watchers
-(``Published``) and the log (``Observed``). Every effect except ``Reply`` may be repeated, and only
-``Reply`` may be lost.
+``DropLog``, ``WrapKeys``), the executor (the agent's ``Perform``), secret drivers
+(``FetchPayloads``), the caller (``Reply``), watchers (``Published``) and the log (``Observed``).
+Every effect except ``Reply`` may be repeated, and only ``Reply`` may be lost.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import attrs
 from pyswarm._base.machine import Effect, frozen
 from pyswarm._core.store import Commit
 from pyswarm.errors import SwarmError
+from pyswarm.model.session import Dependency
 from pyswarm.raft import Ready, Snapshot
 
 
@@ -78,6 +79,15 @@ class SaveBlob(Effect):
 @frozen
 class DropLog(Effect):
     """Delete the log from the disk: this member left the Raft group permanently."""
+
+
+@frozen
+class FetchPayloads(Effect):
+    """Ask the drivers of these secrets and configs for a task's payloads, then respond with the
+    input ``PayloadsFetched``."""
+
+    task_id: str
+    placeholders: tuple[Dependency, ...]
 
 
 @frozen

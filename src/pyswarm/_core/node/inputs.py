@@ -16,7 +16,7 @@ from pyswarm._base.machine import frozen
 from pyswarm._core.node.calls import Barrier
 from pyswarm._core.node.messages import ForwardReply, ForwardRequest
 from pyswarm.model import Identity, Request
-from pyswarm.model.session import ManagerAddress
+from pyswarm.model.session import Dependency, ManagerAddress
 
 CALL_BATCH_MAX = 64
 """The maximum number of calls that the machine gets as one input. A larger batch would keep other
@@ -91,6 +91,14 @@ class KeysWrapped:
     replaced data key, and will until a snapshot replaces the entries sealed with that key."""
 
     needs_snapshot: bool
+
+
+@frozen
+class PayloadsFetched:
+    """The drivers' answer to ``FetchPayloads``: a payload or an error for each placeholder."""
+
+    task_id: str
+    answers: tuple[Dependency, ...]
 
 
 @frozen
@@ -182,6 +190,7 @@ NodeInput = (
     | Persisted
     | SnapshotSaved
     | KeysWrapped
+    | PayloadsFetched
     | FromExecutor
     | SessionBroken
     | PeersFound

@@ -40,7 +40,7 @@ from pyswarm._core.node import control
 from pyswarm._core.node.calls import Barrier, Done, HandOver, Leave, RequestForwarder
 from pyswarm._core.node.clock import earlier
 from pyswarm._core.node.config import NodeConfig, RecoveredLog
-from pyswarm._core.node.effects import DropLog, Halted, SaveBlob, WrapKeys
+from pyswarm._core.node.effects import DropLog, FetchPayloads, Halted, SaveBlob, WrapKeys
 from pyswarm._core.node.forks import OTHER_HISTORY
 from pyswarm._core.node.history import Position, Relation, rivals
 from pyswarm._core.node.inputs import (
@@ -51,6 +51,7 @@ from pyswarm._core.node.inputs import (
     FromPeer,
     KeysWrapped,
     NodeInput,
+    PayloadsFetched,
     PeerSeen,
     PeersFound,
     Persisted,
@@ -267,6 +268,10 @@ class NodeMachine:
             case Supersede() | Reinstate() | AdvanceTokens():
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.follow_backup(input)
+            case PayloadsFetched(task_id, answers):
+                leadership = self.manager.leadership if self.manager is not None else None
+                if leadership is not None and leadership.dispatcher is not None:
+                    leadership.dispatcher.supply(task_id, answers, self.store)
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
 
@@ -429,6 +434,8 @@ class NodeMachine:
                 dispatcher.heartbeat(node_id, addr, session_id, self._now, received=received)
             case ReportStatus(session_id, sequence, statuses):
                 dispatcher.reported(node_id, addr, session_id, sequence, statuses)
+                for task_id, wanted in dispatcher.payloads_wanted(node_id, session_id, statuses):
+                    self._out.add(FetchPayloads(task_id, wanted))
 
     def _open_session(self, identity: Identity, addr: str, request: OpenSession) -> None:
         """Register an agent's node, unless it is a manager with commits that this leader lacks."""

@@ -1,0 +1,93 @@
+"""What a session sends and asks for when a secret has a driver."""
+
+from types import SimpleNamespace
+
+import attrs
+import pytest
+
+from pyswarm._core.dispatch.session import Session
+from pyswarm.model import (
+    ContainerSpec,
+    Secret,
+    SecretReference,
+    SecretSpec,
+    Task,
+    TaskSpec,
+    TaskState,
+    TaskStatus,
+)
+from pyswarm.model.session import WAITS_FOR_DRIVER, Driven, Plain
+from pyswarm.model.specs import Driver
+
+SECRET = Secret("s", SecretSpec("key", driver=Driver("vault", {"path": "shop"})))
+STORE = SimpleNamespace(get=lambda kind, id: SECRET)
+SPEC = TaskSpec(ContainerSpec("app", secrets=(SecretReference(secret_id="s", secret_name="key"),)))
+TASK = Task("t", "web", SPEC, state=TaskState.ASSIGNED, desired_state=TaskState.RUNNING)
+WAITING = TaskStatus(TaskState.PREPARING, message="preparing" + WAITS_FOR_DRIVER)
+
+
+def opened(format, *tasks):
+    session = Session("id", "node", "addr", period=5, deadline=15, format=format)
+    return session, session.full(tasks or [TASK], STORE)
+
+
+def answers(session, status=WAITING, task_id="t"):
+    wanted = dict(session.payloads_wanted([(task_id, status)])).get(task_id, ())
+    return [attrs.evolve(one, payload=Plain(b"x"), error="") for one in wanted]
+
+
+def test_a_node_does_not_get_the_options_of_a_driver():
+    assert [one.payload for one in opened(8)[1].dependencies] == [Driven(Driver("vault"))]
+
+
+@pytest.mark.parametrize("format", [7, 8])
+def test_a_repeated_report_asks_no_driver_again(format):
+    session, _ = opened(format)
+    first = answers(session)
+    assert not answers(session)
+    session.supply(TASK, first)
+    sent = session.difference(STORE)
+    assert (sent.tasks, [one.id for one in sent.dependencies]) == ((TASK,), ["s.t"])
+    assert not answers(session)
+
+
+def test_a_node_gets_nothing_for_a_task_that_is_not_its_own_or_has_ended():
+    session, _ = opened(8, TASK, attrs.evolve(TASK, id="neighbour"))
+    assert not answers(session, task_id="elsewhere")
+    late, ended = answers(session), attrs.evolve(TASK, state=TaskState.SHUTDOWN)
+    successor, _ = opened(8, ended)
+    successor.inherit_calls(session)
+    session.changed(TASK, ended)
+    for one in (session, successor):
+        one.supply(ended, late)
+        assert one.difference(STORE) is None
+        assert not answers(one)
+
+
+@pytest.mark.parametrize(
+    ("format", "changes", "sent"),
+    [
+        (8, {}, TaskState.RUNNING),
+        (7, {}, TaskState.ACCEPTED),
+        (7, {"state": TaskState.ACCEPTED}, TaskState.ACCEPTED),
+        (7, {"state": TaskState.READY}, TaskState.RUNNING),
+        (7, {"desired_state": TaskState.SHUTDOWN}, TaskState.SHUTDOWN),
+        (7, {"spec": TaskSpec()}, TaskState.RUNNING),
+    ],
+)
+def test_only_an_older_agents_unprepared_task_is_paused(format, changes, sent):
+    _, message = opened(format, attrs.evolve(TASK, id="other", **changes), TASK)
+    assert message.tasks[0].desired_state is sent
+
+
+@pytest.mark.parametrize(("format", "states"), [(7, ["ACCEPTED", "PREPARING"]), (8, [])])
+def test_only_an_older_agent_asks_by_the_state_of_its_task(format, states):
+    assert [s.name for s in TaskState if answers(opened(format)[0], TaskStatus(s))] == states
+
+
+def test_a_paused_task_that_turns_out_to_be_prepared_gets_its_desired_state():
+    session, _ = opened(7)
+    session.changed(TASK, ready := attrs.evolve(TASK, state=TaskState.READY))
+    assert session.difference(STORE).tasks == (ready,)
+    session.changed(ready, attrs.evolve(TASK, state=TaskState.RUNNING))
+    assert session.difference(STORE) is None
