@@ -137,7 +137,11 @@ def test_releasing_an_unleased_subnet_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["10.0.0.0", "10.0.0.0/33", "300.1.1.0/24", "x/8", "10.0.0.0/", ""]
+    "text",
+    [
+        *("10.0.0.0", "10.0.0.0/33", "300.1.1.0/24", "x/8", "10.0.0.0/", ""),
+        *("10.0.0.0/+8", "10.0.0.0/\N{FULLWIDTH DIGIT EIGHT}", "10.0.0.0/0008", "fe80::%eth0/64"),
+    ],
 )
 def test_malformed_subnet_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
@@ -222,6 +226,7 @@ def test_default_pool_can_be_fully_allocated_and_released() -> None:
         ((), 24, (), "10.255.240.0/20"),
         (("172.16.0.0/12",), 26, (), "172.31.240.0/20"),
         ((), 16, (), "10.255.0.0/16"),
+        (("fd00::/8",), 32, (), "fdff:ffff::/32"),
         ((), 24, ("10.255.241.0/24",), "10.255.255.0/24"),
         (("10.0.0.0/8", "192.168.0.0/16"), 24, (), "192.168.255.0/24"),
     ],

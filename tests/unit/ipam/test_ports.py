@@ -131,3 +131,27 @@ def test_vxlan_ids_wrap_and_end() -> None:
         ids.allocate()
     ids.release(9999)
     assert ids.allocate() == 9999
+
+
+def test_a_lease_records_its_holder_and_who_chose_the_port() -> None:
+    ports = PortAllocator()
+    for port in (1, 0, 65535):
+        ports.allocate("tcp", port, holder="web")
+    assert [(one.port, one.dynamic) for one in ports] == [(1, False), (30000, True), (65535, False)]
+    assert ports.holder_of("tcp", 1) == Holder("web", "web")
+    assert ("tcp", 1) in ports and ("udp", 1) not in ports
+
+
+def test_the_search_for_a_port_continues_after_a_given_one() -> None:
+    ports = PortAllocator()
+    ports.search_after("tcp", 30010)
+    assert ports.allocate("tcp", holder=WEB) == 30011
+
+
+@pytest.mark.parametrize("newest", [5000, (1 << 24) - 2])
+def test_the_search_for_a_vxlan_id_continues_after_the_newest_restored_one(newest) -> None:
+    ids = VxlanIds()
+    ids.restore([6000, newest])
+    ids.release(newest)
+    assert 6000 in ids and newest not in ids
+    assert ids.allocate() == newest + 1

@@ -107,7 +107,7 @@ def test_specific_address_can_be_allocated_once() -> None:
         with pytest.raises(AddressInUse) as refused:
             subnet.allocate(taken)
         assert str(refused.value) == "Address already in use"
-    for foreign in ("10.0.2.1", "9.255.255.255", "fd00::1", "nonsense"):
+    for foreign in ("10.0.2.0", "10.0.2.1", "9.255.255.255", "fd00::1", "::10.0.1.9", "nonsense"):
         with pytest.raises(AddressOutOfRange) as refused_too:
             subnet.allocate(foreign)
         assert str(refused_too.value) == "requested address is out of range"
@@ -144,6 +144,7 @@ def test_gateway_address_cannot_be_allocated(gateway: str) -> None:
         (("10.0.0.0/24", "10.0.0"), "invalid gateway 10.0.0"),
         (("10.0.0.0/24", "10.0.1.1"), "subnet 10.0.0.0/24 does not contain gateway 10.0.1.1"),
         (("10.0.0.0/24", "fd00::1"), "subnet 10.0.0.0/24 does not contain gateway fd00::1"),
+        (("10.0.0.0/24", "::a00:1"), "subnet 10.0.0.0/24 does not contain gateway ::a00:1"),
     ],
 )
 def test_invalid_subnet_configuration_is_rejected(config: tuple[str, ...], message: str) -> None:
@@ -196,3 +197,7 @@ def test_rollback_restores_the_cursor_too() -> None:
     journal.commit()
     take(subnet, 1)
     assert len(journal) == 0, "outside of a checkpoint nothing is noted"
+
+
+def test_a_range_may_be_the_whole_subnet() -> None:
+    assert Subnet("10.0.1.0/29", range="10.0.1.0/29").available == 5
