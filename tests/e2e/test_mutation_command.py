@@ -97,6 +97,13 @@ def test_survivors_are_listed_until_a_test_catches_them(project):
         assert (status, list(verdicts.values())) == expected
 
 
+def test_a_mutant_is_undecided_if_its_tests_do_not_fit_into_the_budget(project):
+    status, report, verdicts = mutate(project, "--budget", "0")
+    assert (status, sorted(verdicts.values())) == (1, [*["undecided"] * 4, "unreached"])
+    (project / "report").write_text(report)
+    assert mutate(project, "--survivors", "report", "--budget", "0")[2] == verdicts
+
+
 def test_only_changed_lines_are_mutated(project):
     identity = ["-c", "user.name=test", "-c", "user.email=test@example.invalid"]
     for command in (["init", "-q"], ["add", "."], [*identity, "commit", "-qm", "Begin"]):

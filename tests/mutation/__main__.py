@@ -2,13 +2,14 @@
 
 Run it in the root of the checkout, with PYTHONPATH=tests. It works on a temporary copy, so you can
 go on editing. A mutant has "survived" if the tests pass with it, and is "unreached" if no test even
-gives its code a value that it would change. The exit status is 1 if there are any of either, and 2
-if the tests could not be run.
+gives its code a value that it would change. It is "undecided" if it passed the tests that fit into
+--budget. The exit status is 1 if there are any of these, and 2 if the tests could not be run.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import shutil
 import sys
@@ -38,6 +39,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--seed", type=int, default=0, help="the seed of the sample")
     add("--sources", nargs="+", metavar="PATH", help="mutate these instead of the area's sources")
     add("--tests", nargs="+", metavar="PATH", help="run these instead of the area's tests")
+    add("--budget", type=float, default=math.inf, metavar="SECONDS", help="CPU time per mutant")
     add("--verbose", action="store_true", help="list the caught mutants too, each with its test")
     options = parser.parse_args()
     if unknown := [name for name in options.areas if name not in AREAS]:
@@ -69,7 +71,9 @@ def chosen_mutants(area: Area, options: argparse.Namespace) -> list[Mutant]:
     return mutants
 
 
-def run_area(name: str, area: Area, mutants: list[Mutant], copy: Path, is_verbose: bool) -> None:
+def run_area(
+    name: str, area: Area, mutants: list[Mutant], copy: Path, options: argparse.Namespace
+) -> None:
     """Try the mutants in ``copy``, and exit. Each area needs a process, for its pytest session."""
     scratch, log = copy.with_name("tmp"), copy.with_name("pytest.log")
     scratch.mkdir(exist_ok=True)
@@ -87,18 +91,21 @@ def run_area(name: str, area: Area, mutants: list[Mutant], copy: Path, is_verbos
         if isinstance(news, str):
             print(f"{name}: {news}", file=output, flush=True)
             return
-        if news.caught_by is None:
+        if news.is_undecided:
+            word = "undecided"
+        elif news.caught_by is None:
             word = "survived" if news.tests else "unreached"
         else:
             word = "timeout" if news.is_timeout else "caught"
         totals[word] += 1
-        if news.caught_by is None or is_verbose:
+        if news.caught_by is None or options.verbose:
             catcher = f"  ({news.caught_by})" if news.caught_by else ""
             print(f"{word:9} {news.mutant}{catcher}", file=output, flush=True)
 
     say(f"{len(mutants)} mutants")
     arguments = ["-n0", "-m", "not long", "--assert=plain", "--tb=no", f"--basetemp={scratch}/t"]
-    pytest.main([*arguments, *map(str, selection.matching(area.tests))], [Campaign(mutants, say)])
+    campaign = Campaign(mutants, say, options.budget)
+    pytest.main([*arguments, *map(str, selection.matching(area.tests))], [campaign])
     if totals.total() < len(mutants):
         say(f"pytest did not finish:\n{log.read_text(errors='replace')[-4000:]}")
         sys.exit(2)
@@ -107,6 +114,7 @@ def run_area(name: str, area: Area, mutants: list[Mutant], copy: Path, is_verbos
         f"{caught} of {len(mutants)} caught ({caught / len(mutants):.0%}), "
         f"{totals['timeout']} of them by a timeout; "
         f"{totals['survived']} survived, {totals['unreached']} unreached"
+        + (f", {totals['undecided']} undecided" if totals["undecided"] else "")
     )
     sys.exit(int(caught < len(mutants)))
 
@@ -123,9 +131,7 @@ def main() -> int:
         copy = Path(directory).resolve() / "checkout"
         shutil.copytree(".", copy, symlinks=True, ignore=NOT_COPIED)
         for each in work:
-            process = get_context("fork").Process(
-                target=run_area, args=(*each, copy, options.verbose)
-            )
+            process = get_context("fork").Process(target=run_area, args=(*each, copy, options))
             process.start()
             process.join()
             status = max(status, process.exitcode if process.exitcode in (0, 1) else 2)

@@ -36,9 +36,11 @@ class Verdict(NamedTuple):
     """How many tests could have noticed the mutant."""
     caught_by: str | None
     is_timeout: bool = False
+    is_undecided: bool = False
+    """Whether it passed the tests within the budget, and there are more."""
 
 
-@dataclass
+@dataclass(eq=False)
 class _Test:
     item: pytest.Item
     cpu_s: float
@@ -57,8 +59,10 @@ class _Test:
 
 
 class Campaign:
-    def __init__(self, mutants: list[Mutant], say: Callable[[Verdict | str], None]) -> None:
-        self._mutants, self._say = mutants, say
+    def __init__(
+        self, mutants: list[Mutant], say: Callable[[Verdict | str], None], budget_s: float
+    ) -> None:
+        self._mutants, self._say, self._budget_s = mutants, say, budget_s
         self._paths = list(dict.fromkeys(mutant.path for mutant in mutants))
 
     @pytest.hookimpl(trylast=True)
@@ -107,8 +111,14 @@ class Campaign:
         return tests
 
     def _try(self, mutant: Mutant, all_tests: list[_Test]) -> Verdict:
-        tests = [test for test in all_tests if test.could_notice(mutant)]
-        tests.sort(key=lambda test: test.cost_per_chance(mutant))
+        candidates = [test for test in all_tests if test.could_notice(mutant)]
+        candidates.sort(key=lambda test: test.cost_per_chance(mutant))
+        tests, left_s = [], self._budget_s
+        for test in candidates:
+            if test.cpu_s < left_s:
+                tests.append(test)
+                left_s -= test.cpu_s
+        not_caught = Verdict(mutant, len(candidates), None, is_undecided=tests != candidates)
 
         def run_until_failure() -> Iterator[object]:
             self._patcher.plant(mutant)
@@ -123,7 +133,7 @@ class Campaign:
                 yield "passed"
 
         if not tests:
-            return Verdict(mutant, 0, None)
+            return not_caught
         steps, is_timeout = Counter[object](), False
         try:
             steps.update(in_child(run_until_failure))
@@ -132,11 +142,11 @@ class Campaign:
         except ChildDied:
             assert steps["planted"], f"{mutant} could not be planted"
         if steps["passed"] == len(tests):
-            return Verdict(mutant, len(tests), None)
+            return not_caught
         catcher = tests[steps["passed"]]
         if not is_timeout:
             catcher.catches.update([mutant.path, (mutant.path, mutant.function)])
-        return Verdict(mutant, len(tests), catcher.item.nodeid, is_timeout)
+        return Verdict(mutant, len(candidates), catcher.item.nodeid, is_timeout)
 
 
 def _passes(item: pytest.Item) -> bool:

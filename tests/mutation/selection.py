@@ -33,7 +33,7 @@ def changed_since(revision: str, mutants: list[Mutant]) -> list[Mutant]:
 
 
 def survivors_in(report: str, mutants: list[Mutant]) -> list[Mutant]:
-    ids = set(re.findall(r"^(?:survived|unreached) +\[(\w+)\]", report, re.MULTILINE))
+    ids = set(re.findall(r"^(?:survived|unreached|undecided) +\[(\w+)\]", report, re.MULTILINE))
     return [mutant for mutant in mutants if mutant.id in ids]
 
 
