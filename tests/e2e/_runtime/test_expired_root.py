@@ -4,6 +4,7 @@ import shutil
 from functools import partial
 
 import pytest
+import trio
 
 import pyswarm
 from pyswarm import Cluster, FailedPrecondition, TlsNetwork
@@ -103,7 +104,7 @@ async def test_a_restore_replaces_the_root(tmp_path, move_clock):
     root = root_ending_in(LEFT_S)
     await leave_a_swarm(tmp_path / "lost", backup=backup, **with_key(root))
     move_clock(LATER_S)
-    await pyswarm.restore(backup, tmp_path / "copy")
+    await trio.to_thread.run_sync(pyswarm.restore, backup, tmp_path / "copy")
     async with reopened(tmp_path / "copy") as cluster:
         await assert_works(cluster)
     async with Cluster.open_or_init(tmp_path / "new", backup=backup, **options()) as cluster:
