@@ -76,7 +76,7 @@ def disk(request, tmp_path):
 
 def assert_has_all(state_dir, names):
     with Cluster.open(state_dir, executor=CallableExecutor({})) as cluster:
-        stored = {config.name: config.data for config in cluster.configs.list()}
+        stored = {config.name: config.data() for config in cluster.configs.list()}
     assert names
     assert [name for name in names if stored.get(name) != name.encode() * 500] == []
 
