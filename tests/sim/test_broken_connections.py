@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from pyswarm._core.sim import Faults, Simulation
-from pyswarm.model import Role
+from pyswarm.model import NodeState, Role
 from pyswarm.model.requests import AcquireLock
 
 pytestmark = pytest.mark.long
@@ -41,6 +41,28 @@ def test_broken_connections_to_a_running_leader_cause_no_election(seed: int) -> 
         world.break_connections(world.leader())
         world.run(0.37)
     assert simulation.elections == elections
+
+
+@pytest.mark.seeds("seed", range(6), others=pytest.mark.release)
+@pytest.mark.parametrize("managers", [1, 3, 5])
+def test_silent_connections_cost_less_than_four_seconds_and_no_node(seed, managers):
+    world, locks = formed(seed, managers).world, []
+    host = list(world.managers())[seed % managers]
+
+    def write(lock=None, error=None):
+        if lock is None:
+            world.at(0.1, lambda: world.request(host, AcquireLock("one", "migrate", TTL), write))
+        else:
+            locks.append(lock)
+
+    def has_lost_a_node():
+        return any(node.state is NodeState.DOWN for node in host.machine.store.nodes())
+
+    world.gateway.forget(world.hosts)
+    write()
+    assert managers == 1 or not world.run_until(lambda: bool(locks), 0.9)
+    assert world.run_until(lambda: bool(locks), 3.0)
+    assert not world.run_until(has_lost_a_node, 35.0)
 
 
 def test_a_killed_follower_causes_no_election() -> None:

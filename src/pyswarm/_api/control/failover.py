@@ -1,7 +1,8 @@
 """Keeps a client of ``pyswarm://`` connected to a working replica.
 
 The client leaves a replica that closes the connection. It also leaves a replica that is silent or
-has no leader, but only once it has found another replica that has a leader.
+has no leader, but only once it has found another replica that has a leader. If no other replica
+answers, it tries a new connection to the silent one, in case a NAT gateway forgot the first.
 :class:`~.client.Connection` then repeats the unanswered calls, and the swarm applies each of them
 once.
 """
@@ -64,7 +65,9 @@ FIRST_CONNECTION_S = 5.0
 until the first lookup ends is not counted."""
 
 FAILOVER_S = 20.0  # how long calls wait for another replica: the timeout of a request
-SEARCH_AFTER_S = 3 * PULSE_S  # the client looks for another replica after a silence this long
+SEARCH_AFTER_S = 2 * PULSE_S  # the client looks for another replica after a silence this long
+RELAYED_SEARCH_AFTER_S = 3 * PULSE_S  # a task waits longer, while its node replaces its connection
+RECONNECT_S = 2.0  # the timeout for a second connection to a silent replica, which may be frozen
 # After a silence this long, it closes the connection even if there is no other.
 DISCONNECT_AFTER_S = 10.0
 LEADERLESS_PULSES = 2  # an ordinary election is over before the second pulse
@@ -109,6 +112,7 @@ class Failover(ABC):
     """Moves a connection between replicas as they fail. A subclass says how they are reached."""
 
     _idle_pulse_s: ClassVar[float] = PULSE_S
+    _is_relayed: ClassVar[bool] = False
 
     def __init__(self, *, is_limited: bool) -> None:
         self.is_limited = is_limited
@@ -196,9 +200,12 @@ class Failover(ABC):
             expected_at = replica.frames.received_at + self._idle_pulse_s - PULSE_S
             return trio.current_time() - min(expected_at, replica.frames.unanswered_at)
 
+        def is_silent() -> bool:
+            return silence() > (RELAYED_SEARCH_AFTER_S if self._is_relayed else SEARCH_AFTER_S)
+
         def is_failing() -> bool:
             is_cut_off = connection.leaderless_pulses >= LEADERLESS_PULSES
-            return is_cut_off or connection.has_deferred_errors or silence() > SEARCH_AFTER_S
+            return is_cut_off or connection.has_deferred_errors or is_silent()
 
         healthy_at = trio.current_time()
         while True:
@@ -206,7 +213,8 @@ class Failover(ABC):
             if not is_failing():
                 healthy_at = trio.current_time()
                 continue
-            other = await self._find(connection, instead_of=replica.address)
+            reconnect = is_silent() and not self._is_relayed
+            other = await self._find(connection, instead_of=replica.address, reconnect=reconnect)
             if other is not None and is_failing():
                 self._successor = other
                 return
@@ -223,12 +231,13 @@ class Failover(ABC):
     # -- finding a replica
 
     async def _find(
-        self, connection: Connection, instead_of: Address | None = None
+        self, connection: Connection, instead_of: Address | None = None, reconnect: bool = False
     ) -> Replica | None:
         """Return a replica that has a leader, other than the one at ``instead_of``.
 
         If there is none and ``instead_of`` is not given, a replica without a leader is returned,
-        since it can still report its state.
+        since it can still report its state. With ``reconnect``, ``instead_of`` is tried too, unless
+        another replica has answered.
         """
         self._reasons, self._refusal = {}, None
         replicas: list[Replica] = []
@@ -258,6 +267,9 @@ class Failover(ABC):
                     nursery.start_soon(attempt, address, finished := trio.Event())
                     with trio.move_on_after(STAGGER_S):
                         await finished.wait()
+                if reconnect and instead_of is not None and not replicas:
+                    with trio.move_on_after(RECONNECT_S):
+                        await attempt(instead_of, trio.Event())
             usable = [
                 candidate
                 for candidate in replicas

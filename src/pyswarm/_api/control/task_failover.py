@@ -62,6 +62,7 @@ class TaskFailover(Failover):
     """Finds the managers through the task's node."""
 
     _idle_pulse_s: ClassVar[float] = IDLE_PULSE_S
+    _is_relayed: ClassVar[bool] = True
 
     def __init__(self, credential: TaskCredential) -> None:
         super().__init__(is_limited=True)

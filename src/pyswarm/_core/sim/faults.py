@@ -39,6 +39,9 @@ class Faults:
     reset_max_s: float = 0.4
     """The longest time for which it then refuses new connections, which it does in half of the
     events, like a proxy that restarts."""
+    silence_every_s: float = 0.0
+    """The mean time between two events in which all open connections go silent, while new ones
+    work, as when a NAT gateway loses its table."""
     partition_every_s: float = 0.0
     partition_max_s: float = 6.0
     one_way: float = 0.3
@@ -81,6 +84,7 @@ class Faults:
         return cls(
             killed=connections.choice((0.0, 0.5, 1.0)),
             reset_every_s=connections.choice((0.0, 5.0, 20.0)),
+            silence_every_s=connections.choice((0.0, 0.0, 20.0)),
             network=NetworkFaults(
                 loss=rng.choice((0.0, 0.0, 0.005, 0.02, 0.1)),
                 duplication=rng.choice((0.0, 0.01, 0.1)),

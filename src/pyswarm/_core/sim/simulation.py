@@ -260,6 +260,7 @@ class Simulation:
         self._repeat_fault(faults.crash_every_s, "crash", self._crash_one)
         self._repeat_fault(faults.partition_every_s, "partition", self._partition)
         self._repeat_fault(faults.reset_every_s, "reset", self._reset_connections)
+        self._repeat_fault(faults.silence_every_s, "silence", self._silence_connections)
         self._repeat_fault(faults.kill_every_s, "kill", self._kill_one)
         self._repeat_fault(faults.disk_full_every_s, "full-disk", self._fill_disks)
         self._repeat_fault(faults.clock_jump_every_s, "clock-jump", self._set_clock)
@@ -274,6 +275,7 @@ class Simulation:
         self.workload.stop()
         world = self.world
         world.network.heal()
+        world.gateway.silent.clear()
         world.network.faults = world.network.faults.calm
         world.disk_faults = attrs.evolve(world.disk_faults, stall=0.0)
         world.executor_faults = attrs.evolve(
@@ -479,6 +481,10 @@ class Simulation:
             refusing_s = self.faults.reset_max_s * max(self._rng.uniform(-1.0, 1.0), 0.0)
             self._note_fault("connection resets", f"{leader.name} refuses for {refusing_s:.2f} s")
             self.world.break_connections(leader, refusing_s * self.world.pace)
+
+    def _silence_connections(self) -> None:
+        self._note_fault("silent connections", "the gateway forgets all of them")
+        self.world.gateway.forget(host.name for host in self.world.up())
 
     def _upgrade_one(self) -> None:
         old = [host for host in self.world.up() if host.format < FORMAT]

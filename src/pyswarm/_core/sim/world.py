@@ -60,6 +60,7 @@ from pyswarm._core.node.record import RECORD, NodeRecord
 from pyswarm._core.sim.disk import SimulatedDisk
 from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm._core.sim.faults import Decisions
+from pyswarm._core.sim.gateway import Gateway
 from pyswarm._core.sim.logdisk import DiskFaults, WriteOutcome
 from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm._core.sim.recording import Recording
@@ -213,6 +214,11 @@ class World:
         self.hosts: dict[str, SimulatedHost] = {}
         self.network: SimulatedNetwork = SimulatedNetwork(
             network or NetworkFaults(), self.rng.child("network")
+        )
+        self.gateway: Gateway = Gateway(
+            lambda: self.now / self.pace,
+            lambda delay, action: self.at(delay * self.pace, action),
+            self._on_connection_replaced,
         )
         self.disk_faults: DiskFaults = disk or DiskFaults()
         self.executor_faults: ExecutorFaults = executor or ExecutorFaults()
@@ -479,6 +485,7 @@ class World:
         """Simulate a power loss. The node is gone at once, and the disk keeps what was synced."""
         host.end_run()
         host.disk.crash()
+        self.gateway.disconnect(host.name)
         for key in [key for key in self._calls if key[0] == host.name]:
             del self._calls[key]
 
@@ -491,6 +498,10 @@ class World:
             for one, other in ((peer, host), (host, peer)) if peer is not host else ():
                 for delay in self.network.arrivals(other.name, one.name, self.now):
                     self.later(one, delay, partial(self.send_input, one, SessionBroken(other.addr)))
+
+    def _on_connection_replaced(self, name: str, peer: str) -> None:
+        if (host := self.hosts[name]).is_up:
+            self.send_input(host, SessionBroken(self.hosts[peer].addr))
 
     def isolate(self, host: SimulatedHost) -> None:
         """Cut a host off from all others, until the network heals."""
@@ -661,6 +672,7 @@ class World:
                 assert machine is not None
                 host.end_run()
                 host.disk.close()
+                self.gateway.disconnect(host.name)
                 self.halted(host, machine, effect)
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
@@ -669,6 +681,10 @@ class World:
         to = self._by_addr.get(addr)
         if to is None:
             return
+        if self.gateway.silent:
+            is_manager = to.machine is not None and to.machine.manager is not None
+            if self.gateway.drops(sender.name, to.name, message, is_watched=is_manager):
+                return
         identity = None if type(message) is JoinRequest else self.identified(sender)
         life = sender.life
         is_addressee = not self.checks_node_ids or node_id in ("", to.node_id)

@@ -16,12 +16,13 @@ from typing import Any
 import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from pyswarm._core.node.silence import PROBE_AFTER_S, SILENT_S, SilenceDetector
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.concurrency import BurstHint
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.credentials import certificate_of
-from pyswarm._runtime.tls.exchange import Hello, Ping
+from pyswarm._runtime.tls.exchange import Hello, Ping, RootRequest
 from pyswarm._runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue, whole_fragment
 from pyswarm.ca.certificate import NodeCertificate, load_bundle
 from pyswarm.errors import InvalidArgument
@@ -36,7 +37,9 @@ an agent's heartbeats, so that a session needs no pings. Earlier releases end a 
 seconds of silence."""
 
 CHECKS_PER_KEEPALIVE = 6
-SILENT_S = 12.0  # the time after which a silent peer is considered gone
+TRANSFER_BYTES = 4096
+"""A read of this size is part of a transfer, behind which the peer's probe may be waiting."""
+
 STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
 IDLE_S = 300.0
 """A connection that carried no message for this long is closed; the next message opens a new
@@ -76,6 +79,8 @@ class PeerConnection:
         self.addr = ""  # the sender's address for messages that arrive here
         self.retired: bool = False
         self.opened_at: float = trio.current_time()
+        self.established_at: float = self.opened_at  # when the handshake ended
+        self.silence: SilenceDetector = SilenceDetector()
         self.last_received_at: float = self.opened_at
         self.last_sent_at: float = self.opened_at
         self.last_message_at: float = self.opened_at
@@ -95,16 +100,21 @@ class PeerConnection:
 
     # -- handshake
 
-    async def handshake(self, hello: Hello, *, now: float) -> None:
-        """Run the handshake. Raises ``PeerRefused`` and :data:`CONNECTION_ERRORS`."""
+    async def handshake(self, hello: Hello | None, *, now: float) -> None:
+        """Run the handshake. Raises ``PeerRefused`` and :data:`CONNECTION_ERRORS`.
+
+        Without a ``hello``, the peer does not use the connection until the caller has sent one.
+        """
         with trio.move_on_after(HANDSHAKE_S):
             await self.channel.handshake()
             self._read_certificate(now)
             if self.channel.protocol:
                 return
-            self.put(hello)
-            await self._write_waiting()
+            if hello is not None:
+                self.put(hello)
+                await self._write_waiting()
             self.hello = await self._first_message()
+            self.established_at = trio.current_time()
             return
         raise PeerRefused("the handshake took too long")
 
@@ -158,6 +168,10 @@ class PeerConnection:
         self.wake()
         return is_queued
 
+    def probe(self) -> None:
+        """Ask for a sign of life, with the one request that every release's transport answers."""
+        self.put_bytes(wire.Lane.HEARTBEAT, wire.encode(RootRequest()))
+
     def wake(self) -> None:
         """Wake the writer for messages in the queue."""
         self._is_idle = False
@@ -208,7 +222,10 @@ class PeerConnection:
             on_message(self, message)
 
         def feed(data: bytes) -> None:
-            self.last_received_at = trio.current_time()
+            now = self.last_received_at = trio.current_time()
+            self.silence.on_received()
+            if len(data) >= TRANSFER_BYTES and now - self.last_sent_at > PROBE_AFTER_S / 2:
+                self.put(Ping())
             messages = self._reader.feed(data)
             for number, message in enumerate(messages, 1):
                 self.has_more = number < len(messages)

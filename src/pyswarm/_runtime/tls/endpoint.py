@@ -4,7 +4,8 @@ A :class:`PeerLink` leads to one peer. Its key is the peer's node id, or the giv
 id is unknown. It sends on at most one connection, opened by either side: if both sides open a
 connection at the same time, the connection from the node with the smaller id is kept. A link
 connects when it has a message to send. After a failure it waits a random part of a back-off that
-grows to 2 s, and refuses messages meanwhile.
+grows to 2 s, and refuses messages meanwhile. :mod:`pyswarm._core.node.silence` decides when it
+replaces a connection that has gone silent.
 
 **Only the certificate identifies a peer**, never a message. A message for a node id is sent only on
 a connection whose certificate names that node, whatever address the peer claims. Callers without a
@@ -23,6 +24,7 @@ import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from math import inf
 from typing import Any
 
 import attrs
@@ -34,6 +36,7 @@ from pyswarm._core.node import SessionBroken
 from pyswarm._core.node.join import REMOVED_CODE
 from pyswarm._core.node.messages import RaftPacket
 from pyswarm._core.node.rights import Rights
+from pyswarm._core.node.silence import CHECK_EVERY_S, PROBE_AFTER_S, Remedy, SilenceDetector
 from pyswarm._io.ioutil.addresses import split
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.clock import wall_time
@@ -108,6 +111,8 @@ class PeerLink:
     dialing: bool = False
     failures: int = 0
     retry_at: float = 0.0
+    silence: SilenceDetector = attrs.field(factory=SilenceDetector)
+    is_watched: bool = False
 
     @property
     def is_idle(self) -> bool:
@@ -276,9 +281,15 @@ class TlsEndpoint:
         if link is None:
             return False
         if link.connection is not None:
-            if kind.is_for_managers and link.connection not in self._managers:
+            is_manager = link.connection in self._managers
+            if kind.is_for_managers and not is_manager:
                 return False
             now = link.connection.last_message_at = trio.current_time()
+            if is_manager and now < link.silence.waiting_since:
+                link.silence.on_sent(now, message)
+                if not link.is_watched and self._nursery is not None:
+                    link.is_watched = True
+                    self._nursery.start_soon(self._watch, link, self._nursery)
             return link.connection.put_bytes(lane, data, now) or lane < wire.Lane.COMMON
         if not link.dialing:
             is_backing_off = link.failures and trio.current_time() < link.retry_at
@@ -358,14 +369,36 @@ class TlsEndpoint:
             for key in [key for key, link in links.items() if link.is_idle]:
                 del links[key]
 
-    async def _dial(self, link: PeerLink) -> None:
-        """Connect a link. If this fails, its queued messages are lost."""
+    async def _watch(self, link: PeerLink, nursery: trio.Nursery) -> None:
+        """Act on the silence of a manager, for as long as a message to it is unanswered."""
+        while link.connection is not None and link.silence.waiting_since != inf:
+            remedy = link.silence.poll(now := trio.current_time())
+            if remedy is Remedy.PROBE:
+                link.failures = 0  # those of an earlier silence, which this connection outlasted
+                link.connection.probe()
+            elif remedy is Remedy.RECONNECT and not link.dialing and now >= link.retry_at:
+                link.dialing = True
+                nursery.start_soon(self._dial, link, True)
+            await trio.sleep(CHECK_EVERY_S)
+        link.is_watched = False
+
+    async def _dial(self, link: PeerLink, is_tentative: bool = False) -> None:
+        """Connect a link. If this fails, its queued messages are lost. A tentative connection is
+        closed again if the link's silence has ended meanwhile."""
         try:
-            connection = await self._connect(link.addr, link.node_id or None)
+            connection = await self._connect(
+                link.addr, link.node_id or None, greet=not is_tentative
+            )
         except CONNECT_ERRORS as problem:
             self._dial_failed(link, problem)
             return
         link.dialing = False
+        if is_tentative:
+            link.silence.on_reconnected(trio.current_time())
+            if link.connection is not None and not link.silence.is_suspect:
+                connection.close()
+                return
+            connection.put(Hello(self.addr, self.identity.node_id))
         connection.addr = link.addr
         await self._run_connection(self._adopt(connection, link), connection)
 
@@ -389,7 +422,7 @@ class TlsEndpoint:
             return None
 
     async def _connect(
-        self, addr: str, node_id: str | None, *, for_traffic: bool = False
+        self, addr: str, node_id: str | None, *, for_traffic: bool = False, greet: bool = True
     ) -> PeerConnection:
         """Connect to the member ``node_id``, or to any for None. Raises ``CONNECT_ERRORS``."""
         address = split(addr)
@@ -400,7 +433,8 @@ class TlsEndpoint:
             connection = PeerConnection(Channel(tcp, context), dialed=True)
             connection.root_pem = self.credentials.root_pem
             try:
-                await connection.handshake(Hello(self.addr, self.identity.node_id), now=wall_time())
+                hello = Hello(self.addr, self.identity.node_id) if greet else None
+                await connection.handshake(hello, now=wall_time())
                 self._check_peer(connection)
                 assert connection.identity is not None
                 if node_id not in (None, connection.identity.node_id):
@@ -460,17 +494,24 @@ class TlsEndpoint:
         node_link.connection = connection
         node_link.queue = SendQueue()
         connection.wake()
+        was_silent = node_link.silence.is_suspect
+        connection.silence = node_link.silence
+        connection.silence.on_received()
+        if was_silent and previous is not None and previous.addr:  # its last messages are lost
+            self._on_broken(SessionBroken(previous.addr, node_id=node_id))
         return node_link
 
     def _replaces(self, connection: PeerConnection, previous: PeerConnection) -> bool:
         """Return whether a connection replaces the current connection to the same peer.
 
         If both sides opened a connection at the same time, the connection from the node with the
-        smaller id is kept. If the same side opened both, the newer connection is kept.
+        smaller id is kept. Otherwise the newer connection is kept.
         """
         assert connection.identity is not None
         if connection.dialed is previous.dialed or previous.retired:
             return True
+        if connection.opened_at - previous.established_at > PROBE_AFTER_S:
+            return True  # one side has given up the previous connection
         if connection.leaf != previous.leaf:
             return True  # the peer's role may have changed: the new certificate counts
         if connection.hello.addr != previous.hello.addr:
@@ -600,7 +641,7 @@ class TlsEndpoint:
         peer = connection.identity
         try:
             kind, content = wire.open_envelope(data)
-            if kind.cls is Ping:
+            if kind.cls is Ping or kind.cls is RootResponse:  # the latter answers a probe
                 return
             connection.last_message_at = connection.last_received_at
             if not self._may_send(connection, kind, content):

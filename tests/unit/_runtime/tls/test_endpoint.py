@@ -29,6 +29,8 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(endpoint, "CONNECT_S", 600.0)
     monkeypatch.setattr(connection, "HANDSHAKE_S", 600.0)
     monkeypatch.setattr(connection, "SILENT_S", 600.0)
+    monkeypatch.setattr(endpoint, "PROBE_AFTER_S", 600.0)
+    monkeypatch.setattr(endpoint, "CHECK_EVERY_S", 600.0)
 
 
 async def test_a_message_and_its_answer_take_one_connection() -> None:

@@ -1,0 +1,39 @@
+"""A swarm and its clients carry on when a gateway forgets all their connections.
+
+The simulations measure how long that takes. Here, only the replacement can end the silence.
+"""
+
+from contextlib import AsyncExitStack
+from functools import partial
+
+import pytest
+import trio
+
+from pyswarm._api.control import failover
+from pyswarm._runtime.tls import connection
+from support.gateway import gateway_to
+from support.replicas import connect, replicas, until_voters
+from support.swarms import WAIT_S
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_writes_continue_under_the_same_lease(tmp_path, monkeypatch, count):
+    monkeypatch.setattr(connection, "SILENT_S", 600.0)
+    monkeypatch.setattr(failover, "DISCONNECT_AFTER_S", 600.0)
+    async with replicas(tmp_path, count) as swarm, AsyncExitStack() as stack:
+        gateways = [await stack.enter_async_context(gateway_to(addr)) for addr in swarm.addrs]
+        peers = [gateway.addr for gateway in gateways]
+        async with trio.open_nursery() as nursery:
+            for number, addr in enumerate(peers):
+                nursery.start_soon(partial(swarm.start, number, peers=peers, advertise_addr=addr))
+        await until_voters(swarm.running[0], count)
+        async with connect(*peers) as client, client.lock("deploy", ttl=WAIT_S) as lease:
+            for gateway in gateways:
+                gateway.forget()
+            with trio.fail_after(WAIT_S):
+                for number, cluster in enumerate([lease.cluster, *swarm.running.values()]):
+                    await cluster.configs.create(f"after-{number}", "x")
+            assert len(await client.configs.list()) == count + 1
+        await swarm.stop(*range(count))

@@ -1,0 +1,60 @@
+"""A TCP proxy on loopback that can fail like a NAT gateway."""
+
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+import trio
+
+from pyswarm._io.ioutil.addresses import split
+
+
+class Gateway:
+    def __init__(self, target):
+        self.addr, self.target = "", split(target)
+        self.connections = 0
+        self.open_connections = 0
+        self._forgotten = {"in": 0, "out": 0}
+        self._held = {}
+
+    def forget(self, *directions):
+        """Drop the data of the open connections from now on, by default "in" and "out"."""
+        self._forgotten |= dict.fromkeys(directions or self._forgotten, self.connections)
+
+    def hold(self, number):
+        """Delay the data of a connection, counted from 1, until the returned event is set."""
+        self._held[number] = trio.Event()
+        return self._held[number]
+
+    async def serve(self, outer):
+        async def copy(source, sink, direction):
+            with suppress(trio.BrokenResourceError):
+                async for data in source:
+                    if number in self._held:
+                        await self._held[number].wait()
+                    if number > self._forgotten[direction]:
+                        await sink.send_all(data)
+            if number > self._forgotten[direction]:
+                nursery.cancel_scope.cancel()
+
+        try:
+            inner = await trio.open_tcp_stream(self.target.host, self.target.port)
+        except OSError:
+            return
+        number = self.connections = self.connections + 1
+        self.open_connections += 1
+        async with inner, trio.open_nursery() as nursery:
+            nursery.start_soon(copy, outer, inner, "in")
+            nursery.start_soon(copy, inner, outer, "out")
+        self.open_connections -= 1
+
+
+@asynccontextmanager
+async def gateway_to(target):
+    gateway = Gateway(target)
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(
+            partial(trio.serve_tcp, gateway.serve, 0, host="127.0.0.1")
+        )
+        gateway.addr = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+        yield gateway
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,84 @@
+"""Endpoints replace a connection that a gateway has forgotten, and keep one that is only slow."""
+
+import pytest
+import trio
+
+from pyswarm._core.node import silence
+from pyswarm._runtime.tls import connection, endpoint
+from pyswarm.model import Role
+from pyswarm.model.session import SessionRefused
+from support.gateway import gateway_to
+from support.swarms import until
+from support.tls_peers import Peer, peers
+
+
+@pytest.fixture(autouse=True)
+def short_probes_and_no_other_timeouts(monkeypatch):
+    for module in (silence, connection, endpoint):
+        monkeypatch.setattr(module, "PROBE_AFTER_S", 0.02)
+    monkeypatch.setattr(endpoint, "CHECK_EVERY_S", 0.01)
+    monkeypatch.setattr(endpoint, "CONNECT_S", 600.0)
+    for name in ("HANDSHAKE_S", "SILENT_S", "KEEPALIVE_S"):
+        monkeypatch.setattr(connection, name, 600.0)
+
+
+def note(text):
+    return SessionRefused("session", "code", text)
+
+
+async def deliver(sender, addr, recipient, text):
+    assert sender.door.send(addr, note(text), recipient.node_id)
+    await until(lambda: note(text) in recipient.messages)
+
+
+@pytest.mark.parametrize("directions", [("in", "out"), ("in",), ("out",)], ids="+".join)
+@pytest.mark.parametrize("role", Role)
+async def test_the_side_that_connected_replaces_a_silent_connection(role, directions):
+    async with peers(Peer("a", role), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        gateway.forget(*directions)
+        a.door.send(gateway.addr, note("unanswered"), "b")
+        await until(lambda: bool(a.broken))  # so that the node repeats what was lost
+        assert a.broken[0] == gateway.addr and not a.problems[0].refused
+        await deliver(a, gateway.addr, b, "again")
+        await deliver(b, a.door.addr, a, "answer")
+        assert a.messages == [note("answer")]
+
+
+@pytest.mark.parametrize("ids", ["ab", "ba"])
+async def test_the_side_that_accepted_replaces_it_whichever_id_is_smaller(ids):
+    async with peers(*map(Peer, ids)) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        gateway.forget()
+        b.say(a, note("unanswered"))
+        await until(lambda: bool(b.broken))
+        await deliver(b, a.door.addr, a, "again")
+        await deliver(a, gateway.addr, b, "answer")
+
+
+async def test_a_peer_that_was_only_busy_keeps_its_connection():
+    async with peers(Peer("a"), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        connections = [*a.door._members, *b.door._members]
+        first, second = gateway.hold(1), gateway.hold(2)
+        a.door.send(gateway.addr, note("late"), "b")
+        await until(lambda: gateway.connections == 2)
+        await trio.sleep(0.1)  # no third one is opened
+        first.set()
+        await until(lambda: not a.door._by_node["b"].is_watched)
+        second.set()
+        await until(lambda: gateway.open_connections == 1)
+        assert [*a.door._members, *b.door._members] == connections
+        assert (gateway.connections, a.broken, b.broken) == (2, [], [])
+        assert (a.messages, b.messages) == ([], [note("first"), note("late")])
+
+
+async def test_the_recipient_of_a_transfer_answers_without_a_probe(monkeypatch):
+    monkeypatch.setattr(connection.PeerConnection, "probe", lambda _: None)  # it is queued behind
+    async with peers(Peer("a"), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        gateway.hold(2)
+        await trio.sleep(0.02)
+        await deliver(a, gateway.addr, b, "x" * 50_000)
+        await until(lambda: not a.door._by_node["b"].is_watched)
+        assert a.broken == []
