@@ -84,6 +84,9 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return await cluster.join_token(argument)
         case "create":
             return (await cluster.services.create(argument, image="reader")).id
+        case "drive":
+            cluster.secrets.register_driver("vault", lambda request: "driven")
+            return (await cluster.secrets.create(argument, driver="vault")).id
         case "services":
             return sorted(service.name for service in await cluster.services.list())
         case "nodes":
