@@ -1,0 +1,35 @@
+"""Internal: calls between event loops and threads.
+
+A node runs in a trio loop. Its callers may be tasks of that loop, tasks of another trio or asyncio
+loop, or plain threads. A :class:`Loop` is a handle on an event loop that all of them can use: the
+coroutine runs in that loop while the caller waits, and cancelling the caller cancels it. The same
+mechanism runs an application's callbacks in the application's own loop (:mod:`..user_calls`).
+
+- ``inbox``: how a thread reaches a loop. ``handles``: how a task of another loop does.
+- ``background``: the trio loops that pyswarm starts for asyncio and for blocking code.
+- ``asyncio_tasks``: how calls start and stop in an asyncio loop.
+- ``interrupters``: how a failed block cancels its body.
+"""
+
+from pyswarm._io.ioutil.calls import STOPPED as STOPPED
+from pyswarm._io.ioutil.loops.asyncio_tasks import (
+    SHUTDOWN_S as SHUTDOWN_S,
+    TaskCancelled as TaskCancelled,
+)
+from pyswarm._io.ioutil.loops.background import (
+    BackgroundLoop as BackgroundLoop,
+    LoopThread as LoopThread,
+    is_unattended as is_unattended,
+    run_under_trio as run_under_trio,
+    user_loop as user_loop,
+)
+from pyswarm._io.ioutil.loops.handles import (
+    AsyncioLoop as AsyncioLoop,
+    Loop as Loop,
+    TrioHost as TrioHost,
+    TrioLoop as TrioLoop,
+    current_loop as current_loop,
+    trio_loop as trio_loop,
+)
+from pyswarm._io.ioutil.loops.inbox import ASK_TIMEOUT_S as ASK_TIMEOUT_S
+from pyswarm._io.ioutil.loops.interrupters import Interrupter as Interrupter

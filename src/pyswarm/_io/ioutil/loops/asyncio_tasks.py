@@ -1,0 +1,140 @@
+"""Runs calls as tasks of the application's asyncio loop, and stops those tasks.
+
+Unlike trio, asyncio delivers each cancellation once, and a second one interrupts the clean-up. The
+application can also cancel our tasks, as ``asyncio.run`` does when it shuts down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from functools import partial
+from typing import Any
+
+from pyswarm._io.ioutil.calls import Call
+from pyswarm.errors import Cancelled
+
+SHUTDOWN_S = 10.0
+"""How long an application has to leave its blocks after it has cancelled a callback's task."""
+
+AFTER_SWEEP_S = 30.0
+"""How long our own cancellation waits after a program has cancelled all tasks. It is not dropped,
+because a task that has swallowed the first one would keep the program from ending."""
+
+FORCED_CANCEL_ROUNDS = 4
+"""The first forced cancellation is repeated in this many consecutive rounds of an asyncio loop."""
+
+FORCED_CANCEL_ROUNDS_MAX = 1024 if sys.version_info < (3, 12) else FORCED_CANCEL_ROUNDS
+"""Each further one lasts twice as long, up to this. In Python 3.11, ``wait_for`` drops a
+cancellation unless its argument really waits, which a consumer may do only once for each batch."""
+
+
+class TaskCancelled(Cancelled):
+    """Other code has cancelled the asyncio task that ran a call."""
+
+
+class AsyncioTasks:
+    """The tasks that run calls in one asyncio loop. Use it only in that loop's thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
+        self._sentinel: asyncio.Task[object] | None = None  # waits beside them; see `_stop_once`
+
+    def start(self, call: Call) -> None:
+        """Run ``call`` in a new task."""
+        if self._sentinel is None or self._sentinel.cancelling():
+            self._sentinel = self._loop.create_task(asyncio.Event().wait(), context=Context())
+        task = self._loop.create_task(self._serve(call), context=call.context)
+        self._tasks.add(task)
+        task.add_done_callback(partial(self._finish, call), context=call.context)
+        call.abort = _stop_once(task, self._sentinel)
+
+    async def _serve(self, call: Call) -> None:
+        try:
+            call.value = await call.function(*call.args)
+        except BaseException as error:
+            call.error = error
+            if isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
+                raise  # Ctrl-C stops the loop, whichever task it interrupts
+
+    def _finish(self, call: Call, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        del task.cancel
+        if not self._tasks and self._sentinel is not None:
+            self._sentinel.cancel()
+        if task.cancelled():
+            error: Cancelled = TaskCancelled("the application's event loop cancelled the call")
+            if not task.cancelling():
+                error = Cancelled(
+                    "the function raised CancelledError, although nobody had cancelled it",
+                    hint="it may have awaited a task of its own that was cancelled",
+                )
+            error.__cause__, call.error = call.error, error
+        else:
+            task.exception()  # the caller gets it, so asyncio need not report it
+        call.finish()
+
+    def resume_for(self, function: Callable[[], Awaitable[object]]) -> None:
+        """See :meth:`Loop.resume_for`."""
+        loop = self._loop
+        if not self._tasks or loop.is_running() or loop.is_closed():
+            return
+        # The application's other tasks would continue too. A script that Ctrl-C has interrupted
+        # must not, whereas a notebook has not asked for its kernel's loop to stop.
+        others = asyncio.all_tasks(loop) - self._tasks - {self._sentinel}
+        if others and "ipykernel" not in sys.modules:
+            return
+        task = asyncio.ensure_future(function(), loop=loop)
+        task.add_done_callback(lambda _: loop.stop())
+        while not task.done():  # the application may have left further requests to stop
+            loop.run_forever()
+        task.result()
+
+
+def _stop_once(task: asyncio.Task[None], sentinel: asyncio.Task[Any]) -> Callable[[], bool]:
+    """Return a function that cancels ``task``, which is one of our own, unless it has been told to
+    stop already. A second cancellation would interrupt its clean-up.
+
+    A program that shuts down cancels all tasks, before or after we do. Only such a sweep cancels
+    ``sentinel``, which tells it apart from the task's own timeouts. The sweep of ``asyncio.run``
+    may also come second, so this replaces ``task.cancel`` to recognize it: it is the only caller
+    while the loop is not running. A repeated Ctrl-C still cancels the task.
+    """
+    cancel, is_stopping = task.cancel, False
+
+    def stop() -> bool:
+        nonlocal is_stopping
+        was_stopping, is_stopping = is_stopping, True
+        if was_stopping or task.done():
+            return not task.done()
+        if sentinel.cancelled() and task.cancelling():
+            task.get_loop().call_later(AFTER_SWEEP_S, cancel)
+            return True
+        return cancel()
+
+    def cancel_or_stop(msg: object = None) -> bool:
+        is_forced = is_stopping and isinstance(sys.exception(), KeyboardInterrupt)
+        return cancel(msg) if is_forced or task.get_loop().is_running() else stop()
+
+    task.cancel = cancel_or_stop  # type: ignore[method-assign]
+    return stop
+
+
+def repeating_canceller(task: asyncio.Task[Any]) -> Callable[[], None]:
+    """Return a function that cancels ``task`` in several consecutive rounds of its loop."""
+    rounds = FORCED_CANCEL_ROUNDS
+
+    def cancel() -> None:
+        nonlocal rounds
+        _cancel_repeatedly(task, rounds)
+        rounds = min(2 * rounds, FORCED_CANCEL_ROUNDS_MAX)
+
+    return cancel
+
+
+def _cancel_repeatedly(task: asyncio.Task[Any], rounds: int) -> None:
+    if task.cancel() and rounds > 1:
+        task.get_loop().call_soon(_cancel_repeatedly, task, rounds - 1)
