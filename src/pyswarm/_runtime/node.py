@@ -91,6 +91,7 @@ from pyswarm._runtime.disk_lock import KeyWrapper
 from pyswarm._runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm._runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm._runtime.node_disk import Disk
+from pyswarm._runtime.plugin_faults import PluginFaults
 from pyswarm._runtime.request_ids import current_call, history_lost_error
 from pyswarm._runtime.revocations import Revocations
 from pyswarm._runtime.secret_drivers import SecretDrivers
@@ -156,6 +157,7 @@ class RunningNode:
         )
         self.halted: Halted | None = None
         self.lag_s: float = 0.0
+        self.plugin_faults: PluginFaults = PluginFaults(clock.monotonic)
         self.peer_problem: str = ""
         """The description of a second swarm behind this replica's name, or ""."""
         self.rejoin_progress: Callable[[], str] | None = None

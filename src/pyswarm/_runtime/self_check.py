@@ -59,6 +59,7 @@ class SelfCheck:
             for (code, message), since in self._since.items()
             if now - since >= (differs_s if code == BACKUP_DIFFERS else REPORT_AFTER_S)
         ]
+        lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
         outage = self._executor.outage if self._executor is not None else ""
         return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})
 
