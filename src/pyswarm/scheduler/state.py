@@ -96,8 +96,7 @@ class ClusterState:
         self.altered: ChangeLog = ChangeLog()
         self.fewer_tasks: dict[str, list[int]] = {}
         """For each service, the nodes that lost tasks of that service since the last decision.
-        Tasks that a limit of replicas per node kept off these nodes may now fit. A gang that has
-        lost a waiting task is listed too."""
+        Tasks that a limit of replicas per node kept off these nodes may now fit."""
         self.policies: dict[str, Policy] = {}  # only of the services that have any
         self.lowest_priority: int = 0
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
@@ -714,7 +713,10 @@ class ClusterState:
         if (group := self.waiting.get(task_id)) is not None:
             self._leave_group(task_id)
             if group.policy.is_gang:  # its other waiting tasks may fit without this one
-                self.fewer_tasks.setdefault(group.service_id, [])
+                for other in [group] if group.tasks else self.groups.values():
+                    if other.service_id == group.service_id:
+                        self.make_due(other)
+                        break  # a gang is served as a whole
         task = self.preassigned.pop(task_id, None)
         if task is not None:
             self.preassigned_due.pop(task_id, None)
