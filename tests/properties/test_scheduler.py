@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import importlib
-import importlib.util
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -27,16 +25,9 @@ from pyswarm.model.specs import (
 )
 from pyswarm.model.states import Availability, NodeState, PublishMode, Role, TaskState
 from pyswarm.scheduler import BinPack, Decision, Scheduler, parse_plan, plan, planfile
+from support.scheduler_reference import Reference
 
 pytestmark = pytest.mark.long
-
-_source = importlib.util.spec_from_file_location(
-    "scheduler_reference", Path(__file__).with_name("scheduler_reference.py")
-)
-assert _source is not None and _source.loader is not None
-_module = importlib.util.module_from_spec(_source)
-_source.loader.exec_module(_module)
-Reference: Any = _module.Reference
 
 placement_module = importlib.import_module("pyswarm.scheduler.placement")
 rankings_module = importlib.import_module("pyswarm.scheduler.rankings")

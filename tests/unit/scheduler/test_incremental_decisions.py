@@ -1,0 +1,211 @@
+"""A scheduler that follows changes decides like one that computes everything from the start."""
+
+import random
+
+import pytest
+
+from pyswarm.model import TaskState
+from pyswarm.scheduler import STRATEGIES, changelog, placement, pools, rankings, strategy, tree
+from support.scheduler_harness import SchedulerHarness, is_live, is_on_node
+from support.scheduler_reference import Reference
+
+ZONES, RACKS = "spread=node.labels.zone", "spread=node.labels.rack"
+NEEDS = [
+    {"reserve_memory": "2g"},
+    {"generic": {"gpu": 1}},
+    {"ports": ["80:80@host"]},
+    {"max_replicas_per_node": 1},
+    {"preferences": [ZONES]},
+    {"preferences": [ZONES, RACKS]},
+    {"constraints": ["node.labels.zone==a"]},
+    {"constraints": ["node.hostname==n1"]},
+    {"constraints": ["node.id!=n0"]},
+]
+NEIGHBOURS = [{"constraints": ["services==s0"]}, {"constraints": ["services!=s1"]}]
+POLICIES = [
+    {"priority": 1},
+    {"priority": 2},
+    {"priority": -1},
+    {"gang": True},
+    {"max_replicas_per": {"zone": 1}},
+    {"affinities": {"node.labels.zone==b": 1}},
+]
+
+
+class History(SchedulerHarness):
+    """Random changes. Each service has two of the ``features``."""
+
+    cpus = (0, 1, 1, 2, 3)
+
+    def __init__(self, seed, features, **options):
+        super().__init__(**options)
+        self.rng, self.features, self.keys = random.Random(seed), features, {}
+
+    def play(self, changes, steps=25):
+        with self.batch():
+            for number in range(4):
+                self.change_node(f"n{number}")
+            self.create()
+        for _ in range(steps):
+            with self.batch():
+                for change in self.rng.choices(changes.split(), k=self.rng.choice([1, 1, 2])):
+                    getattr(self, change)()
+
+    def some(self, condition):
+        ids = [id for id, task in self.tasks.items() if condition(task)]
+        return self.rng.sample(ids, min(len(ids), 1))
+
+    def change_node(self, name=None):
+        choice = self.rng.choice
+        self.node(
+            name or f"n{self.rng.randrange(5)}",
+            cpus=choice([3, 4, 4]),
+            memory="4g",
+            generic={"gpu": 2},
+            labels={"zone": choice("ab"), "rack": choice("xy")},
+            availability=choice(["active"] * 5 + ["pause"]),
+        )
+
+    def lose_node(self):
+        if len(self.nodes) > 2:
+            self.remove_node(self.rng.choice(list(self.nodes)))
+
+    def create(self, **keys):
+        rng, name = self.rng, f"s{len(self.services)}"
+        first, second = rng.sample(self.features, 2)
+        self.keys[name] = {"replicas": rng.randint(1, 3), **first, **second, **keys}
+        self.add(name, rng.choice(self.cpus), **self.keys[name])
+
+    def submit(self):
+        self.create(mode="replicated-job")
+
+    def scale(self):
+        for name in self.rng.choices(list(self.services), k=2):
+            self.task(name)
+
+    def pin(self):
+        name = f"s{len(self.services)}"
+        self.keys[name] = {}
+        self.service(name, 1)
+        self.task(name, slot=0, node_id=self.rng.choice(list(self.nodes)))
+
+    def shut_down(self):
+        for id in self.some(is_on_node):
+            self.stop(id)
+
+    def finish(self):
+        is_ending = self.some(lambda t: is_on_node(t) and t.desired_state > TaskState.RUNNING)
+        self.end(*is_ending or self.some(is_on_node))
+
+    def delete(self):
+        for id in self.some(lambda task: True):
+            self.remove(id)
+
+    def fail(self):
+        for id in self.some(lambda task: is_on_node(task) and task.slot):
+            for _ in range(5):
+                task = self.tasks[id]
+                self.task(
+                    task.service_id,
+                    node_id=task.node_id,
+                    state=TaskState.FAILED,
+                    status_at=self.now,
+                )
+            self.task(task.service_id)
+
+    def wait(self):
+        self.now += 200
+
+    def resize(self):
+        for id in self.some(lambda t: is_on_node(t) and is_live(t) and t.node_id in self.nodes):
+            name = self.tasks[id].service_id
+            self.service(name, self.rng.choice(self.cpus), **self.keys[name])
+            self.update(id)
+
+
+class ReferenceHistory(History):
+    """All tasks are equally old, because the reference has no backfill for whole services."""
+
+    cpus = (0, 0, 0, 0.5, 2)
+
+    def task(self, name, **fields):
+        super().task(name, created_at=1.0, **fields)
+
+    def expected(self):
+        reference, waiting = Reference(), None
+        reference.nodes, reference.tasks = self.nodes, dict(self.tasks)
+        while waiting != (waiting := reference.waiting()):
+            reference.schedule(self.now)
+        return reference.tasks
+
+
+class Uncached:
+    """A built-in strategy as a custom one, for which the scheduler scores every node."""
+
+    def __init__(self, name):
+        self.name, self.score = name, STRATEGIES[name].score
+
+
+class ScanHistory(History):
+    cpus = (0, 0.5, 1)
+
+    def expected(self):
+        return self.settle(self.rebuilt(strategy=Uncached(self.options["strategy"])))
+
+
+@pytest.fixture(params=["ordinary caches", "tiny caches"])
+def seed(request, number, monkeypatch):
+    """With tiny limits, every cache is trimmed and filled again."""
+    if request.param == "tiny caches":
+        monkeypatch.setattr(changelog, "ENTRIES_MIN", -4)
+        for module, limits in [
+            (rankings, "POOL_ENTRIES_MIN POOLS_WANTED SHAPES_MAX NODES_PER_CLASS_MIN"),
+            (placement, "SKIPPED_MAX ANSWERS_MAX"),
+            *((module, "SLACK") for module in (pools, strategy, tree)),
+        ]:
+            for name in limits.split():
+                monkeypatch.setattr(module, name, 0)
+    return f"{number} {request.param}"
+
+
+CHANGES = "create create scale scale change_node lose_node shut_down finish finish delete"
+
+
+def seeds(count):
+    return pytest.mark.parametrize("number", range(count))
+
+
+@seeds(8)
+def test_placements_and_reasons_are_those_of_the_reference(seed):
+    ReferenceHistory(seed, NEEDS + NEIGHBOURS + [{}] * 6).play(f"{CHANGES} pin fail wait", 16)
+
+
+@seeds(3)
+@pytest.mark.parametrize("name", STRATEGIES)
+def test_rankings_choose_the_node_that_a_scan_would(seed, name):
+    features = [*NEEDS, {"max_replicas_per": {"zone": 3}}, *[{}] * 4]
+    ScanHistory(seed, features, strategy=name).play(f"{CHANGES} fail wait")
+
+
+@seeds(6)
+def test_ended_jobs_wake_every_task_that_they_help(seed):
+    features = [{"gang": True}, {"max_replicas_per_node": 1}, *[{}] * 9]
+    History(seed, features).play("submit submit create finish finish finish finish")
+
+
+@seeds(10)
+def test_updates_and_policies_wake_every_task_that_they_help(seed):
+    History(seed, NEEDS + POLICIES * 2).play(f"{CHANGES} submit pin resize resize finish")
+
+
+@seeds(2)
+@pytest.mark.parametrize(
+    "custom",
+    [
+        lambda node, group: node.labels["rack"] == "x" or group.service_name < "s2",
+        lambda node, group: node.active_tasks < 2,
+    ],
+    ids=["labels", "load"],
+)
+def test_a_custom_filter_is_asked_again_when_its_answer_may_differ(seed, custom):
+    History(seed, NEEDS, filters=[custom]).play(f"{CHANGES} pin")

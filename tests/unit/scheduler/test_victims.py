@@ -1,0 +1,176 @@
+"""Which tasks are preempted."""
+
+import pytest
+
+from pyswarm.model.states import TaskOrigin
+from support.scheduler_harness import SchedulerHarness
+
+
+def zone(name, cpus=1):
+    return {"cpus": cpus, "labels": {"zone": name}}
+
+
+@pytest.mark.parametrize(
+    ("spared", "victim"),
+    [
+        ({"priority": 1}, {}),
+        ({}, {"priority": -1}),
+        ({"reserve_memory": "2g"}, {"reserve_memory": "1g"}),
+        ({"generic": {"gpu": 1}}, {"reserve_memory": "1g"}),
+        ({"max_unavailable": 0}, {"priority": 1}),
+        ({"priority": 1}, {"max_unavailable": 1}),
+    ],
+)
+@pytest.mark.parametrize("nodes", [{"a": 1, "b": 1}, {"a": 2}], ids=["two nodes", "one node"])
+def test_the_cheaper_victim_is_chosen(spared, victim, nodes):
+    swarm = SchedulerHarness(**nodes)
+    swarm.add("victim", 1, on=max(nodes), **victim)
+    swarm.add("spared", 1, on="a", **spared)
+    swarm.add("urgent", 1, priority=2)
+    assert swarm.evicted == ["victim.1"]
+
+
+@pytest.mark.parametrize(("name", "priority"), [("old", -1), ("new", 1)])
+@pytest.mark.parametrize("fields", [{}, {"slot": 0, "node_id": "a"}], ids=["replicated", "global"])
+def test_a_change_of_priority_applies_to_existing_tasks(name, priority, fields):
+    swarm = SchedulerHarness(a=1)
+    swarm.add("old", 1)
+    swarm.service("new", 1)
+    swarm.task("new", **fields)
+    swarm.service(name, 1, priority=priority)
+    assert (swarm.evicted, swarm.where("new")) == (["old.1"], "(a)")
+
+
+@pytest.mark.parametrize(("mode", "evicted"), [("replicated", []), ("replicated-job", ["old.1"])])
+def test_slot_0_is_preempted_only_in_a_replicated_job(mode, evicted):
+    swarm = SchedulerHarness(a=1)
+    swarm.service("old", 1, mode=mode)
+    swarm.task("old", slot=0)
+    swarm.add("urgent", 1, priority=1)
+    assert swarm.evicted == evicted
+
+
+def test_the_room_of_a_stopping_task_is_used_before_any_victims():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("old", 1, 2)
+    swarm.stop("old.2")
+    swarm.add("urgent", 1, priority=1)
+    assert (swarm.evicted, swarm.where("urgent")) == ([], "(b)")
+
+
+def test_a_larger_successor_prefers_a_node_without_victims_to_its_own():
+    swarm = SchedulerHarness(a=2, b=2)
+    swarm.add("web", 1, on="a", priority=1)
+    swarm.add("low", 1, on="ab")
+    swarm.stop("low.2")
+    swarm.service("web", 2, priority=1)
+    swarm.update("web.1")
+    assert (swarm.evicted, swarm.where("web")) == ([], "(b)")
+
+
+def test_a_larger_successor_preempts_what_its_own_room_lacks():
+    swarm = SchedulerHarness(a=2)
+    swarm.add("web", 1, priority=1)
+    swarm.add("low", 1)
+    swarm.service("web", 2, priority=1)
+    swarm.update("web.1")
+    assert swarm.evicted == ["low.1"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ({}, "(a)(b)"),
+        ({"preferences": ["spread=node.labels.zone"]}, "(a)(d)"),
+        ({"max_replicas_per": {"zone": 1}}, "(a)(d)"),
+        ({"max_replicas_per": {"zone": 1}, "gang": True}, "(a)(d)"),
+        ({"affinities": {"node.labels.zone==y": 1}}, "(d)(a)"),
+    ],
+)
+def test_the_rules_of_a_service_decide_between_equal_victims(keys, expected):
+    swarm = SchedulerHarness(a=zone("x"), b=zone("x"), c=zone("x"), d=zone("y"))
+    swarm.add("low", 1, 4)
+    swarm.add("urgent", 1, 2, priority=1, **keys)
+    assert swarm.where("urgent") == expected
+
+
+@pytest.mark.parametrize(
+    ("strategy", "expected"),
+    [("spread", "(b)"), ("binpack", "(c)"), ("least-fragmentation", "(c)")],
+)
+def test_the_strategy_decides_between_equal_victims(strategy, expected):
+    swarm = SchedulerHarness(strategy, a=2, b=1, c=3)
+    swarm.add("low", 1, on="aabccc")
+    swarm.add("urgent", 1, priority=1)
+    assert swarm.where("urgent") == expected
+
+
+def test_a_task_preempts_to_satisfy_a_custom_filter():
+    swarm = SchedulerHarness(filters=[lambda node, group: not node.tasks], a=1)
+    swarm.add("low")
+    swarm.add("urgent", priority=1)
+    assert swarm.evicted == ["low.1"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_planned"),
+    [
+        ({}, False),
+        ({"origin": TaskOrigin.RESTARTED, "queued_at": 1.0}, False),
+        ({"queued_at": 1.0}, True),
+        ({"replaces": "old"}, True),
+        ({"takes_over": "old"}, True),
+        ({"origin": TaskOrigin.UPDATED}, True),
+        ({"err": "no suitable node"}, True),
+    ],
+)
+def test_only_planned_work_waits_for_a_budget(fields, is_planned):
+    swarm = SchedulerHarness(a=2)
+    swarm.add("db", 1, on="aa", max_unavailable=1)
+    swarm.service("urgent", 2, priority=1)
+    swarm.task("urgent", **fields)
+    assert (swarm.where("db"), swarm.where("urgent")) == (
+        ("aa", "-") if is_planned else ("", "(a)")
+    )
+    assert ("max_unavailable of db" in swarm.tasks["urgent.1"].err) == is_planned
+
+
+@pytest.mark.parametrize("fields", [{}, {"slot": 0, "node_id": "a"}], ids=["replicated", "global"])
+def test_planned_work_preempts_once_the_budget_has_recovered(fields):
+    swarm = SchedulerHarness(a=2, b=1)
+    swarm.add("db", 1, on="ab", max_unavailable=1)
+    swarm.write("db.2", is_on_probation=True)
+    swarm.service("urgent", 2, priority=1)
+    swarm.task("urgent", replaces="old", **fields)
+    assert swarm.evicted == []
+    swarm.write("db.2", is_on_probation=False)
+    assert swarm.evicted == ["db.1"]
+
+
+def test_the_victims_on_all_nodes_draw_on_one_budget():
+    swarm = SchedulerHarness(a=1, b=1, c=1)
+    swarm.add("db", 1, on="ab", max_unavailable=1)
+    swarm.add("web", 1, on="c", priority=1)
+    swarm.add("urgent", 1, 2, priority=2)
+    assert swarm.evicted == ["db.1", "web.1"]
+
+
+@pytest.mark.parametrize(("size", "names_budget"), [(2, True), (3, False)])
+def test_a_gang_waits_for_a_budget_only_if_it_would_fit_beyond_it(size, names_budget):
+    swarm = SchedulerHarness(a=2)
+    swarm.add("db", 1, on="aa", max_unavailable=1)
+    swarm.service("gang", 1, size, priority=1, gang=True)
+    for _ in range(size):
+        swarm.task("gang", replaces="old")
+    assert ("max_unavailable of db" in swarm.tasks["gang.1"].err) == names_budget
+    assert swarm.evicted == []
+
+
+def test_a_preempted_gang_loses_its_kept_room_too():
+    swarm = SchedulerHarness(a=1, b=1, c=1)
+    swarm.add("gang", 1, on="ab", gang=True)
+    swarm.add("web", 1, on="c")
+    swarm.update("gang.2")
+    swarm.update("web.1")
+    swarm.add("urgent", 1, priority=1, constraints=["node.id==a"])
+    assert (swarm.where("gang"), swarm.where("web")) == ("-", "[c]")
