@@ -15,7 +15,7 @@ import trio
 from pyswarm._core.node import WrapKeys
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm._runtime.node_disk import Disk
-from pyswarm.errors import SwarmError
+from pyswarm.errors import ReadFailed, SwarmError
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull
 
@@ -79,7 +79,7 @@ class KeyWrapper:
         key = UnlockKey(effect.unlock_key) if effect.unlock_key else None
         try:
             needs_snapshot = await self._disk.wrap_keys(key, effect.version, effect.keys_version)
-        except DiskFull as error:
+        except (DiskFull, ReadFailed) as error:
             self._observe("keys.failed", "warning", {"error": str(error)})
             return False
         except SwarmError as error:  # a retry would fail too; the next start tries again

@@ -49,6 +49,10 @@ LOG = "log"
 """The name of the marker record that shows that the log has been written to. A member whose log is
 missing has lost its votes, and must not be mistaken for a member that never voted."""
 
+HANG_CHECKS = 4
+"""A write hangs if this many further checks have found it unfinished. Unlike a duration, this count
+does not grow while the process is suspended."""
+
 
 @attrs.frozen
 class RecoveredState:
@@ -95,7 +99,11 @@ class Disk:
         self._format = int(directory.state.load(FORMAT_RECORD) or 1)
         self._final_format = self._format  # needed by the data that no leader can replace
         self._moves: list[_Move] = []  # in the order of the log, until a snapshot covers them
-        self._state_write_failed = False
+        self._state_error: BaseException | None = None
+        self._pending_write: int | None = None
+        self._pending_checks = 0
+        self.problem: str = ""
+        """Why the state could not be written at the last :meth:`check`, or ""."""
         self._held_readies = 0
         self._failed_ready: tuple[int, BaseException] | None = None
         self._is_closed = False
@@ -177,7 +185,7 @@ class Disk:
             is_marking = self._update_mark()
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:
             done(self._failed_ready[1])
-        elif is_marking or self._state_write_failed or self._held_readies:
+        elif is_marking or self._state_error is not None or self._held_readies:
             self._persist_after_state(ready, done)
         else:
             self._submit(ready, done)
@@ -266,7 +274,31 @@ class Disk:
         self.directory.state.save(RECORD, self.directory.state.load(RECORD) or b"", on_saved)
 
     def _on_state_written(self, error: BaseException | None) -> None:
-        self._state_write_failed = error is not None
+        self._state_error = error
+
+    def check(self) -> None:
+        """Update :attr:`problem`, and retry a failed write of the records. Call this regularly."""
+        directory = self.directory
+        if not isinstance(directory, FileDirectory | KeyValueDirectory) or self._is_closed:
+            return
+        earlier, pending = self._pending_write, directory.disk.pending_write
+        is_waiting = pending is not None and pending == earlier
+        self._pending_write = pending
+        self._pending_checks = self._pending_checks + 1 if is_waiting else 0
+        error = directory.error if isinstance(directory, KeyValueDirectory) else self._state_error
+        if self._pending_checks >= HANG_CHECKS:
+            self.problem = f"a write to its {'disk' if self.path else 'storage'} hangs"
+        elif error is None:
+            self.problem = ""
+        elif not self.problem:  # an error that differs in each call would never seem to last
+            self.problem = f"its state cannot be saved: {error}"
+        if error is not None and pending is None:
+            self.save(RECORD, directory.state.load(RECORD))
+
+    @property
+    def format(self) -> int:
+        """The storage format that a release must know to open this disk."""
+        return self._format
 
     def save_snapshot(self, snapshot: Snapshot, keep_old: int, done: Done) -> None:
         """Write a snapshot in advance, separately from the log. It takes effect with the Ready that
@@ -290,8 +322,8 @@ class Disk:
     def save(self, name: str, data: bytes | None) -> None:
         """Store a small record under ``name``, or delete it.
 
-        A failed write is retried with the next change of a record, and before the next write to the
-        log.
+        A failed write is retried by :meth:`check`, with the next change of a record, and before the
+        next write to the log.
         """
         if data is None:
             self.directory.state.delete(name, self._on_state_written)
@@ -369,7 +401,7 @@ async def set_aside(
     await disk.aclose()
     if isinstance(state, str | os.PathLike):
         return str(await trio.to_thread.run_sync(FileDirectory.set_aside, state))
-    return await trio.to_thread.run_sync(set_aside_values, state)
+    return await trio.to_thread.run_sync(set_aside_values, state, disk.format)
 
 
 def open_disk(

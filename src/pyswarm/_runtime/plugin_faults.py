@@ -43,14 +43,14 @@ class PluginFaults:
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
+        self.now = now
         self._failures: dict[tuple[str, str], _Failure] = {}  # the latest is last
         self._reported: dict[str, tuple[str, float]] = {}  # each error, and when it was chosen
 
     def note_failure(self, plugin: str, error: str, subject: str = "") -> bool:
         """Note a failed call, and return whether it is the first in a row. The error is stored and
         shown to operators, so it must not contain a secret."""
-        now, earlier = self._now(), self._failures.pop((plugin, subject), None)
+        now, earlier = self.now(), self._failures.pop((plugin, subject), None)
         self._failures[plugin, subject] = _Failure(error, earlier.first_at if earlier else now, now)
         return earlier is None
 
@@ -61,7 +61,7 @@ class PluginFaults:
 
     def problems(self) -> list[str]:
         """Return a message for each plug-in whose failure lasts. Call this regularly."""
-        now, reported = self._now(), {}
+        now, reported = self.now(), {}
         for (plugin, subject), failure in list(self._failures.items()):
             if now - failure.last_at >= FORGET_AFTER_S:
                 del self._failures[plugin, subject]

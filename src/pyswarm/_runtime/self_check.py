@@ -50,18 +50,37 @@ class SelfCheck:
     def labels(self, now: float) -> dict[str, str]:
         """Return the engine labels that describe the node's faults; an empty mapping if it is
         healthy."""
+        self._check_disk()
         self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
         self._log_wrong_clock(now)
         # A rolling upgrade waits for health after each manager, and has the leader last.
         differs_s = ROLLOUT_S if has_older_leader(self._node.machine.manager) else REPORT_AFTER_S
+        delays = {BACKUP_DIFFERS: differs_s, "disk": REPORT_AFTER_S / 2}  # a hang is noticed late
         lasting = [
             ("backup" if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S else code, message)
             for (code, message), since in self._since.items()
-            if now - since >= (differs_s if code == BACKUP_DIFFERS else REPORT_AFTER_S)
+            if now - since >= delays.get(code, REPORT_AFTER_S)
         ]
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
-        outage = self._executor.outage if self._executor is not None else ""
-        return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})
+        return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)})
+
+    def _check_disk(self) -> None:
+        node, earlier = self._node, self._node.disk.problem
+        if node.halted is not None:
+            return
+        node.disk.check()
+        if (manager := node.machine.manager) is not None and manager.disk_error:
+            return  # the manager logs that itself
+        if node.disk.problem and not earlier:
+            node.observe("disk.failed", "error", {"error": node.disk.problem})
+        elif earlier and not node.disk.problem:
+            node.observe("disk.recovered", "info", {})
+
+    def _outage(self) -> str:
+        try:
+            return self._executor.outage if self._executor is not None else ""
+        except Exception as error:
+            return f"the executor's `outage` raised {type(error).__name__}"
 
     def _log_wrong_clock(self, now: float) -> None:
         """A clock that is far off makes certificates seem invalid, so the node may be unable to
@@ -110,6 +129,8 @@ def _certain_problems(node: RunningNode) -> Iterator[Fault]:
     manager = node.machine.manager
     if manager is not None and manager.disk_error:
         yield "disk", f"its log cannot be written: {manager.disk_error}"
+    elif node.disk.problem:
+        yield "disk", node.disk.problem
     if manager is not None and (refusal := _write_refusal(manager)) is not None:
         yield "superseded", f"{refusal.message}; {refusal.hint}"
     elif node.backup is not None and (progress := node.backup.progress()) and progress.problem:

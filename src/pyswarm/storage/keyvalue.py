@@ -11,17 +11,21 @@
 
 Every value except ``key`` is encrypted with AES-256-GCM, under a key derived from the data key and
 a random salt, and is bound to its name. One thread makes all writes, in the order of submission.
+:mod:`.bounded` keeps each call of the storage small.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
 import msgpack
+import trio
 
 from pyswarm._base.env import system_entropy
+from pyswarm._io.ioutil.loops import run_under_trio
 from pyswarm.errors import (
     DamagedRecords,
     MissingFile,
@@ -37,6 +41,7 @@ from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import MARKED_FORMAT, SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
+from pyswarm.storage.bounded import BoundedStorage, Changes, merge_changes
 from pyswarm.storage.directory import SET_ASIDE, unused_aside_name
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes
@@ -46,17 +51,20 @@ from pyswarm.storage.writer import DiskThread, until_done
 FORMAT = 1
 KEY, STATE, LOG = "key", "state/", "log/"
 HARD_STATE, SNAPSHOT, ENTRY = "log/hard-state", "log/snapshot", "log/entry/"
+MARK = STATE + FORMAT_RECORD
 
 _NONCE = bytes(NONCE_BYTES)  # each derived key encrypts one value, so the nonce may be constant
 
-Changes = dict[str, bytes | None]
+_NEEDS_RESTART = "the outcome is unknown, so the node writes nothing more until it is restarted"
+
+CLOSE_TIMEOUT_S = 20.0  # how long a stopping node waits for its last writes
 
 
 class Storage(Protocol):
     """A durable key-value store for one node: the ``storage`` argument of ``Cluster.init``.
 
     Both methods may block. They are called from worker threads, but never concurrently. Keys are
-    short ASCII strings. Values are encrypted, and the largest is a snapshot of the whole swarm.
+    ASCII strings of up to 128 characters, and values are encrypted.
     """
 
     def load(self) -> Mapping[str, bytes]:
@@ -66,7 +74,9 @@ class Storage(Protocol):
     def write(self, changes: Mapping[str, bytes | None], /) -> None:
         """Set these keys, and delete those whose value is None, whether or not they exist.
 
-        The changes must be atomic, and durable when the call returns. An exception stops the node.
+        The changes must be atomic, and durable when the call returns. One call has at most 128
+        keys and 1 MiB of values. After an exception, a worker repeats the call, and a manager gives
+        up its vote until it is restarted.
         """
         ...
 
@@ -75,18 +85,22 @@ class _EncryptedStorage:
     """Encrypts the values of a :class:`Storage`. This is the disk thread's writer."""
 
     def __init__(self, storage: Storage) -> None:
-        self._storage = storage
+        self.storage: BoundedStorage = _bounded(storage)
         self._data_key = system_entropy(KEY_BYTES)
         self._is_key_stored = False
         self._format = FORMAT
-        self._error: WriteFailed | None = None
+        self._swarm_format = 1  # the value of ``MARK``
+        self._has_log = False
+        self._may_write = True
+        self._unwritten: Changes = {}
+        self.error: WriteFailed | None = None
         self.unlock_key: UnlockKey | None = None
         self.version: int = 0
 
     def load(self, unlock_key: UnlockKey | None) -> dict[str, bytes]:
         """Return all values, decrypted."""
         try:
-            stored = _current_values(self._storage.load())
+            stored = _current_values(self.storage.load())
         except Exception as error:
             raise ReadFailed(f"the storage could not be read: {exception_text(error)}") from error
         if not stored:
@@ -100,6 +114,7 @@ class _EncryptedStorage:
             if (value := _decrypt(self._data_key, name, sealed)) is None:
                 raise _damaged(name)
             values[name] = value
+        self._note_stored(values)
         return values
 
     def _load_key(self, record: bytes, unlock_key: UnlockKey | None) -> None:
@@ -119,29 +134,48 @@ class _EncryptedStorage:
         self._data_key, self._is_key_stored, self._format = data_key, True, format
 
     def write(self, items: list[Any]) -> BaseException | None:
-        """Write several sets of changes in one atomic write. After a failure nothing more is
-        written, since later changes without the failed changes would leave a state that never
-        existed."""
+        """Write several sets of changes in order, each of them atomically.
+
+        A failed write has an unknown outcome, and may even take effect after later ones. That must
+        not undo a vote, an entry or a change of the data key, so nothing more is written then. Only
+        a worker's records are written again, with the next write.
+        """
+        if not self._may_write:
+            return self.error
+        items = [*({name: value} for name, value in self._unwritten.items()), *filter(None, items)]
+        merged: Changes = {name: value for item in items for name, value in item.items()}
+        was_key_stored = self._is_key_stored
+        try:
+            for changes in merge_changes(map(self._encrypt_changes, items)):
+                self.storage.write(changes, self._swarm_format)
+        except BaseException as error:
+            concerns_log = self._has_log or any(name.startswith(LOG) for name in merged)
+            self._may_write = not concerns_log and KEY not in merged
+            self._unwritten, self._is_key_stored = merged, was_key_stored
+            message = f"the storage could not be written: {exception_text(error)}"
+            self.error = WriteFailed(message if self._may_write else f"{message}; {_NEEDS_RESTART}")
+            self.error.__cause__ = error
+        else:
+            self._unwritten, self.error = {}, None
+            self._note_stored(merged)
+        return self.error
+
+    def _note_stored(self, changes: Mapping[str, bytes | None]) -> None:
+        if MARK in changes:
+            self._swarm_format = int(changes[MARK] or 1)
+        if HARD_STATE in changes:
+            self._has_log = changes[HARD_STATE] is not None
+
+    def _encrypt_changes(self, item: Changes) -> Changes:
         changes: Changes = {
             name: None if value is None else _encrypt(self._data_key, name, value)
-            for item in items
             for name, value in item.items()
         }
-        if changes and self._error is None:
-            if (mark := STATE + FORMAT_RECORD) in changes:
-                self._format = FORMAT if changes[mark] is None else MARKED_FORMAT
-                self._is_key_stored = False
-            if not self._is_key_stored:
-                changes[KEY] = self._key_record()
-            try:
-                self._storage.write(changes)
-                self._is_key_stored = True
-            except Exception as error:
-                self._error = WriteFailed(
-                    f"the storage could not be written: {exception_text(error)}"
-                )
-                self._error.__cause__ = error
-        return self._error
+        if MARK in changes:
+            self._format = FORMAT if changes[MARK] is None else MARKED_FORMAT
+        if MARK in changes or not self._is_key_stored:
+            changes[KEY], self._is_key_stored = self._key_record(), True
+        return changes
 
     def _key_record(self) -> bytes:
         wrapper, key = self.unlock_key, self._data_key
@@ -157,6 +191,8 @@ class _EncryptedStorage:
         is_due = self._is_key_stored if is_reset else keys_version > self.version
         if unlock_key == self.unlock_key and not is_due:
             return
+        if (error := self.write([])) is not None:
+            raise error
         values = self.load(self.unlock_key)
         self._data_key, self._is_key_stored = system_entropy(KEY_BYTES), False
         self.unlock_key, self.version = unlock_key, version
@@ -164,18 +200,25 @@ class _EncryptedStorage:
             raise error
 
 
+def _bounded(storage: Storage) -> BoundedStorage:
+    # The methods are looked up for each call, because applications' tests replace them.
+    return BoundedStorage(lambda: storage.load(), lambda changes: storage.write(changes))
+
+
 def _current_values(stored: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: bytes(value) for name, value in stored.items() if not name.startswith(SET_ASIDE)}
+    return {name: value for name, value in stored.items() if not name.startswith(SET_ASIDE)}
 
 
-def set_aside_values(storage: Storage) -> str:
-    """Move a stopped node's keys under a new prefix, and return that. Blocking. Raises
-    ``WriteFailed``."""
+def set_aside_values(storage: Storage, format: int) -> str:
+    """Move a stopped node's keys under a new prefix, and return that. ``format`` is the storage
+    format of its swarm. Blocking. Raises ``WriteFailed``."""
+    bounded = _bounded(storage)
     try:
-        stored = storage.load()
+        stored = bounded.load()
         prefix = unused_aside_name([name.partition("/")[0] for name in stored]) + "/"
         values = _current_values(stored)
-        storage.write(dict.fromkeys(values) | {prefix + name: values[name] for name in values})
+        moved = {prefix + name: value for name, value in values.items()}
+        bounded.write(dict.fromkeys(values) | moved, format)
     except Exception as error:
         raise WriteFailed(f"the storage could not be written: {exception_text(error)}") from error
     return prefix
@@ -208,8 +251,8 @@ class KeyValueDirectory:
     def __init__(self, storage: Storage, unlock_key: UnlockKey | None = None) -> None:
         self._sealed = _EncryptedStorage(storage)
         values = self._sealed.load(unlock_key)
-        self._thread = DiskThread()
-        submit = partial(self._thread.submit, self._sealed)
+        self.disk: DiskThread = DiskThread()
+        submit = partial(self.disk.submit, self._sealed)
         self.state: _State = _State(values, submit)
         self._log = _Log(values, submit)
 
@@ -226,6 +269,11 @@ class KeyValueDirectory:
         self._log.start_empty(done)
 
     @property
+    def error(self) -> WriteFailed | None:
+        """The error of the last write, or None."""
+        return self._sealed.error
+
+    @property
     def unlock_key(self) -> UnlockKey | None:
         """The key that wraps the data key, or None."""
         return self._sealed.unlock_key
@@ -240,12 +288,26 @@ class KeyValueDirectory:
     ) -> bool:
         """Wrap the data key with ``unlock_key``. No old key remains, so the result is False."""
         rewrap = partial(self._sealed.rewrap, unlock_key, version, keys_version)
-        await until_done(partial(self._thread.run, rewrap))
+        await until_done(partial(self.disk.run, rewrap))
         return False
 
     async def aclose(self) -> None:
-        """Finish all queued writes."""
-        await self._thread.aclose()
+        """Finish all queued writes. Raises ``WriteFailed`` if the storage hangs."""
+        await run_under_trio(self._aclose)
+
+    async def _aclose(self) -> None:
+        if self.disk.pending_write is not None and not self.disk.is_closed:
+            with trio.move_on_after(CLOSE_TIMEOUT_S) as waiting, suppress(WriteFailed):
+                waiting.shield = True
+                await self.state.flush()
+            if waiting.cancelled_caught:
+                self._sealed.storage.is_abandoned = True
+                self.disk.abandon()
+                raise WriteFailed(
+                    f"the node has stopped, but a write has hung for {CLOSE_TIMEOUT_S:g} s",
+                    hint="do not start a node on this storage while that call can take effect",
+                )
+        await self.disk.aclose()
 
 
 class _State:

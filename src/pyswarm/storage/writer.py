@@ -182,6 +182,16 @@ class DiskThread:
         """Return whether all submitted items are written and answered."""
         return self._finished == self._submitted and not self._background and not self._completed
 
+    @property
+    def pending_write(self) -> int | None:
+        """The number of the first item that is not written yet, or None."""
+        return self._finished if self._finished != self._submitted else None
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether nothing more may be submitted."""
+        return self._closed
+
     def poll(self) -> None:
         """Deliver the available results, in order. Call this on the event loop."""
         completed = self._completed
@@ -220,6 +230,11 @@ class DiskThread:
                 self._thread = None
             if self._loop_waits is not None:
                 self._loop_waits.close()
+
+    def abandon(self) -> None:
+        """Close without waiting. The thread ends when its queue is empty."""
+        self._closed, self._thread = True, None
+        self._queue.put(None)
 
     async def aclose(self) -> None:
         """Close as :meth:`close` does, without blocking the loop; pending answers are delivered."""
