@@ -1,0 +1,147 @@
+"""Ports, addresses and subnets stay leased while they are used, and then go to whoever waits."""
+
+import pytest
+
+from pyswarm import service_spec
+from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.leases import Leases
+from pyswarm.errors import AddressesExhausted, NotFound, PortInUse
+from pyswarm.model import IPAMConfig, Network, NetworkSpec, TaskState, replace
+from pyswarm.model.specs import IPAMOptions
+from support.reconciler_harness import WHY, ReconcilerHarness
+
+
+def spec(name="web", **keys):
+    return service_spec(name, image="v1", **keys)
+
+
+def ports_of(swarm, id):
+    endpoint = swarm.service(id).endpoint
+    return [port.published_port for port in endpoint.ports] if endpoint else []
+
+
+def subnets(*texts):
+    return IPAMOptions(configs=tuple(map(IPAMConfig, texts)))
+
+
+def obstacle(swarm, id, gone=()):
+    return Allocator(swarm.store, swarm.now).obstacle(swarm.store, swarm.tasks(id)[-1], gone)
+
+
+def used(swarm):
+    """Return the leased addresses by network, on which a new leader must agree."""
+    (running,) = (one for one in swarm._running if isinstance(one, Allocator))
+    assert running.used() == Allocator(swarm.store, swarm.now).used()
+    return running.used()
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({"ports": ["80:80"]}, [[], [81]]),
+        ({"ports": ["80:80"], "networks": ["missing"]}, [[], [81]]),
+        ({"ports": ["80:80/udp", "81:81"]}, [[80], []]),
+        ({}, [[80], [81]]),
+        (None, [[80], [81]]),
+    ],
+)
+def test_a_service_frees_exactly_the_ports_that_it_gives_up(change, expected):
+    swarm = ReconcilerHarness(1)
+    web = swarm.create(spec(ports=["80:80", "81:81"], replicas=0))
+    waiting = [swarm.create(spec(f"s{port}", ports=[f"{port}:1"])) for port in (80, 81)]
+    assert isinstance(obstacle(swarm, waiting[0]), PortInUse)
+    swarm.remove(web) if change is None else swarm.update(web, spec(replicas=0, **change))
+    assert [ports_of(swarm, id) for id in waiting] == expected
+    used(swarm)
+
+
+def test_a_target_that_is_published_twice_keeps_both_of_its_chosen_ports():
+    swarm = ReconcilerHarness(1)
+    web = swarm.create(spec(ports=[80, 80]))
+    swarm.update(web, spec(ports=[81, 80, 80, "30002:82"]))
+    assert ports_of(swarm, web) == [30003, 30000, 30001, 30002]
+    swarm.update(web, spec(ports=[80]))
+    assert ports_of(swarm, swarm.create(spec("other", ports=["30001:1"]))) == [30001]
+
+
+@pytest.mark.parametrize("mode", ["vip", "dnsrr"])
+@pytest.mark.parametrize("driver", ["overlay", "bridge"])
+def test_a_task_waits_for_its_network(mode, driver):
+    swarm = ReconcilerHarness(1, ingress=False)
+    web = swarm.create(spec(networks=["net-late"], endpoint_mode=mode))
+    assert isinstance(obstacle(swarm, web), NotFound)
+    swarm.network("late", driver=driver)
+    assert swarm.live(web, TaskState.ASSIGNED) and obstacle(swarm, web) is None
+
+
+def test_nodes_and_published_services_follow_the_ingress_network():
+    swarm = ReconcilerHarness(2)
+    swarm.turn(lambda tx: tx.delete("network", "ingress", WHY))
+    assert not swarm.store.node("n2").attachments and used(swarm) == {}
+    web = swarm.create(spec(ports=[80]))
+    assert "ingress network is missing" in str(obstacle(swarm, web))
+    swarm.network("new", ingress=True)
+    assert used(swarm) == {"net-new": 4} and obstacle(swarm, web) is None
+    swarm.forget_node("n2")
+    assert used(swarm) == {"net-new": 3}
+
+
+def test_a_network_without_a_subnet_gets_the_next_free_one():
+    swarm = ReconcilerHarness(1, ingress=False, pools=("10.0.0.0/24",))
+    swarm.network("first")
+    swarm.turn(lambda tx: tx.create(Network("late", NetworkSpec("late")), WHY))
+    web = swarm.create(spec(networks=["late"]))
+    assert "no subnet" in str(obstacle(swarm, web))
+    swarm.turn(lambda tx: tx.delete("network", "net-first", WHY))
+    assert swarm.live(web, TaskState.ASSIGNED)[0].networks[0].addresses == ("10.0.0.3/24",)
+
+
+def test_a_network_with_a_custom_driver_gets_only_what_that_grants():
+    swarm = ReconcilerHarness(1, ingress=False)
+    network = swarm.network("custom", ipam=IPAMOptions(driver="corp"))
+    web = swarm.create(spec(networks=[network.id]))
+    assert "corp" in str(obstacle(swarm, web))
+    granted = (IPAMConfig("172.20.0.0/24"),)
+    swarm.turn(lambda tx: tx.update(Leases.rebuild(tx).allocate(tx, network, granted), WHY))
+    assert swarm.tasks(web)[0].networks[0].addresses == ("172.20.0.3/24",)
+
+
+def test_leased_subnets_outlast_a_change_of_the_pools():
+    swarm = ReconcilerHarness(0, ingress=False, pools=("10.0.0.0/24",))
+    swarm.network("first")
+    swarm.turn(lambda tx: tx.update(replace(tx.swarm, default_addr_pools=("10.0.0.0/23",)), WHY))
+    swarm.turn(lambda tx: tx.create(Network("next", NetworkSpec("next")), WHY))
+    assert swarm.store.network("next").ipam[0].subnet == "10.0.1.0/24"
+
+
+@pytest.mark.parametrize("mode", ["vip", "dnsrr"])
+def test_nothing_is_leased_while_one_network_is_full(mode):
+    swarm = ReconcilerHarness(0, ingress=False)
+    swarm.network("large")
+    swarm.network("tiny", ipam=subnets("172.20.0.0/30"))
+    first = swarm.create(spec("first", networks=["net-tiny"], endpoint_mode="dnsrr"))
+    web = swarm.create(spec(networks=["net-large", "net-tiny"], endpoint_mode=mode))
+    assert used(swarm) == {"net-large": 0, "net-tiny": 1}
+    assert isinstance(obstacle(swarm, web), AddressesExhausted)
+    assert (obstacle(swarm, web, swarm.tasks(first)) is None) == (mode == "dnsrr")
+    swarm.remove(first)
+    assert used(swarm) == {"net-large": 1, "net-tiny": 1}
+
+
+def test_a_task_gets_an_address_of_each_family_from_the_first_subnet_with_room_or_none():
+    swarm = ReconcilerHarness(0, ingress=False)
+    swarm.network("net", ipam=subnets("fd00::/126", "172.20.0.0/30", "172.21.0.0/29"))
+    web = swarm.create(spec(networks=["net-net"], endpoint_mode="dnsrr", replicas=3))
+    addresses = [one.addresses for task in swarm.tasks(web) for one in task.networks]
+    assert addresses == [("172.20.0.2/30", "fd00::2/126"), ("172.21.0.2/29", "fd00::3/126")]
+    assert used(swarm) == {"net-net": 4}
+
+
+def test_a_service_has_one_address_on_each_of_its_current_networks():
+    swarm = ReconcilerHarness(0, ingress=False)
+    swarm.network("a", ipam=subnets("172.20.0.0/24", "fd00::/64"))
+    swarm.network("b")
+    web = swarm.create(spec(networks=["net-a", "net-a", "net-b"], replicas=0))
+    assert used(swarm) == {"net-a": 1, "net-b": 1}
+    swarm.update(web, spec(networks=["net-b", "net-b"]))
+    assert used(swarm) == {"net-a": 0, "net-b": 2}
