@@ -41,7 +41,7 @@ class Contention(GroupPlacement):
     ) -> None:
         super().__init__(strategy, filters)
         self._has_freed_room = False  # whether the queue must be served again from its start
-        self._has_stopped_tasks = False  # whether it must be served again once its end is reached
+        self._needs_another_pass = False  # whether it must be served again once its end is reached
         self._has_rewritten = False  # whether a task may be in more than one decision
         # An upper bound for the queue position of any task that has a reservation.
         self._last_reserved: Turn | None = None
@@ -547,7 +547,7 @@ class Contention(GroupPlacement):
             is_running = task.desired_state <= TaskState.COMPLETE and not is_placeholder(task)
             if is_running and self.can_evict(task):
                 self._evict_task(task, reason, decisions)
-            self._has_stopped_tasks = True
+            self._needs_another_pass = True
             self._has_freed_room |= is_placeholder(task)
 
     def _evict_task(self, task: Task, reason: str, decisions: list[Decision]) -> None:

@@ -206,6 +206,7 @@ class GroupPlacement(Rankings):
     def _follow_reads(self) -> bool:
         """Adapt to what the plug-ins have read; return whether the groups were formed again."""
         by_task = self.reads_tasks
+        self._watches_tasks = self._filter_reads.sees_tasks or self._filter_reads.sees_cluster
         watches_load = by_task or self._filter_reads.scope is Scope.LOAD
         if (by_task, watches_load) == (self.by_task, self._watches_load):
             return False

@@ -14,13 +14,15 @@ also keep the exceptions in :data:`PluginErrors`, for a leader to log and for a 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Hashable
+import re
+from collections.abc import Callable, Hashable, Sized
 from enum import IntEnum
 from numbers import Real
 from operator import attrgetter
 from typing import Any, cast
 
 from pyswarm.errors import exception_text
+from pyswarm.model.objects import Task
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler.filters import Filter
 from pyswarm.scheduler.group import TaskGroup
@@ -31,6 +33,11 @@ ERROR_CHARACTERS_MAX = 300
 
 PluginErrors = dict[tuple[str, str, type], Exception]
 """The first exception of each class, by the kind of plug-in, its name and that class."""
+
+
+class MisleadingResult(TypeError):
+    """A plug-in's result can be used, but cannot mean what its author intended. A leader logs this
+    and uses the result, and a placement test fails."""
 
 
 class Scope(IntEnum):
@@ -49,7 +56,8 @@ _OF_SERVICE = {
     *("service_id", "service_name", "service_labels", "shape", "levels", "max_replicas"),
     *("task.service_id", "task.service_name", "task.service_labels", "task.spec"),
 }
-_OF_TASK = {"cluster", "slot", "task.slot", "task.id", "task.name"}
+_OF_LOAD = {"count_on", "policy", "has_limits", "task.spec_version"}
+"""Any attribute of a group that is not listed may differ between tasks or depend on other nodes."""
 
 
 class Reads:
@@ -57,6 +65,8 @@ class Reads:
 
     def __init__(self) -> None:
         self.scope: Scope = Scope.NODE
+        self.sees_tasks: bool = False  # whether they have read a node's task objects
+        self.sees_cluster: bool = False  # whether they may have read any task, node or service
         self.service_parts: dict[str, Callable[[TaskGroup], Hashable]] = {}
 
     def key(self, group: TaskGroup) -> Hashable:
@@ -65,24 +75,26 @@ class Reads:
         return tuple([part(group) for part in self.service_parts.values()])
 
     def node(self, info: NodeInfo) -> NodeInfo:
-        """Return ``info``, behind a proxy if reading it could still widen the scope."""
-        return info if self.scope else cast("NodeInfo", _Proxy(info, self._read_node))
+        """Return ``info``, behind a proxy if reading it could still add to the record."""
+        is_known = self.sees_tasks or self.sees_cluster
+        return info if is_known else cast("NodeInfo", _Proxy(info, self._read_node))
 
     def group(self, group: TaskGroup) -> TaskGroup:
-        """Return ``group``, behind a proxy if reading it could still widen the scope."""
-        is_widest = self.scope is Scope.TASK
-        return group if is_widest else cast("TaskGroup", _Proxy(group, self._read_group))
+        """Return ``group``, behind a proxy if reading it could still add to the record."""
+        return group if self.sees_cluster else cast("TaskGroup", _Proxy(group, self._read_group))
 
     def _read_node(self, name: str, value: object) -> object:
         if name not in _OF_NODE:
             self.scope = max(self.scope, Scope.LOAD)
+            self.sees_tasks |= name == "tasks"
         return value
 
     def _read_group(self, name: str, value: object) -> object:
-        if name == "task":
+        if name == "task" and self.scope is not Scope.TASK:
             return _Proxy(value, lambda part, inner: self._read_group(f"task.{part}", inner))
         if name not in _OF_SERVICE:
-            self.scope = max(self.scope, Scope.TASK if name in _OF_TASK else Scope.LOAD)
+            self.scope = max(self.scope, Scope.LOAD if name in _OF_LOAD else Scope.TASK)
+            self.sees_cluster |= name == "cluster"
         elif name not in self.service_parts:
             self.service_parts[name] = attrgetter(name)
         return value
@@ -128,6 +140,8 @@ class GuardedFilter:
         answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
         if answer is not True and answer is not False:
             _check_answer(answer, "True or False")
+            if mistake := mistake_in_verdict(answer, node):
+                self._keep(mistake)
         return bool(answer)
 
     def explain(self, nodes: int) -> str:
@@ -169,6 +183,8 @@ class GuardedStrategy:
             if not isinstance(part, Real | str):
                 raise TypeError(f"the result contains a {type(part).__name__}, expected numbers")
         if any(isinstance(part, str) for part in score):  # strings cannot be compared with numbers
+            if mistake := mistake_in_score(score):
+                self._errors.setdefault(("strategy", self.name, MisleadingResult), mistake)
             return cast("Score", (1, *((isinstance(part, str), part) for part in score)))
         return (0, *score)
 
@@ -179,6 +195,37 @@ class GuardedStrategy:
         except Exception as error:
             return _failure(f"strategy {self.name}", node, error)
         return ""
+
+
+def mistake_in_verdict(answer: object, node: NodeInfo) -> MisleadingResult | None:
+    """Return an error if a filter's result is true whatever the filter meant. Something that the
+    filter has looked up, such as a label's value or a list of tasks, is a valid result."""
+    if isinstance(answer, str):
+        engine_labels = node.node.description.engine_labels if node.node.description else {}
+        is_misleading = answer not in ("", *node.labels.values(), *engine_labels.values())
+    elif isinstance(answer, tuple | list | dict):
+        parts = answer.values() if isinstance(answer, dict) else answer
+        is_misleading = any(isinstance(part, bool) for part in parts)
+    else:
+        can_be_false = hasattr(type(answer), "__bool__") or isinstance(answer, Sized)
+        is_misleading = not (can_be_false or isinstance(answer, re.Match | Task))
+    if not is_misleading:
+        return None
+    return MisleadingResult(
+        f"the result is a {type(answer).__name__} that is always true, expected True or False; "
+        "to give a reason, implement pyswarm.Filter"
+    )
+
+
+def mistake_in_score(score: tuple[object, ...]) -> MisleadingResult | None:
+    """Return an error if a score is text. Only a tie-breaker, such as a node's name, may be."""
+    for position, part in enumerate(score):
+        if isinstance(part, str) and (not position or re.fullmatch(r"[-+]?\d*\.?\d+", part)):
+            return MisleadingResult(
+                f"the score contains the text {part!r}, expected numbers; convert it with "
+                "float(), because as text '10' sorts before '9'"
+            )
+    return None
 
 
 def _check_answer(answer: object, expected: str) -> None:

@@ -37,6 +37,7 @@ from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, LabelLimi
 from pyswarm.scheduler.group import TaskGroup, Turn
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
+from pyswarm.scheduler.plugins import Scope
 from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
 from pyswarm.scheduler.verdicts import (
@@ -69,7 +70,7 @@ class Scheduler(Contention):
     def is_due(self) -> bool:
         """Whether :meth:`schedule` has decisions to make without any further change."""
         is_unfinished = (
-            self._has_freed_room or self._has_stopped_tasks or self.reservations.must_renew
+            self._has_freed_room or self._needs_another_pass or self.reservations.must_renew
         )
         return bool(self.due or self.preassigned_due or self.to_shut_down or is_unfinished)
 
@@ -85,10 +86,26 @@ class Scheduler(Contention):
         check_type("service", service, Service | ServiceSpec, "a Service or a ServiceSpec")
         if isinstance(service, ServiceSpec):
             service = Service(service.name, service, spec_version=1)
-        labels = self.service_labels.get(service.id, service.spec.labels)
+        labels = self.service_labels.get(service.id)
         super().upsert_service(service)
-        if self._has_plugins and labels != service.spec.labels:
-            self.regroup(service.id)
+        if self.filters and labels != service.spec.labels:
+            self._on_new_labels(service.id)
+
+    def remove_service(self, service_id: str) -> None:
+        """Forget a service's labels and policies. Its tasks are removed separately."""
+        super().remove_service(service_id)
+        self._on_new_labels(service_id)
+
+    def _on_new_labels(self, service_id: str) -> None:
+        """Have the filters asked again that may have read a service's labels."""
+        reads = self._filter_reads
+        if not (self.pending or self.preassigned):
+            return
+        if reads.sees_cluster or "service_labels" in reads.service_parts:
+            self.regroup(service_id)
+        for info in self.by_id.values() if reads.sees_cluster else ():
+            if any(task.service_id == service_id for task in info.tasks.values()):
+                self.touch_freed(info)
 
     def dump(self) -> bytes:
         """Return the nodes, tasks, policies and recent failures, as JSON. It includes the tasks'
@@ -164,8 +181,12 @@ class Scheduler(Contention):
         self.regroup_changed()
         self._wake_held_back()
         while len(decisions) < limit:
+            start = len(decisions) if self.filters else 0
             self._serve_queue(self._wake(), decisions, limit)
-            if not (self._has_freed_room or self._has_stopped_tasks):
+            if self.filters and self.filters_read_tasks and (self.pending or self.preassigned):
+                # A filter may accept a waiting task now that it sees the new ones.
+                self._needs_another_pass |= any(one.placed for one in decisions[start:])
+            if not (self._has_freed_room or self._needs_another_pass):
                 self.ended_jobs.clear()
                 # Tentative placements and renewals free no room overall.
                 self._seen = self.freed.end
@@ -173,6 +194,8 @@ class Scheduler(Contention):
         if self.reservations.owners:
             self.reservations.update_nodes()
         self._write_reasons(decisions, limit)
+        if self.filters:  # they may have read more for the reasons
+            self._follow_reads()
         self._trim_rankings()
         self._drop_outdated_answers()
         if self._has_rewritten:
@@ -191,10 +214,11 @@ class Scheduler(Contention):
     def _wake(self) -> list[tuple[Turn, str]]:
         """Queue the groups that a change may have helped. Return the turns and ids of the
         preassigned tasks that are due, in reverse order."""
-        is_repeated = self._has_freed_room or self._has_stopped_tasks
-        self._has_freed_room = self._has_stopped_tasks = False
+        is_repeated = self._has_freed_room or self._needs_another_pass
+        self._has_freed_room = self._needs_another_pass = False
         if self._has_plugins:
             self._follow_reads()
+            is_repeated |= self._wake_for_filters()
         reservations = self.reservations
         if reservations.owners:
             reservations.update_nodes()
@@ -218,6 +242,26 @@ class Scheduler(Contention):
         due = (self.preassigned[task_id] for task_id in self.preassigned_due)
         return sorted(((self.turn_of(task), task.id) for task in due), reverse=True)
 
+    def _wake_for_filters(self) -> bool:
+        """Return whether custom filters must be asked about the pending groups again, because tasks
+        have changed or are about to be placed. Those groups are then served at their turn, as in a
+        new scheduler."""
+        may_change = self._seen != self.freed.end or self.due or self.preassigned_due
+        if not (may_change and self.filters_read_tasks):
+            return False
+        if self._filter_reads.scope is Scope.TASK:  # the answer may change for any node
+            self.preassigned_due.update(dict.fromkeys(self.preassigned))
+            self.reservations.must_renew = True
+            for pending in self.pending.values():
+                if self._may_reserve(pending, list(self.by_id.values())):
+                    for group in pending.groups.values():
+                        self.make_due(group)
+        else:
+            for task_id in list(self.preassigned_due):
+                neighbours = self.preassigned_by_node[self.preassigned[task_id].node_id]
+                self.preassigned_due.update(neighbours)
+        return True
+
     def _wake_held_back(self) -> None:
         """Queue the tasks that wait for a budget, since any change may have freed it."""
         held_back, self._held_back = self._held_back, {}
@@ -233,8 +277,8 @@ class Scheduler(Contention):
         may_lift_limit = self.policies and self._seen != self.freed.end
         freed, freed_end = self._freed_nodes(), self.freed.end
         may_fit = freed or is_repeated or self.fewer_tasks or may_lift_limit
-        # A rejected node can pass the filters only after room was freed. Otherwise this loop is
-        # skipped, and `_write_reasons` updates the verdicts later.
+        # A rejected node can pass the built-in filters only after room was freed. Otherwise this
+        # loop is skipped, and `_write_reasons` updates the verdicts later.
         for pending in self.pending.values() if may_fit else ():
             verdicts = pending.verdicts
             if verdicts.catch_up(self.nodes, self.altered, freed_end):

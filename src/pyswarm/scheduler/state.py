@@ -116,6 +116,7 @@ class ClusterState:
         """The latest time at which any slot that has held room was first queued, not counting
         jobs."""
         # The number of services with each non-zero priority.
+        self._watches_tasks = False  # whether a custom filter may read any field of a placed task
         self._priorities: Counter[int] = Counter()
         self._changed_policies: dict[str, None] = {}  # services whose groups may be out of date
 
@@ -461,6 +462,8 @@ class ClusterState:
                     task.desired_state <= COMPLETE
                 ):
                     self._recount(info, task)
+                if self._watches_tasks and info is not None and old != task:
+                    self.touch_freed(info)
                 return
             self.untrack(old)
         if (

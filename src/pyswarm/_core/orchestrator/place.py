@@ -113,7 +113,11 @@ class Placer:
         elif kind == "node":
             if new is None:
                 scheduler.remove_node(change.old.id)
-            elif may_change_fit(change.old, new) or change.old.message != new.message:
+            elif (
+                scheduler.filters  # they may read any field of a node
+                or may_change_fit(change.old, new)
+                or change.old.message != new.message
+            ):
                 scheduler.upsert_node(new)
         elif kind == "network":
             if new is not None:
