@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Unpack
 
-from hypothesis import strategies as st
+from hypothesis import note, strategies as st
 
 from pyswarm._base.keywords import check_keywords
 from pyswarm.model import Node, ServiceSpec
@@ -38,7 +38,8 @@ def nodes(
     *, labels: Mapping[str, Sequence[str]] = LABELS, min_size: int = 1, max_size: int = 8
 ) -> st.SearchStrategy[list[Node]]:
     """Generate lists of workers named ``node-1``, ``node-2`` and so on. Each worker has a random
-    subset of ``labels``, each with one of the listed values."""
+    subset of ``labels``, each with one of the listed values. Every label is on at least one
+    worker, so that ``plan.by_label`` and ``assert_spread`` do not take it for a misspelling."""
     arguments: st.SearchStrategy[Any] = st.fixed_dictionaries(
         {
             "cpus": st.sampled_from([4, 1, 2, 8]),
@@ -46,11 +47,15 @@ def nodes(
             "labels": _some_of(labels),
         }
     )
-    return st.lists(arguments, min_size=min_size, max_size=max_size).map(
-        lambda examples: [
-            placement.node(f"node-{n}", **fields) for n, fields in enumerate(examples, 1)
-        ]
-    )
+
+    def build_nodes(examples: list[dict[str, Any]]) -> list[Node]:
+        used = {key for fields in examples for key in fields["labels"]}
+        unused = {key: values[0] for key, values in labels.items() if key not in used}
+        first = [{**fields, "labels": fields["labels"] | unused} for fields in examples[:1]]
+        numbered = enumerate([*first, *examples[1:]], 1)
+        return [placement.node(f"node-{n}", **fields) for n, fields in numbered]
+
+    return st.lists(arguments, min_size=min_size, max_size=max_size).map(build_nodes)
 
 
 def services(
@@ -97,6 +102,27 @@ def fleets(
     services: st.SearchStrategy[Sequence[ServiceSpec]] = services(),
     **options: Unpack[FleetOptions],
 ) -> st.SearchStrategy[Fleet]:
-    """Generate settled fleets with these plug-ins."""
+    """Generate settled fleets with these plug-ins. A failing test shows the fleet's placement."""
     check_keywords(fleets, options)
-    return st.tuples(nodes, services).map(lambda parts: Fleet(*parts, **options).settled())
+
+    @st.composite
+    def settled_fleets(draw: st.DrawFn) -> Fleet:
+        fleet = Fleet(draw(nodes), draw(services), **options).settled()
+        note(_Description(fleet))
+        return fleet
+
+    return settled_fleets()
+
+
+class _Description:
+    """Describes a fleet in the report of a failure. Other examples are never formatted."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet = fleet
+
+    def __repr__(self) -> str:
+        fleet = self._fleet
+        labels = [
+            f"{node.hostname} has the labels {dict(node.spec.labels)}" for node in fleet.nodes
+        ]
+        return "\n".join([*labels, *map(repr, fleet.services), str(fleet.plan)])

@@ -10,18 +10,19 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import NoReturn, Protocol
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, exception_text
 from pyswarm.model import Task, replace
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
 from pyswarm.scheduler.lookup import label_values
+from pyswarm.scheduler.plugins import GuardedStrategy, Reads
 from pyswarm.testing.placement.balance import are_complete, balance_of
 from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.builders import Where, describe, select
 from pyswarm.testing.placement.fleets import Fleet
 from pyswarm.testing.placement.history import PlanOfSteps
-from pyswarm.testing.placement.plugin_errors import raise_plugin_errors
+from pyswarm.testing.placement.plugin_errors import broken_filter, raise_plugin_errors
 
 
 class HasPlacement(Protocol):
@@ -118,7 +119,11 @@ def assert_pending(
     made: Plan | Fleet | HasPlacement, service: str, tasks: int | None = None, *, because: str = ""
 ) -> None:
     """Assert that tasks of ``service`` are pending: exactly ``tasks``, or by default at least one.
-    The reason of each pending task must contain ``because``."""
+    The reason of each pending task must contain ``because``.
+
+    This fails if the cause is a filter that raises for every node, unless ``because`` begins with
+    the name of the exception's class, as in ``because="KeyError"``.
+    """
     __tracebackhide__ = True
 
     def is_proved(bounds: Bounds) -> bool:
@@ -143,12 +148,22 @@ def _check_pending(
     __tracebackhide__ = True
     plan = plan_of(subject)
     plan.counts(service)
-    reasons = [pending.reason for pending in plan.pending if pending.service == service]
-    if len(reasons) != tasks if tasks is not None else not reasons:
+    waiting = [pending for pending in plan.pending if pending.service == service]
+    if len(waiting) != tasks if tasks is not None else not waiting:
         wanted = "some" if tasks is None else str(tasks)
-        _fail(plan, service, f"expected {wanted} to wait, {len(reasons)} do")
-    if any(because not in reason for reason in reasons):
-        _fail(plan, service, f"expected them to wait because of {because!r}")
+        _fail(plan, service, f"expected {wanted} to wait, {len(waiting)} do")
+    for pending in waiting:
+        reason = pending.reason
+        if (broken := broken_filter(plan.scheduler, pending.task)) is not None:
+            name, error = broken
+            reason, expected = exception_text(error), type(error).__name__
+            if not because.startswith(expected):
+                raise AssertionError(
+                    f"{service}: its tasks wait because the filter {name} raises for every node "
+                    f"({reason}). If you expect that, pass because={expected!r}."
+                ) from error
+        if because not in reason:
+            _fail(plan, service, f"expected them to wait because of {because!r}")
 
 
 def assert_spread(
@@ -266,7 +281,33 @@ def _fail(plan: Plan, service: str, problem: str, node_names: Sequence[str] = ()
         lines += ["", why]
     if node_names:
         lines += ["", *_explain_nodes(plan, service, node_names)]
+    if scores := _explain_scores(plan, service, node_names):
+        lines += ["", *scores]
     raise AssertionError("\n".join([*lines, "", str(plan)]))
+
+
+def _explain_scores(plan: Plan, service: str, node_names: Sequence[str]) -> list[str]:
+    """Show how a strategy other than the default one scores the best and the expected nodes, among
+    those that have a task of the service or could take one."""
+    scheduler, task = plan.scheduler, plan.sample(service)
+    if task is None or scheduler.spreads:
+        return []
+    group, strategy = scheduler.group_of(task), scheduler.strategy
+    infos = [
+        info
+        for info in scheduler.by_id.values()
+        if group.count_on(info) or scheduler.rejected_by(info, group) is None
+    ]
+    # The scheduler's own guard would keep the errors for nodes that it never has to score.
+    guarded = GuardedStrategy(strategy, Reads(), {})
+    infos.sort(key=lambda info: guarded.score(info, group))
+    lines = [
+        f"  {plan.name_of(info)}: {guarded.failure(info, group) or strategy.score(info, group)}"
+        for rank, info in enumerate(infos)
+        if rank < SHOWN_MAX or plan.name_of(info) in node_names[:SHOWN_MAX]
+    ]
+    title = f"scores of the strategy {strategy.name} for one more task (the lowest wins):"
+    return [title, *lines] if lines else []
 
 
 def _explain_nodes(plan: Plan, service: str, node_names: Sequence[str]) -> list[str]:

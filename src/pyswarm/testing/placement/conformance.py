@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from pyswarm.model import Role, replace
 from pyswarm.scheduler import Filter, FilterFunction, NodeInfo, Strategy, TaskGroup
 from pyswarm.scheduler.filters import as_filter
+from pyswarm.scheduler.plugins import mistake_in_score, mistake_in_verdict
 from pyswarm.scheduler.strategy import as_score, strategy_of
 from pyswarm.testing.placement.builders import node, service
 from pyswarm.testing.placement.fleets import Fleet
@@ -36,11 +37,14 @@ class PluginCall(NamedTuple):
 def check_plugin(plugin: Filter | FilterFunction | Strategy, fleet: Fleet | None = None) -> None:
     """Assert that a filter or strategy is fit for a swarm.
 
-    It must not raise, must return a usable result (not None or NaN), must not change its arguments,
-    must return the same result regardless of earlier calls, and must keep the promise of
-    ``by_shape``. It is called with sample nodes and services, some without labels or resources, and
-    with the nodes and services of ``fleet``. Pass a fleet to reach the code for the labels that
-    your plug-in reads.
+    It must not raise, must not change its arguments, must return the same result regardless of
+    earlier calls, and must keep the promise of ``by_shape``. Its result must not be None, NaN, a
+    score that is text, or a verdict that is always true, such as ``False, "reason"``.
+
+    It is called with sample nodes and services, some without labels or resources, and with the
+    nodes and services of ``fleet``. Pass a fleet to reach the code for the labels that your plug-in
+    reads. The check does not detect a plug-in that blocks, or whose results differ only between
+    processes, as the ``hash()`` of a string does.
 
     Raises:
         InvalidArgument: the object is neither a filter nor a strategy, or is asynchronous.
@@ -125,6 +129,8 @@ def _score(plugin: Strategy, call: PluginCall) -> object:
     for part in score:
         if not isinstance(part, Real | str) or part != part:
             raise TypeError(f"the score contains {_shown(part)}, expected numbers")
+    if mistake := mistake_in_score(score):
+        raise mistake
     return score
 
 
@@ -132,6 +138,8 @@ def _verdict(plugin: Filter, call: PluginCall) -> object:
     answer: object = plugin.check(*call)
     if answer is None or answer != answer or inspect.iscoroutine(answer):
         raise TypeError(f"the result is {_shown(answer)}, expected True or False")
+    if mistake := mistake_in_verdict(answer, call.node):
+        raise mistake
     for text in () if answer else (plugin.explain(1), plugin.missing(*call)):
         if not isinstance(text, str):
             raise TypeError(f"an explanation is {_shown(text)}, expected a string")

@@ -1,7 +1,7 @@
-"""Fails a placement test whose strategy has raised an exception.
+"""Fails a placement test whose plug-in has raised an exception or returned a misleading result.
 
-A swarm ranks such a node last and carries on. In a test, that would make the order of the nodes
-decide the result.
+A swarm ranks such a node last, or rejects it, and carries on. A test could then pass for the wrong
+reason.
 """
 
 from __future__ import annotations
@@ -9,7 +9,9 @@ from __future__ import annotations
 from pyswarm._core.node.preview import Action, Preview
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import exception_text
+from pyswarm.model import Task
 from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.plugins import MisleadingResult
 
 
 class CheckedPreview(Preview):
@@ -27,6 +29,8 @@ def raise_plugin_errors(scheduler: Scheduler) -> None:
     errors = scheduler._plugin_errors
     for key, error in list(errors.items()):
         kind, name, _ = key
+        if isinstance(error, MisleadingResult):
+            raise AssertionError(f"{kind} {name}: {error}")
         if kind == "strategy" or isinstance(error, AssertionError):
             note = f"The {kind} {name} raised this while the test placed its tasks."
             if note not in getattr(error, "__notes__", ()):
@@ -35,3 +39,21 @@ def raise_plugin_errors(scheduler: Scheduler) -> None:
         del errors[key]
         fields = {"plugin": f"{kind}:{name}", "error": exception_text(error), "exc": error}
         log_event("fleet", "plugin.failed", "warning", fields)
+
+
+def broken_filter(scheduler: Scheduler, task: Task) -> tuple[str, Exception] | None:
+    """Return the name and an exception of a filter that keeps a task pending, and raises for every
+    node."""
+    group, infos = scheduler.group_of(task), scheduler.by_id.values()
+    for plugin, guarded in zip(scheduler.filters, scheduler.guarded_filters, strict=True):
+        errors = []
+        for info in infos:
+            try:
+                plugin.check(info, group)
+                break
+            except Exception as error:
+                errors.append(error)
+        else:
+            if any(scheduler.rejected_by(info, group) is guarded for info in infos):
+                return plugin.name, errors[0]
+    return None
