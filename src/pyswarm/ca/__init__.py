@@ -1,10 +1,11 @@
 """The swarm's certificate authority: join tokens, root certificates and node certificates.
 
 Read in this order: ``token`` (lets a node join, and names the root that it must trust), ``keys``,
-``root`` (signs certificates), ``certificate`` (node certificates), ``rotation`` (replaces the root
-without locking nodes out), ``authority`` (the state in the swarm object) and ``renewal`` (when to
-renew). The caller passes time (seconds since the epoch, UTC) and entropy. Modules that need the
-``cryptography`` package are loaded when one of their names is first used.
+``request``, ``root`` (signs certificates), ``certificate`` (node certificates and their chains),
+``verification``, ``rotation`` (replaces the root without locking nodes out), ``authority`` (the
+state in the swarm object) and ``renewal`` (when to renew). The caller passes time (seconds since
+the epoch, UTC) and entropy. Modules that need the ``cryptography`` package are loaded when one of
+their names is first used.
 """
 
 from typing import TYPE_CHECKING

@@ -7,14 +7,23 @@ tokens), and during a rotation the same for the next root.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+
 import attrs
 
 from pyswarm._base.env import Entropy, system_entropy
-from pyswarm.model.objects import RootCAState, RootRotation
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model.formats import format_of
+from pyswarm.model.objects import Node, RootCAState, RootRotation
+from pyswarm.model.states import NodeState
 
+from .certificate import load_bundle, signed_by
 from .root import RootCA, Rotation
-from .rotation import decide_rotation
+from .rotation import check_rotation, decide_rotation, is_bridged
 from .token import JoinToken
+
+CHAINS_FORMAT = 8
+"""Nodes of earlier formats trust only self-signed roots, and report their direct issuer."""
 
 
 def initial_state(
@@ -82,10 +91,47 @@ def apply_rotation_request(
     state = attrs.evolve(state, key=root.key_pem or b"")
     if rotation is None:
         return attrs.evolve(state, rotation=None)
-    if state.rotation is not None and state.rotation.cross_signed == rotation.cross_signed_pem:
+    if state.rotation is not None and state.rotation.cert == rotation.target.cert_pem:
         kept = attrs.evolve(state.rotation, key=rotation.target.key_pem or b"")
         return attrs.evolve(state, rotation=kept)
     return attrs.evolve(state, rotation=_with_rotation(state, rotation, entropy))
+
+
+def check_can_finish(
+    state: RootCAState, trials: Sequence[bytes], nodes: Iterable[Node], now: float
+) -> None:
+    """Check that all ``nodes`` can follow the rotation that is to begin with ``state``. ``trials``
+    are certificates from the external CA, if it signs for the new root.
+
+    Raises:
+        InvalidCertificate: nodes would refuse the external CA's certificates.
+        FailedPrecondition: some nodes must first be upgraded, started or removed.
+    """
+    rotation = running_rotation(state)
+    assert rotation is not None
+    for trial in trials:
+        check_rotation(rotation, trial, now)
+    nodes = [node for node in nodes if node.description and node.description.tls is not None]
+    (target,) = load_bundle(rotation.target.cert_pem)
+    signed = [target, *(load_bundle(trial)[0] for trial in trials)]
+    outdated = [node for node in nodes if format_of(node.description) < CHAINS_FORMAT]
+    if outdated and not all(signed_by(certificate, target) for certificate in signed):
+        raise FailedPrecondition(
+            "a rotation to an intermediate CA needs pyswarm 1.1 on every node, but these run an "
+            f"older version: {_names(outdated)}",
+            hint="upgrade or remove them",
+        )
+    absent = [node for node in nodes if node.state is not NodeState.READY]
+    if absent and not is_bridged(rotation):
+        raise FailedPrecondition(
+            "the current root has pathlen:0 and cannot vouch for the new root, so nodes that are "
+            f"not ready would be locked out: {_names(absent)}",
+            hint="start or remove them",
+        )
+
+
+def _names(nodes: list[Node]) -> str:
+    return ", ".join(node.hostname or node.id for node in nodes)
 
 
 def _with_rotation(state: RootCAState, rotation: Rotation, entropy: Entropy) -> RootRotation:

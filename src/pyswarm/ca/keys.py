@@ -1,7 +1,6 @@
 """Private keys and certificate requests, as PEM bytes.
 
-Keys are ECDSA on P-256, in PKCS#8. A request only has a public key and the proof that its sender
-has the private key. The CA decides on the identity.
+Keys are ECDSA on P-256, in PKCS#8. :mod:`.request` has the requests that name a node.
 """
 
 from __future__ import annotations
@@ -13,6 +12,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
 from pyswarm._base.arguments import as_bytes
 from pyswarm._base.env import Entropy, system_entropy
@@ -55,10 +55,28 @@ def load_key(key_pem: bytes) -> PrivateKey:
         InvalidCertificate: it is malformed or of an unsupported kind.
     """
     with parse_errors("the private key"):
-        key = serialization.load_pem_private_key(as_bytes("the key", key_pem), None)
+        key = serialization.load_pem_private_key(
+            as_bytes("the key", key_pem), None, unsafe_skip_rsa_key_validation=True
+        )
+        if isinstance(key, rsa.RSAPrivateKey) and not _is_consistent(key.private_numbers()):
+            raise InvalidCertificate("the private key is damaged: its RSA parameters do not match")
     check_public_key(key.public_key())
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
     return key
+
+
+def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
+    """Check an RSA key as OpenSSL does, except for testing that its factors are prime. That test
+    can take longer than an election timeout, and a damaged factor fails these checks too."""
+    public = key.public_numbers
+    return (
+        key.p * key.q == public.n
+        and key.iqmp == pow(key.q, -1, key.p)
+        and all(
+            exponent == key.d % (factor - 1) == pow(public.e, -1, factor - 1)
+            for exponent, factor in ((key.dmp1, key.p), (key.dmq1, key.q))
+        )
+    )
 
 
 def public_key_of(holder: x509.Certificate | x509.CertificateSigningRequest) -> PublicKey:
@@ -136,7 +154,7 @@ def is_signature_of(key: PublicKey, signature: bytes, data: bytes) -> bool:
     return True
 
 
-def public_der(key: PublicKey) -> bytes:
+def public_der(key: PublicKeyTypes) -> bytes:
     """Encode a public key as SubjectPublicKeyInfo (DER), to compare keys."""
     return key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo

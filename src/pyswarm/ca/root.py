@@ -35,9 +35,11 @@ from .certificate import (
     NodeCertificate,
     dump_bundle,
     extension,
+    is_ca,
     load_bundle,
     names_of,
     signed_by,
+    subject_of,
     to_datetime,
     to_seconds,
 )
@@ -48,17 +50,20 @@ from .keys import (
     dump_key,
     hash_for,
     load_key,
-    parse_errors,
     public_der,
     public_key_of,
 )
 from .renewal import BACKDATE_S, NODE_EXPIRY_MIN_S, NODE_EXPIRY_S
+from .request import load_csr
 from .token import digest_of
+from .verification import verify_chain
 
 ROOT_EXPIRY_S = 630_720_000.0  # 20 years of 365 days
 SERIAL_BYTES = 20  # the maximum in RFC 5280; the top bit stays clear
-CHAIN_MAX = 8
-"""The longest chain to verify. A rotation adds one certificate; an attacker could send many."""
+LAST_DATE = 253_402_300_799  # the end of the year 9999, the last date in X.509
+SHORT_BACKDATE = 0.1
+"""A certificate for less than an hour is backdated by this fraction of its lifetime. With a whole
+hour, its renewal would be due as soon as it is issued."""
 
 ACCEPTED_SIGNATURES = (
     Signature.RSA_WITH_SHA256,
@@ -93,15 +98,6 @@ def _builder(
     return builder.public_key(public).serial_number(serial)
 
 
-def _swarm_name(common_name: str, unit: str = "", organization: str = "") -> x509.Name:
-    pairs = (
-        (NameOID.ORGANIZATION_NAME, organization),
-        (NameOID.ORGANIZATIONAL_UNIT_NAME, unit),
-        (NameOID.COMMON_NAME, common_name),
-    )
-    return x509.Name([x509.NameAttribute(oid, value) for oid, value in pairs if value])
-
-
 _DNS_NAME = re.compile(r"(\*\.)?([\w-]{1,63}\.)*(?!\d+$)[\w-]{1,63}", re.ASCII)
 
 
@@ -126,16 +122,13 @@ def check_ca_certificate(certificate: x509.Certificate) -> None:
     if certificate.signature_algorithm_oid not in ACCEPTED_SIGNATURES:
         # Named by its OID, which every tool knows.
         raise InvalidCertificate(
-            f"unsupported signature algorithm: {certificate.signature_algorithm_oid.dotted_string}"
+            f"unsupported signature algorithm: {certificate.signature_algorithm_oid.dotted_string}",
+            hint="a root must be signed with ECDSA or RSA PKCS#1 v1.5, and with SHA-256, SHA-384 "
+            "or SHA-512; Ed25519 and RSA-PSS are supported only below the root",
         )
     public_key_of(certificate)
     if not is_ca(certificate):
         raise InvalidCertificate("the certificate is not one of a certificate authority")
-
-
-def is_ca(certificate: x509.Certificate) -> bool:
-    basic = extension(certificate, x509.BasicConstraints)
-    return basic is not None and basic.ca
 
 
 @exported_by("pyswarm.ca")
@@ -152,9 +145,13 @@ class RootCA:
     def create(cls, now: float, *, entropy: Entropy = system_entropy) -> RootCA:
         """Create a root: ECDSA P-256, CN ``swarm-ca``, valid for 20 years from ``now``."""
         check_type("now", now, float | int, "a number of seconds")
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CA_NAME)])
+        return cls._create(name, now, entropy)
+
+    @classmethod
+    def _create(cls, name: x509.Name, now: float, entropy: Entropy) -> RootCA:
         key = load_key(create_key(entropy))
         begin = (now - BACKDATE_S) // 60 * 60
-        name = _swarm_name(CA_NAME)
         public = key.public_key()
         certificate = (
             _builder(name, name, public, entropy)
@@ -231,12 +228,13 @@ class RootCA:
         intermediates.
 
         Only the public key of the request is used. The certificate is valid from an hour before
-        ``now`` until ``now + expiry_s``; an expiry under an hour means the default of 90 days.
+        ``now`` until ``now + expiry_s``; 0 means the default of 90 days. A certificate for less
+        than an hour is backdated by a tenth of ``expiry_s`` instead.
         ``hosts`` are further IP addresses and DNS names for which the certificate is valid.
         ``not_before`` moves the start of the validity to a later time, at most to ``now``.
 
         Raises:
-            InvalidArgument: a host is neither an IP address nor a DNS name.
+            InvalidArgument: the node ID, the expiry or a host cannot be used in a certificate.
             InvalidCertificate: the request is malformed or not signed with its key.
             FailedPrecondition: this root has no key.
         """
@@ -246,16 +244,20 @@ class RootCA:
         check_type("now", now, float | int, "a number of seconds")
         check_type("expiry_s", expiry_s, float | int, "a number of seconds")
         key = self._key()
-        public = self._requested_key(as_bytes("csr_pem", csr_pem))
+        public = public_key_of(load_csr(as_bytes("csr_pem", csr_pem)))
         signer = self._signer()
-        if expiry_s < NODE_EXPIRY_MIN_S:
-            expiry_s = NODE_EXPIRY_S
-        unit = identity.role.organizational_unit
-        subject = _swarm_name(identity.node_id, unit, identity.swarm_id)
+        if not 0 <= expiry_s <= LAST_DATE - now:
+            raise InvalidArgument(
+                f"invalid expiry_s {expiry_s!r}: expected a positive number of seconds that ends "
+                "before the year 10000"
+            )
+        expiry_s = expiry_s or NODE_EXPIRY_S
+        backdate = BACKDATE_S if expiry_s >= NODE_EXPIRY_MIN_S else expiry_s * SHORT_BACKDATE
+        subject = subject_of(identity)
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         names: list[x509.GeneralName] = [x509.DNSName(name) for name in names_of(identity)]
         names += map(_alternative_name, as_tuple(hosts))
-        start = max(now - BACKDATE_S, min(not_before, now)) if not_before else now - BACKDATE_S
+        start = max(now - backdate, min(not_before, now)) if not_before else now - backdate
         certificate = (
             _builder(signer.subject, subject, public, entropy)
             .not_valid_before(to_datetime(start))
@@ -272,20 +274,25 @@ class RootCA:
 
     def accept(self, chain_pem: bytes, csr_pem: bytes, identity: Identity, now: float) -> bytes:
         """Verify a certificate that an external CA signed for this request and identity. Returns
-        PEM with the intermediates up to this root.
+        PEM with the intermediates up to this root, and without any other certificates.
 
         Raises:
             CertificateRejected: it does not match the request or this root.
             InvalidCertificate: it is malformed, or has no node's identity.
         """
-        certificates = load_bundle(chain_pem)
-        if public_der(public_key_of(certificates[0])) != public_der(self._requested_key(csr_pem)):
+        leaf, *rest = load_bundle(as_bytes("chain_pem", chain_pem))
+        requested = public_key_of(load_csr(as_bytes("csr_pem", csr_pem)))
+        if public_der(public_key_of(leaf)) != public_der(requested):
             raise CertificateRejected("the external CA signed a different key than requested")
-        if is_ca(certificates[0]):
+        if is_ca(leaf):
             raise CertificateRejected("the external CA issued a CA certificate instead of a node's")
-        chain = dump_bundle(certificates) + self.intermediates_pem
-        if self.verify(chain, now).identity != identity:
-            raise CertificateRejected("the external CA signed a different identity than requested")
+        below = _descendants(load_bundle(self.cert_pem + self.intermediates_pem), rest)
+        chain = dump_bundle([leaf, *below]) + self.intermediates_pem
+        if (signed := self.verify(chain, now).identity) != identity:
+            raise CertificateRejected(
+                "the external CA signed a different identity than requested: "
+                f"{_describe(signed)} instead of {_describe(identity)}"
+            )
         return chain
 
     def cross_sign(self, cert_pem: bytes, *, entropy: Entropy = system_entropy) -> bytes:
@@ -296,6 +303,9 @@ class RootCA:
         """
         key, signer, other = self._key(), self._signer(), load_bundle(cert_pem)[0]
         public = public_key_of(other)
+        # Certificates refer to their issuer by this identifier, and CAs derive it in several ways.
+        identifier = extension(other, x509.SubjectKeyIdentifier)
+        identifier = identifier or x509.SubjectKeyIdentifier.from_public_key(public)
         return dump_bundle(
             [
                 _builder(signer.subject, other.subject, public, entropy)
@@ -303,7 +313,7 @@ class RootCA:
                 .not_valid_after(other.not_valid_after_utc)
                 .add_extension(_usage(leaf=False), critical=True)
                 .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-                .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+                .add_extension(identifier, critical=False)
                 .add_extension(_authority(signer), critical=False)
                 .sign(key, hash_for(key))
             ]
@@ -314,31 +324,20 @@ class RootCA:
     ) -> NodeCertificate:
         """Verify a node's certificate against this root and return its contents.
 
-        With ``allow_expired``, the dates of the node's own certificate are not checked.
+        The result is that of a TLS handshake: usages, name constraints and path lengths apply. With
+        ``allow_expired``, only the root's dates are checked.
 
         Raises:
-            CertificateRejected: no chain leads to the trusted root, or it is not valid at ``now``.
+            CertificateRejected: no valid chain leads to the trusted root at ``now``.
             InvalidCertificate: it is malformed, or has no node's identity.
         """
         check_type("now", now, float | int, "a number of seconds")
         chain_pem = as_bytes("chain_pem", chain_pem)
-        leaf, *rest = load_bundle(chain_pem)
-        if len(rest) >= CHAIN_MAX:
-            raise CertificateRejected("the certificate chain is too long")
-        trusted = load_bundle(self.cert_pem)
-        current: x509.Certificate | None = leaf
-        while current is not None:
-            if current is not leaf or not allow_expired:
-                _check_dates(current, now)
-            for root in trusted:
-                if signed_by(current, root):
-                    _check_dates(root, now)
-                    return NodeCertificate.parse(chain_pem)
-            # Each step removes one certificate, so a cycle ends.
-            issuer = next((c for c in rest if is_ca(c) and signed_by(current, c)), None)
-            rest = [certificate for certificate in rest if certificate is not issuer]
-            current = issuer
-        raise CertificateRejected("the certificate was not signed by this swarm's root")
+        chain = load_bundle(chain_pem)
+        if self.intermediates_pem:  # `ssl` reports a peer's certificate without its chain
+            chain += [link for link in load_bundle(self.intermediates_pem) if link not in chain]
+        verify_chain(chain, load_bundle(self.cert_pem), now, allow_expired=allow_expired)
+        return NodeCertificate.parse(chain_pem, self.cert_pem)
 
     def rotate(
         self, now: float, *, to: RootCA | None = None, entropy: Entropy = system_entropy
@@ -350,6 +349,13 @@ class RootCA:
             FailedPrecondition: this root has no key to cross-sign with.
         """
         check_type("to", to, RootCA | None, "a RootCA")
+        check_type("now", now, float | int, "a number of seconds")
+        signer = self._signer()
+        has_identifier = extension(signer, x509.SubjectKeyIdentifier) is not None
+        if to is None and forbids_intermediates(signer) and has_identifier:
+            # A certificate with its issuer's name does not count as an intermediate. Only their key
+            # identifiers then tell the two roots apart.
+            to = RootCA._create(signer.subject, now, entropy)
         target = to if to is not None else RootCA.create(now, entropy=entropy)
         return Rotation(self, target, self.cross_sign(target.cert_pem, entropy=entropy))
 
@@ -361,16 +367,31 @@ class RootCA:
     def _signer(self) -> x509.Certificate:
         return load_bundle(self.signing_cert_pem or self.cert_pem)[0]
 
-    @staticmethod
-    def _requested_key(csr_pem: bytes) -> PublicKey:
-        if not csr_pem:
-            raise InvalidCertificate("the certificate request is empty")
-        with parse_errors("the certificate request"):
-            request = x509.load_pem_x509_csr(csr_pem)
-            public = public_key_of(request)
-            if not request.is_signature_valid:
-                raise InvalidCertificate("the certificate request is not signed with its own key")
-        return public
+
+def forbids_intermediates(certificate: x509.Certificate) -> bool:
+    """Return whether a CA has ``pathlen:0``, and so may sign only the certificates of nodes."""
+    return extension(certificate, x509.BasicConstraints) == x509.BasicConstraints(True, 0)
+
+
+def _descendants(
+    known: list[x509.Certificate], offered: list[x509.Certificate]
+) -> list[x509.Certificate]:
+    """Return the ``offered`` certificates that descend from a ``known`` one, in their order.
+
+    CAs also send their root, and links to other roots. OpenSSL would follow those to a dead end.
+    """
+    issuers = [Issuer.of(certificate) for certificate in known]
+    offered = [
+        c for c in dict.fromkeys(offered) if Issuer.of(c) not in issuers and not signed_by(c, c)
+    ]
+    reached = list(known)
+    for issuer in reached:  # the list grows until no further certificate is reached
+        reached += [c for c in offered if c not in reached and signed_by(c, issuer)]
+    return [certificate for certificate in offered if certificate in reached]
+
+
+def _describe(identity: Identity) -> str:
+    return f"{identity.role} {identity.node_id!r} of swarm {identity.swarm_id!r}"
 
 
 def _authority(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
@@ -378,13 +399,6 @@ def _authority(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     if key_identifier is None:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(public_key_of(signer))
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_identifier)
-
-
-def _check_dates(certificate: x509.Certificate, now: float) -> None:
-    if now < to_seconds(certificate.not_valid_before_utc):
-        raise CertificateRejected("the certificate is not valid yet", hint="compare the clocks")
-    if now > to_seconds(certificate.not_valid_after_utc):
-        raise CertificateRejected("the certificate has expired")
 
 
 @exported_by("pyswarm.ca")
@@ -404,7 +418,9 @@ class Rotation:
             self.current.cert_pem,
             self.target.key_pem,
             signing_cert_pem=self.target.signing_cert_pem,
-            intermediates_pem=self.cross_signed_pem,
+            intermediates_pem=self.target.intermediates_pem
+            + self.cross_signed_pem
+            + self.current.intermediates_pem,
         )
 
     def done_by(self, issuer: Issuer) -> bool:

@@ -12,9 +12,9 @@ from pyswarm._base.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.testing.behaviours import Behaviours
+    from pyswarm.testing.external_ca import check_external_ca
     from pyswarm.testing.local import LocalSwarm, LocalSwarmOptions, RestartOptions
     from pyswarm.testing.parts import (
-        check_external_ca,
         check_ipam_driver,
         check_secret_driver,
         check_storage,
@@ -35,10 +35,10 @@ if not TYPE_CHECKING:
         __name__,
         {
             "pyswarm.testing.behaviours": "Behaviours",
+            "pyswarm.testing.external_ca": "check_external_ca",
             "pyswarm.testing.local": "LocalSwarm LocalSwarmOptions RestartOptions",
             "pyswarm.testing.parts": """
-                check_external_ca check_ipam_driver check_secret_driver check_storage
-                check_transport
+                check_ipam_driver check_secret_driver check_storage check_transport
             """,
             "pyswarm.testing.releases": "check_releases",
             "pyswarm.testing.virtual.event_loop": "VirtualEventLoop",

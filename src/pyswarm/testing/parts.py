@@ -1,4 +1,4 @@
-"""Conformance checks for custom storage, IPAM drivers, transports, CAs and secret drivers.
+"""Conformance checks for custom storage, IPAM drivers, transports and secret drivers.
 
 Each check tests the rules of its protocol. The checks for storage, IPAM drivers and transports then
 use the part in a real swarm in this process. A check raises ``AssertionError`` with the rule that
@@ -15,12 +15,10 @@ from uuid import uuid4
 
 import trio
 
-from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.loops import run_under_trio
 from pyswarm._io.ioutil.user_calls import call_user
 from pyswarm._runtime.network import Transport
 from pyswarm._runtime.secret_drivers import DRIVER_SECONDS_MAX, DriverFunction, DriverRequest
-from pyswarm._runtime.tls.external import SigningFunction, probe
 from pyswarm.cluster import Cluster
 from pyswarm.errors import AlreadyExists, SwarmError
 from pyswarm.executors import CallableExecutor
@@ -134,11 +132,6 @@ async def check_transport(transport: Transport) -> None:
                 _expect(await config.data() == data, "large messages must arrive unchanged")
 
     await _run(check)
-
-
-async def check_external_ca(sign: SigningFunction, root_cert: bytes) -> None:
-    """Check that an external CA issues a node certificate that chains to ``root_cert`` (PEM)."""
-    await _run(lambda: probe(sign, root_cert, "check", wall_time()))
 
 
 async def check_secret_driver(

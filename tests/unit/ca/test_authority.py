@@ -78,7 +78,7 @@ def test_switching_to_an_external_ca_and_back_restores_the_state() -> None:
     outside = attrs.evolve(STATE, key=b"")
     with pytest.raises(InvalidArgument, match="corresponding to the current CA certificate"):
         apply_rotation_request(outside, force=True, external=True, now=NOW)
-    with pytest.raises(InvalidArgument, match="different external CA is not supported"):
+    with pytest.raises(InvalidArgument, match="corresponding to the current CA certificate"):
         apply_rotation_request(outside, cert_pem=NEW.cert_pem, external=True, now=NOW)
     bridge = OLD.cross_sign(NEW.cert_pem)
     begun = apply_rotation_request(

@@ -147,9 +147,7 @@ def test_the_requests_subject_is_ignored() -> None:
     assert ROOT.verify(ROOT.sign(pem, WORKER, NOW), NOW).identity == WORKER
 
 
-@pytest.mark.parametrize(
-    ("asked", "given"), [(3600, 3600), (3599, 90 * DAY), (0, 90 * DAY), (7 * DAY, 7 * DAY)]
-)
+@pytest.mark.parametrize(("asked", "given"), [(3600, 3600), (0, 90 * DAY), (7 * DAY, 7 * DAY)])
 def test_certificate_validity_is_the_expiry_plus_one_hour(asked: float, given: float) -> None:
     certificate = NodeCertificate.parse(ROOT.sign(CSR, WORKER, NOW, asked))
     assert certificate.not_after - certificate.not_before == given + 3600

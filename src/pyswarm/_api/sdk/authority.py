@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import attrs
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.autolock import change_swarm
 from pyswarm._api.sdk.backends.protocols import Backend, NodeBackend, StoreBackend, require_node
+from pyswarm._api.sdk.handles import retry_on_conflict
 from pyswarm._api.sdk.operations import ApiObject, reads
 from pyswarm._api.sdk.sources import encoded
 from pyswarm._base.env import system_entropy
@@ -160,9 +160,9 @@ async def rotate_ca(
     backend.check_manager()
     cert_pem, key_pem = _pem(cert, "cert"), _pem(key, "key")
     cross_signed_pem = _pem(cross_signed, "cross_signed")
-    await check_external(backend, cert_pem, key_pem)
 
-    def make_request(swarm: Swarm) -> UpdateSwarm:
+    async def attempt() -> Swarm:
+        swarm = await backend.read(lambda store: store.swarm)
         ca = attrs.evolve(
             swarm.spec.ca,
             signing_ca_cert=cert_pem,
@@ -170,10 +170,11 @@ async def rotate_ca(
             force_rotate=swarm.spec.ca.force_rotate + (not cert_pem),
         )
         request = UpdateSwarm(swarm.version, attrs.evolve(swarm.spec, ca=ca))
-        request = with_root(backend, request, swarm, cross_signed=cross_signed_pem)
-        return _with_other_keys(request) if all_keys else request
+        request = await with_root(backend, request, swarm, cross_signed=cross_signed_pem)
+        written: Swarm = await backend.request(_with_other_keys(request) if all_keys else request)
+        return written
 
-    written = await change_swarm(backend, make_request)
+    written = await retry_on_conflict(attempt)
     rotation = written.root_ca.rotation
     return Rotation(backend, written.root_ca.cert if rotation is None else rotation.cert)
 
@@ -201,14 +202,15 @@ def rotated_token(token: str) -> str:
     return str(core.JoinToken.parse(token).rotated())
 
 
-def with_root(
+async def with_root(
     backend: NodeBackend, request: UpdateSwarm, swarm: Swarm, *, cross_signed: bytes = b""
 ) -> UpdateSwarm:
     """Return the request with the root that its settings ask for.
 
     Docker's API requests a rotation through the settings, either by a changed counter
     (``force_rotate``) or by the new root itself. The root is then removed from the settings,
-    because they are shown to clients. Raises ``InvalidArgument``.
+    because they are shown to clients. Raises ``InvalidArgument``, ``ExternalCAFailed`` or
+    ``FailedPrecondition`` if the rotation could not finish.
     """
     ca = request.spec.ca
     forced = ca.force_rotate != swarm.spec.ca.force_rotate
@@ -223,6 +225,12 @@ def with_root(
         cross_signed_pem=cross_signed,
         now=backend.now(),
     )
+    signer, trials = root.rotation or root, []
+    if not signer.key and backend.external_ca is not None:
+        trials = await core.probe(backend.external_ca, signer.cert, swarm.id, backend.now())
+    if root.rotation is not None and root.trusted != swarm.root_ca.trusted:
+        nodes = await backend.read(lambda store: list(store.nodes()))
+        core.check_can_finish(root, trials, nodes, backend.now())
     ca = attrs.evolve(ca, signing_ca_cert=b"", signing_ca_key=b"")
     return attrs.evolve(request, spec=attrs.evolve(request.spec, ca=ca), root_ca=root)
 
@@ -235,12 +243,6 @@ def _pem(text: Pem | None, name: str) -> bytes:
     return encoded(text, name) if isinstance(text, str) else text
 
 
-async def check_external(backend: NodeBackend, cert: bytes, key: bytes) -> None:
-    """Check that the external CA signs for the root before the swarm depends on it."""
-    if cert and not key and backend.external_ca is not None:
-        await core.probe(backend.external_ca, cert, backend.swarm_id, backend.now())
-
-
 def parse_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core.RootCA | None:
     """Validate and return the root CA that was passed to ``Cluster.init``. Raises
     ``InvalidArgument``."""
@@ -251,8 +253,6 @@ def parse_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core
             raise InvalidArgument(
                 "if a signing CA key is provided, the signing CA cert must also be provided"
             )
-        if is_external:
-            raise InvalidArgument("an external CA requires its root certificate: pass root_cert=…")
         return None
     if not key_pem and not is_external:
         raise InvalidArgument(

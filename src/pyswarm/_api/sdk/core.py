@@ -110,7 +110,10 @@ if TYPE_CHECKING:
     from pyswarm._runtime.tls import TlsNetwork as TlsNetwork
     from pyswarm._runtime.tls.external import probe as probe
     from pyswarm.ca import JoinToken as JoinToken, RootCA as RootCA
-    from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
+    from pyswarm.ca.authority import (
+        apply_rotation_request as apply_rotation_request,
+        check_can_finish as check_can_finish,
+    )
     from pyswarm.ca.rotation import check_desired_root as check_desired_root
     from pyswarm.ipam import IpamDriver as IpamDriver
     from pyswarm.model import Availability as Availability, Node as Node, requests as requests
@@ -150,7 +153,7 @@ else:
             "pyswarm._core.agent": "Executor LogLine",
             "pyswarm._core.agent.abilities": "ReachesTasks",
             "pyswarm.ca": "JoinToken RootCA",
-            "pyswarm.ca.authority": "apply_rotation_request",
+            "pyswarm.ca.authority": "apply_rotation_request check_can_finish",
             "pyswarm.ca.rotation": "check_desired_root",
             "pyswarm._io.dataplane.rootless.node_networks": "ROUTER_ZONE",
             "pyswarm._core.dispatch.network_table": "service_on task_on",

@@ -11,7 +11,7 @@ import attrs
 import trio
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.authority import check_external, rotated_token, with_root
+from pyswarm._api.sdk.authority import rotated_token, with_root
 from pyswarm._api.sdk.autolock import change_swarm, with_fresh_key
 from pyswarm._api.sdk.backends.protocols import (
     Backend,
@@ -254,8 +254,8 @@ async def replace_settings(
     current = await backend.read(lambda store: store.swarm)
     if version != current.version:
         raise OutOfSequence(f"the swarm is at version {current.version}, not {version}")
-    await check_external(backend, spec.ca.signing_ca_cert, spec.ca.signing_ca_key)
-    request = with_root(backend, with_fresh_key(UpdateSwarm(version, spec), current), current)
+    request = with_fresh_key(UpdateSwarm(version, spec), current)
+    request = await with_root(backend, request, current)
     root = current.root_ca
     if rotate_worker_token:
         request = attrs.evolve(request, rotate_worker_token=rotated_token(root.worker_token))

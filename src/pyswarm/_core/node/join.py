@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
+
+from pyswarm._base.ids import ID_LENGTH, base36
 from pyswarm._core.node.messages import JoinRequest
 from pyswarm.model import Request, RootCAState, TLSInfo
 from pyswarm.model.requests import JoinNode
@@ -17,10 +20,18 @@ JOINED_AND_REMOVED = "Permission denied: this node has joined before, and was re
 """The error for a removed node that repeats its join under the same request id."""
 
 
+def node_id_for(request_id: str) -> str:
+    """Return the id of a node that joins with a certificate, which is signed before the node is
+    created. The id is a hash, so that a joining node cannot choose it."""
+    digest = sha256(request_id.encode()).digest()
+    return base36(int.from_bytes(digest, "big"))[-ID_LENGTH:]
+
+
 def join_request(message: JoinRequest) -> Request:
     """Return the request for the leader. It has no identity: the token authenticates it."""
     body = JoinNode(
         token=message.token,
+        node_id=node_id_for(message.request_id) if message.csr else "",
         addr=message.addr,
         description=message.description,
         availability=message.availability,

@@ -9,6 +9,7 @@ stored in plain text while the swarm is locked.
 from __future__ import annotations
 
 import ssl
+from functools import cached_property
 
 import attrs
 import msgpack
@@ -19,14 +20,9 @@ from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._io.ioutil.paths import as_private_file
 from pyswarm._io.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.ca import Issuer, NodeCertificate, RootCA, create_csr, create_key
-from pyswarm.ca.certificate import load_bundle, signed_by
+from pyswarm.ca.certificate import find_anchor, load_bundle, signed_by
 from pyswarm.ca.keys import load_key, public_der, public_key_of
-from pyswarm.errors import (
-    CertificateRejected,
-    FailedPrecondition,
-    ForeignCertificate,
-    InvalidArgument,
-)
+from pyswarm.errors import FailedPrecondition, ForeignCertificate, InvalidArgument
 from pyswarm.model import Identity, TLSInfo
 from pyswarm.model.session import Trust
 
@@ -50,20 +46,21 @@ class Credentials:
     """The time and version at which the swarm announced these roots; see
     :class:`pyswarm.model.session.Trust`."""
 
-    @property
+    @cached_property
     def certificate(self) -> NodeCertificate:
         """The parsed certificate."""
-        return NodeCertificate.parse(self.chain_pem)
+        return NodeCertificate.parse(self.chain_pem, self.root_pem + self.coming_pem)
 
     @property
     def identity(self) -> Identity:
         """The identity in the certificate."""
         return self.certificate.identity
 
-    @property
+    @cached_property
     def issuer(self) -> Issuer:
-        """The issuer of the certificate."""
-        return self.certificate.issuer(self.root_pem + self.coming_pem)
+        """The trusted root at which the chain ends, or else the certificate's direct issuer."""
+        roots = self.root_pem + self.coming_pem
+        return find_anchor(self.chain_pem, roots) or self.certificate.issuer(roots)
 
     @property
     def tls(self) -> TLSInfo:
@@ -86,8 +83,7 @@ class Credentials:
     @property
     def is_anchored(self) -> bool:
         """Whether the certificate chains to a trusted root, whatever their validity periods are."""
-        chain = load_bundle(self.chain_pem)
-        return any(self.has_signed(link.public_bytes(Encoding.DER)) for link in chain)
+        return find_anchor(self.chain_pem, self.root_pem + self.coming_pem) is not None
 
     def trusting(self, trust: Trust) -> Credentials:
         """Return the same certificate with other trusted roots."""
@@ -130,8 +126,7 @@ class Credentials:
         wrong. Only an expired root raises ``FailedPrecondition``, because it can sign no
         replacement.
         """
-        certificate = self.certificate
-        actual = certificate.identity
+        actual = self.identity
         if not key_matches_certificate(self.key_pem, self.chain_pem):
             raise ForeignCertificate("the node's key is not the key of its certificate")
         if actual.swarm_id != identity.swarm_id:
@@ -142,19 +137,17 @@ class Credentials:
             raise ForeignCertificate(
                 f"the certificate is that of node {actual.node_id}, this is {identity.node_id}"
             )
-        bundle = self.root_pem + self.coming_pem
-        try:
-            roots = RootCA.load(bundle)
-            roots.verify(self.chain_pem, max(now, certificate.not_before), allow_expired=True)
-        except CertificateRejected as problem:
-            if all(root.not_valid_after_utc.timestamp() < now for root in load_bundle(bundle)):
-                raise FailedPrecondition(
-                    "the swarm's root certificate has expired, according to this host's clock",
-                    hint="check the date of this host; a root must be rotated before it expires",
-                ) from None
+        roots = load_bundle(self.root_pem + self.coming_pem)
+        if all(root.not_valid_after_utc.timestamp() < now for root in roots):
+            raise FailedPrecondition(
+                "the swarm's root certificate has expired, according to this host's clock",
+                hint="check the date of this host; a root must be rotated before it expires",
+            )
+        if not self.is_anchored:
             raise ForeignCertificate(
-                f"the roots that the node trusts do not vouch for its own certificate: {problem}"
-            ) from None
+                "the roots that the node trusts do not vouch for its own certificate: the "
+                "certificate was not signed by this swarm's root"
+            )
 
     def to_bytes(self) -> bytes:
         """Encode the record."""
@@ -219,6 +212,7 @@ def joining_context(root_pem: bytes) -> ssl.SSLContext:
 def _context(protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the root may be an intermediate CA
     return context
 
 

@@ -15,9 +15,11 @@ from functools import partial
 from itertools import cycle
 from typing import Any, TypeVar
 
+import attrs
 import trio
 
 from pyswarm._base.env import system_entropy
+from pyswarm._core.node.join import node_id_for
 from pyswarm._core.node.manager import MANAGER_COUNT_KEY
 from pyswarm._core.node.messages import JoinReply, JoinRequest
 from pyswarm._io.ioutil.addresses import split
@@ -38,15 +40,19 @@ from pyswarm._runtime.tls.connection import (
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.endpoint import describe_failure
 from pyswarm._runtime.tls.exchange import Hello, RootRequest, RootResponse
+from pyswarm._runtime.tls.external import wait_until_valid, with_csr
 from pyswarm.ca import FingerprintMismatch, JoinToken, create_csr, create_key
+from pyswarm.ca.request import csr_for
 from pyswarm.errors import (
     ClockRefused,
+    ExternalCAFailed,
     InvalidArgument,
     SwarmError,
     Unauthenticated,
     Unavailable,
     WriteOutcome,
 )
+from pyswarm.model import Identity, Role
 
 T = TypeVar("T")
 
@@ -172,7 +178,10 @@ async def join(
                     try:
                         return await _join_through(remote, context, request, key_pem)
                     except Unavailable as problem:
-                        last_error = problem
+                        # A manager that is down must not hide why the others refuse.
+                        is_unreachable = "cause" in problem.details
+                        if not (is_unreachable and isinstance(last_error, ExternalCAFailed)):
+                            last_error = problem
                 await trio.sleep(PAUSE_S)
         raise last_error
 
@@ -184,10 +193,18 @@ async def _join_through(
         peer = manager.connection.identity
         if peer is None or not peer.is_manager:
             raise Unavailable(f"the node at {remote} is not a manager")
-        with write_attempt():
-            response = await manager.ask(request, JoinReply)
-            if response.error is not None:
-                raise response.error
+
+        async def ask(csr: bytes) -> JoinReply:
+            with write_attempt():
+                reply = await manager.ask(attrs.evolve(request, csr=csr), JoinReply)
+                if reply.error is not None:
+                    raise reply.error
+                return reply
+
+        # A token does not reveal its role, so the manager corrects this if necessary.
+        expected = Identity(node_id_for(request.request_id), Role.WORKER, peer.swarm_id)
+        response = await with_csr(key_pem, expected, ask)
+        await wait_until_valid(response.chain, wall_time())
         credentials = Credentials(
             key_pem, response.chain, response.root, response.coming, response.as_of
         )
@@ -210,7 +227,7 @@ def check_issued(credentials: Credentials, node_id: str, swarm_id: str) -> None:
         raise Unauthenticated("the certificate belongs to another node")
 
 
-def new_key_and_csr() -> tuple[bytes, bytes]:
+def new_key_and_csr(identity: Identity | None = None) -> tuple[bytes, bytes]:
     """Return a new key, and the request for its certificate."""
     key = create_key(system_entropy)
-    return key, create_csr(key)
+    return key, create_csr(key) if identity is None else csr_for(key, identity)

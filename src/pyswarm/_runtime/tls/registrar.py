@@ -1,12 +1,13 @@
 """Signs the certificates of nodes. Any manager can do this, since every manager's store has the
 CA's key.
 
-A :class:`Registrar` answers nodes that join or renew. The node's machine forwards a join to the
-leader, which checks the token; the registrar adds the certificate to the leader's answer. The
-*request id* lets a repeated attempt find the node that the first attempt created. The id alone must
-not be enough to get a certificate, so the token is checked again here, and the id becomes invalid
-once the node has presented its certificate. A renewal is for the node in the caller's certificate,
-in its current role.
+A :class:`Registrar` answers nodes that join or renew. For a join, it checks the token and signs
+first, so that a failing CA leaves no node behind. The node's machine then has the leader create the
+node, and the registrar adds the certificate to the leader's answer. The *request id* lets a
+repeated attempt find the node that the first attempt created. The id alone must not be enough to
+get a certificate, so every attempt needs the token, and the id becomes invalid once the node has
+presented its certificate. A renewal is for the node in the caller's certificate, in its current
+role.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ import attrs
 import trio
 
 from pyswarm._core.node import FromPeer
-from pyswarm._core.node.join import JOINED_AND_REMOVED
+from pyswarm._core.node.join import JOINED_AND_REMOVED, node_id_for
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.messages import JoinReply, JoinRequest
+from pyswarm._core.node.nodes import role_of
 from pyswarm._core.node.rights import earliest_start, role_for
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import expiry
@@ -30,12 +32,13 @@ from pyswarm._runtime.tls.exchange import (
     CertificateRequest,
     CertificateResponse,
     ExpiredCertificateRequest,
+    Ping,
 )
-from pyswarm._runtime.tls.external import issue
+from pyswarm._runtime.tls.external import PLUGIN, issue
 from pyswarm._runtime.tls.wire import pack_error
-from pyswarm.ca import JoinToken, role_of_token
 from pyswarm.errors import (
     AlreadyExists,
+    ExternalCAFailed,
     FailedPrecondition,
     NotFound,
     PermissionDenied,
@@ -55,6 +58,16 @@ the joining node waits for this manager."""
 TOO_MANY = "too many nodes are requesting certificates"
 
 
+@attrs.frozen
+class _SignedJoin:
+    """A join whose certificate has been signed, while the swarm had the roots ``trusted``."""
+
+    request: JoinRequest
+    identity: Identity
+    trusted: tuple[bytes, bytes]
+    chain: bytes
+
+
 class Registrar:
     """Answers certificate requests on a manager."""
 
@@ -63,7 +76,7 @@ class Registrar:
         self._endpoint = endpoint
         self._nursery = nursery
         self._pending_requests = 0
-        self._joining: dict[str, JoinRequest] = {}  # by request id, until the machine answers
+        self._joining: dict[str, _SignedJoin] = {}  # by request id, until the machine answers
         node.message_handlers[JoinRequest] = self._on_join_request
         node.message_completers[JoinReply] = self._complete
         node.message_handlers[CertificateRequest] = self._on_renewal_request
@@ -80,31 +93,44 @@ class Registrar:
         return manager.store.swarm.root_ca.cert
 
     def _on_join_request(self, identity: Identity | None, addr: str, request: JoinRequest) -> None:
-        """Pass a join request to the machine, with an empty ``TLSInfo`` in the node's description.
-
-        The empty value makes a root rotation wait until the node reports its certificate. With
-        ``tls=None``, the node would count as a node that needs no certificate.
-        """
         if identity is not None:
             return  # the reply would go to whatever address this member claims
         if self._node.machine.manager is None:
             self._endpoint.send(addr, _join_refusal(request, Unavailable(NOT_A_MANAGER)))
             return
+        work = partial(self._begin_join, addr, request)
+        self._answer(addr, "", work, partial(_join_refusal, request))
+
+    async def _begin_join(self, addr: str, request: JoinRequest) -> None:
+        """Sign the certificate, and pass the request to the machine with an empty ``TLSInfo``.
+
+        The empty value makes a root rotation wait until the node reports its certificate. With
+        ``tls=None``, the node would count as a node that needs no certificate.
+        """
+        store = await self._current_store()
+        swarm, identity = store.swarm, _joining_identity(store, request)
+        chain = await self._sign(swarm, request.csr, identity)
+        if not self._endpoint.send(addr, Ping()):
+            return  # the node has given up while the CA was signing
+        signed = _SignedJoin(request, identity, swarm.root_ca.trusted, chain)
         while len(self._joining) >= CONCURRENT_REQUESTS_MAX:
             del self._joining[next(iter(self._joining))]  # the oldest request was never answered
-        self._joining[request.request_id] = request
+        self._joining[request.request_id] = signed
         description = attrs.evolve(request.description, tls=TLSInfo())
         request = attrs.evolve(request, description=description)
         self._node.driver.post(FromPeer(None, addr, request))
 
     def _complete(self, addr: str, reply: JoinReply) -> None:
         """Send the machine's reply to a join, with a certificate if the join succeeded."""
-        request = self._joining.pop(reply.request_id, None)
-        if request is None or reply.error is not None:
+        signed = self._joining.pop(reply.request_id, None)
+        if reply.error is not None:
             self._endpoint.send(addr, reply)
+        elif signed is None:  # the certificate was dropped, or sent to an earlier attempt
+            error = Unavailable(TOO_MANY, outcome="unknown")
+            self._endpoint.send(addr, JoinReply(reply.request_id, error=error))
         else:
-            work = partial(self._add_certificate, request, reply)
-            self._answer(addr, "", work, partial(_join_refusal, request))
+            work = partial(self._add_certificate, signed, reply)
+            self._answer(addr, "", work, partial(_join_refusal, signed.request))
 
     def _on_renewal_request(
         self, identity: Identity | None, addr: str, request: CertificateRequest
@@ -127,11 +153,12 @@ class Registrar:
         work: Callable[[], Awaitable[object]],
         refusal: Callable[[SwarmError], object],
     ) -> None:
-        """Send the result of ``work``, or the ``refusal`` for its error."""
+        """Send the result of ``work`` if it has one, or the ``refusal`` for its error."""
 
         async def run() -> None:
             try:
-                self._endpoint.send(addr, await work(), node_id)
+                if (answer := await work()) is not None:
+                    self._endpoint.send(addr, answer, node_id)
             except SwarmError as error:
                 self._endpoint.send(addr, refusal(error), node_id)
             finally:
@@ -159,29 +186,15 @@ class Registrar:
             raise FailedPrecondition(NOT_A_MANAGER)
         return await self._node.barrier(timeout_s=JOIN_REQUEST_S)
 
-    async def _add_certificate(self, request: JoinRequest, reply: JoinReply) -> JoinReply:
+    async def _add_certificate(self, signed: _SignedJoin, reply: JoinReply) -> JoinReply:
         """Return the answer with the new member's certificate."""
         store = await self._current_store()
-        role = role_of_token(
-            request.token,
-            manager=JoinToken.parse(store.swarm.root_ca.manager_token),
-            worker=JoinToken.parse(store.swarm.root_ca.worker_token),
-        )
-        node = store.node(reply.node_id)
-        if node is None:
-            raise PermissionDenied(JOINED_AND_REMOVED)
-        if node.description is not None and node.description.tls not in (None, TLSInfo()):
-            raise AlreadyExists(f"node {node.id} joined with this request, and has a certificate")
-        root, coming = store.swarm.root_ca.trusted
+        identity, chain = _joining_identity(store, signed.request), signed.chain
+        (root, coming), as_of = store.swarm.root_ca.trusted, store.as_of
+        if (identity, (root, coming)) != (signed.identity, signed.trusted):
+            chain = await self._sign(store.swarm, signed.request.csr, identity)
         return attrs.evolve(
-            reply,
-            role=role,
-            chain=await self._sign(
-                store.swarm, request.csr, Identity(node.id, role, store.swarm.id)
-            ),
-            root=root,
-            coming=coming,
-            as_of=store.as_of,
+            reply, role=identity.role, chain=chain, root=root, coming=coming, as_of=as_of
         )
 
     async def issue_for_member(
@@ -192,14 +205,39 @@ class Registrar:
         if node is None:
             raise NotFound(f"node {node_id} not found when attempting to renew certificate")
         identity = Identity(node_id, role_for(node), store.swarm.id)
+        trusted = store.swarm.root_ca.trusted
         chain = await self._sign(store.swarm, wanted.csr, identity)
-        root, coming = store.swarm.root_ca.trusted
+        node, (root, coming) = store.node(node_id), store.swarm.root_ca.trusted
+        if node is None or role_for(node) is not identity.role or (root, coming) != trusted:
+            raise Unavailable("the node or the swarm's root changed while its CA was signing")
         return CertificateResponse(wanted.number, chain, root, coming=coming, as_of=store.as_of)
 
     async def _sign(self, swarm: Swarm, csr: bytes, identity: Identity) -> bytes:
         now, external = self._node.clock.realtime(), self._endpoint.external_ca
         start = earliest_start(swarm, identity.node_id)
-        return await issue(swarm, csr, identity, now=now, external=external, not_before=start)
+        faults = self._node.plugin_faults
+        try:
+            chain = await issue(swarm, csr, identity, now=now, external=external, not_before=start)
+        except ExternalCAFailed as error:
+            faults.note_failure(PLUGIN, error.message)
+            raise
+        faults.clear(PLUGIN)
+        return chain
+
+
+def _joining_identity(store: Any, request: JoinRequest) -> Identity:
+    """Return the identity that a join grants. Raises a ``SwarmError`` if it grants none."""
+    role, record = role_of(store, request.token), store.get("request", request.request_id)
+    is_repeated = record is not None and bool(record.written)
+    # If the first attempt went through a manager of 1.0, the node has a random id.
+    node_id = record.written[0][1] if is_repeated else node_id_for(request.request_id)
+    node = store.node(node_id)
+    if node is None:
+        if is_repeated or any(revoked.node_id == node_id for revoked in store.swarm.revoked):
+            raise PermissionDenied(JOINED_AND_REMOVED)
+    elif not is_repeated or (node.description and node.description.tls not in (None, TLSInfo())):
+        raise AlreadyExists(f"node {node.id} joined with this request, and has a certificate")
+    return Identity(node_id, role, store.swarm.id)
 
 
 def _join_refusal(request: JoinRequest, error: SwarmError) -> JoinReply:
