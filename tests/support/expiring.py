@@ -19,7 +19,13 @@ def move_clock(monkeypatch):
     """Sets the nodes' clocks this many seconds ahead, and admits roots with any time left. OpenSSL
     keeps the real time, so nodes can connect only if the step is less than an hour."""
     monkeypatch.setattr(rotation, "ROOT_LEFT_MIN_S", 0.0)
-    return lambda seconds: monkeypatch.setattr(clock, "wall_time", lambda: time.time() + seconds)
+    unfrozen = clock.unfrozen
+
+    def move(seconds):
+        moved = {"time": lambda: time.time() + seconds}
+        monkeypatch.setattr(clock, "unfrozen", lambda name: moved.get(name) or unfrozen(name))
+
+    return move
 
 
 def root_ending_in(seconds):
@@ -51,4 +57,4 @@ def intermediate_ending_in(seconds, root):
 
 
 def signed_by(root, request):
-    return root.sign(request.csr, request.identity, time.time(), request.expiry_s)
+    return root.sign(request.csr, request.identity, clock.wall_time(), request.expiry_s)

@@ -87,6 +87,7 @@ from pyswarm._io.ioutil.temporary import has_temporary_directory
 from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.backup_progress import RunningBackup
 from pyswarm._runtime.callers import current_caller
+from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.disk_lock import KeyWrapper
 from pyswarm._runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm._runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
@@ -158,6 +159,7 @@ class RunningNode:
         self.halted: Halted | None = None
         self.lag_s: float = 0.0
         self.plugin_faults: PluginFaults = PluginFaults(clock.monotonic)
+        self.certificate_check: CertificateCheck = CertificateCheck(clock, self.observe)
         self.peer_problem: str = ""
         """The description of a second swarm behind this replica's name, or ""."""
         self.rejoin_progress: Callable[[], str] | None = None

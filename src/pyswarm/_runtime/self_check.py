@@ -53,6 +53,7 @@ class SelfCheck:
         self._check_disk()
         self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
         self._log_wrong_clock(now)
+        self._node.certificate_check.poll(self._node.machine)
         # A rolling upgrade waits for health after each manager, and has the leader last.
         differs_s = ROLLOUT_S if has_older_leader(self._node.machine.manager) else REPORT_AFTER_S
         delays = {BACKUP_DIFFERS: differs_s, "disk": REPORT_AFTER_S / 2}  # a hang is noticed late
@@ -61,6 +62,7 @@ class SelfCheck:
             for (code, message), since in self._since.items()
             if now - since >= delays.get(code, REPORT_AFTER_S)
         ]
+        lasting += self._node.certificate_check.node_faults()
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
         return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)})
 
@@ -115,6 +117,11 @@ def own_faults(node: RunningNode) -> dict[str, str]:
             )
         return faults
     return reported_faults(node.machine.agent.description) | _by_code(_certain_problems(node))
+
+
+def status_faults(node: RunningNode) -> dict[str, str]:
+    """Return :func:`own_faults` together with those that the node sees in the swarm's root."""
+    return _by_code([*own_faults(node).items(), *node.certificate_check.swarm_faults()])
 
 
 def own_problem(node: RunningNode) -> str:

@@ -16,6 +16,10 @@ FAULT_LABEL_PREFIX = f"{PROBLEM_LABEL}."
 OUTAGE_CODE = "executor"
 REJOINING = "rejoining"  # accompanies "stopped" on a replica that replaces its node by itself
 BACKUP_DIFFERS = "backup-differs"  # only a warning, because a rolling change causes it
+CERTIFICATE = "certificate"
+CERTIFICATE_EXPIRING = "certificate-expiring"  # becomes "certificate" when little time is left
+ROTATION_STUCK = "rotation-stuck"
+WARNINGS = frozenset({BACKUP_DIFFERS, CERTIFICATE_EXPIRING, ROTATION_STUCK})
 
 BACKUP_LABEL = "pyswarm.backup"
 """Marks a node that has a backup location, so that a manager without one can report that."""

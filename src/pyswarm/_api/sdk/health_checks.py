@@ -32,7 +32,7 @@ from pyswarm._core.orchestrator.diagnosis import (
     summarize,
 )
 from pyswarm.model import Node, NodeState, Role, Service, Task
-from pyswarm.model.faults import BACKUP_DIFFERS, OUTAGE_CODE, REJOINING, reported_faults
+from pyswarm.model.faults import OUTAGE_CODE, REJOINING, WARNINGS, reported_faults
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
 
@@ -199,13 +199,14 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *_option_warnings(status),
     ]
     is_ready = bool(status.leader_id) and NOT_SERVING.isdisjoint(faults)
+    problems.sort(key=lambda problem: problem.severity != "error")
     return Health(is_ready and not status.is_catching_up, tuple(dict.fromkeys(problems)))
 
 
 def _problem(code: str, *parts: str, advice: str = "") -> Problem:
     message, advice = ": ".join(filter(None, parts)), advice or ADVICE.get(code, "")
     message = f"{message}; {advice}" if advice else message
-    return Problem(code, "warning" if code == BACKUP_DIFFERS else "error", message)
+    return Problem(code, "warning" if code in WARNINGS else "error", message)
 
 
 def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:

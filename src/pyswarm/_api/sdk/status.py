@@ -89,7 +89,8 @@ class Status(Serializable):
     """What is wrong with this node itself, such as an engine that does not answer, a published port
     that another program uses, or a full disk; "" if nothing is."""
     faults: Mapping[str, str] = attrs.field(factory=dict, metadata=since(5))
-    """The individual messages of ``problem``, keyed by their :class:`Problem` code."""
+    """The individual messages of ``problem``, and those about the swarm's root certificate, keyed
+    by their :class:`Problem` code."""
     backup_lag_s: float | None = attrs.field(default=None, metadata=since(5))
     """On a leader with ``backup``, an upper bound for the age of the oldest write that is not
     backed up yet. It is None for up to a second after an election."""
@@ -108,3 +109,6 @@ class Status(Serializable):
     """The size of this manager's copy of the state, as the quota counts it."""
     state_quota: int = attrs.field(default=0, metadata=since(7))
     """The swarm's quota in bytes; 0 if it has none yet, and on a worker."""
+    certificates_left_s: Mapping[str, float] = attrs.field(factory=dict, metadata=since(8))
+    """The seconds until this node's certificates expire: that of the ``node``, the ``root``, and
+    the first ``intermediate`` that ends before the root, if any. It is empty without TLS."""

@@ -148,6 +148,11 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
     yield _gauge(
         "pyswarm_node_healthy", "Whether this node has a session and no fault.", is_healthy
     )
+    text = "Time until a certificate of this node expires."
+    left = GaugeMetricFamily("pyswarm_certificate_left_seconds", text, labels=("certificate",))
+    for kind, seconds in status.certificates_left_s.items():
+        left.add_metric((kind,), seconds)
+    yield left
     if status.backup_lag_s is not None:
         text = "Age of the oldest write that the backup lacks."
         yield _gauge("pyswarm_backup_lag_seconds", text, status.backup_lag_s)

@@ -81,7 +81,7 @@ class Certificates:
         if node is None:
             return
         is_asked = node.certificate is not None and node.certificate.status == ROTATE
-        if root.rotation is None or _is_up_to_date(node, root):
+        if root.rotation is None or is_up_to_date(node, root):
             if is_asked:
                 self._renewed.add(node_id)
             return
@@ -119,7 +119,7 @@ class Certificates:
         self._rotation = None
 
 
-def _is_up_to_date(node: Node, root: RootCAState) -> bool:
+def is_up_to_date(node: Node, root: RootCAState) -> bool:
     """Return whether the current signer issued the node's certificate, or the node uses no
     certificate."""
     description = node.description

@@ -35,7 +35,7 @@ from pyswarm._runtime.tls.registrar import Registrar
 from pyswarm._runtime.tls.wire import unpack_error
 from pyswarm.ca import Issuer, Renewal
 from pyswarm.ca.certificate import load_bundle
-from pyswarm.ca.renewal import FORCED_RENEWAL_DELAY_S
+from pyswarm.ca.renewal import FORCED_RENEWAL_DELAY_S, longest_pause
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.session import OpenSession, SessionRefused
 
@@ -59,17 +59,26 @@ class Renewer:
         self._response = Waiter()  # for the request with that number
         node.message_handlers[CertificateResponse] = self._on_message
         self._renewal = Renewal(self._rng)
+        self._check = node.certificate_check
         self._redate_at = float("-inf")
         self._parse_certificate(endpoint.credentials)
-        self._schedule_renewal()
+        self._schedule_renewal(is_new=False)
 
-    def _schedule_renewal(self) -> None:
-        certificate = self._endpoint.credentials.certificate
-        self._renewal.issued(certificate.not_before, certificate.not_after)
+    def _schedule_renewal(self, *, is_new: bool = True) -> None:
+        """Plan the next renewal. It comes before the end of an intermediate would be reported,
+        since the CA may have replaced that one by then."""
+        certificate, renewal, now = self._certificate, self._renewal, self._node.clock.realtime()
+        renewal.issued(certificate.not_before, certificate.not_after)
+        self._check.clear_failure()
+        pause = longest_pause(certificate.not_after - now) * self._rng.uniform(0.5, 1.0)
+        renewal.at = min(renewal.at, self._check.chain_warning_at - pause)
+        if is_new and renewal.at <= now:  # the CA has nothing that lasts longer yet
+            renewal.at = now + pause
 
     def _parse_certificate(self, credentials: Credentials) -> None:
         """Parse the certificate once, for the frequent checks."""
         self._tls, self._certificate = credentials.tls, credentials.certificate
+        self._check.note_certificates(credentials.chain_pem, credentials.root_pem)
         expected_issuer = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
         self._is_outdated = credentials.issuer != expected_issuer
 
@@ -106,6 +115,8 @@ class Renewer:
                 await self.follow_trust()
                 is_unusable = self._is_unusable(clock.realtime())
                 forced = is_unusable or self._must_renew_early()
+                if not forced and clock.realtime() < renewal.at:
+                    self._check.clear_failure()
                 if not renewal.is_due(clock.realtime(), forced=forced):
                     continue
                 if is_unusable:
@@ -117,6 +128,7 @@ class Renewer:
                 await self.renew()
             except (SwarmError, OSError) as problem:  # such as no free file descriptor
                 renewal.failed(clock.realtime(), forced=forced)
+                self._check.note_failure(str(problem))
                 fields = {"error": str(problem), "failures": renewal.failures}
                 self._node.observe("certificate.late", "warning", fields)
 

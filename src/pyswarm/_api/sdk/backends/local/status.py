@@ -10,7 +10,7 @@ from pyswarm._api.sdk.status import ManagerState, Status
 from pyswarm._base.durations import Histogram
 from pyswarm._core.node.membership import node_of_member
 from pyswarm._runtime.node import RunningNode
-from pyswarm._runtime.self_check import own_faults, own_problem
+from pyswarm._runtime.self_check import own_problem, status_faults
 from pyswarm.model.formats import format_of
 from pyswarm.model.replicas import replica_policy
 from pyswarm.raft import Role as RaftRole, Status as RaftStatus
@@ -44,7 +44,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
             format, state_quota = store.swarm.format, store.swarm.state_quota
             state_bytes = store.state_bytes
         format_delay = manager.undo_window.describe(manager.clock.at(node.clock.monotonic()))
-    faults = own_faults(node)
+    faults = status_faults(node)
     if manager is not None and manager.is_stalled and not manager.disk_error:
         # Unlike other faults, this one is not reported to the leader, which could not store it.
         faults["stalled"] = "it has a leader, but a write has waited seconds for its commit"
@@ -82,6 +82,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
         ineffective_options=tuple(_ineffective_options(node, leader_id)),
         state_bytes=state_bytes,
         state_quota=state_quota,
+        certificates_left_s=node.certificate_check.seconds_left(),
     )
 
 
