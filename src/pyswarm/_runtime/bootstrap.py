@@ -61,6 +61,7 @@ from pyswarm._runtime.expired_root import (
     with_valid_root,
 )
 from pyswarm._runtime.fips import check_fips, with_fips_mode
+from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
 from pyswarm._runtime.ipam_drivers import checked_drivers
 from pyswarm._runtime.location import (
     Location,
@@ -74,6 +75,7 @@ from pyswarm._runtime.location import (
 from pyswarm._runtime.network import DefaultNetwork, Network
 from pyswarm._runtime.node_disk import Disk, RecoveredState, open_disk
 from pyswarm._runtime.object_store import BackupLocation, as_policy
+from pyswarm._runtime.plugin_faults import PluginFaults
 from pyswarm._runtime.recovery import (
     ReopenOptions,
     check_not_backup,
@@ -370,7 +372,7 @@ def init_swarm(settings: Settings, swarm: Swarm, *, is_claimed: bool = False) ->
     settings = with_listener(settings)
 
     async def prepare() -> PreparedNode:
-        disk, recovered = open_disk(settings.state, unlock_key=_initial_unlock_key(settings, swarm))
+        disk, recovered = await _open_new_disk(settings.state, _initial_unlock_key(settings, swarm))
         async with _CloseOnError(disk) as closing:
             if recovered.is_init_unfinished:
                 await disk.forget()
@@ -400,7 +402,7 @@ async def restore_swarm(
 ) -> PreparedNode:
     """Continue the swarm of a backup, with this node as its only manager."""
     settings, swarm = with_listener(settings), restored.store.swarm
-    disk, recovered = open_disk(settings.state, unlock_key=_initial_unlock_key(settings, swarm))
+    disk, recovered = await _open_new_disk(settings.state, _initial_unlock_key(settings, swarm))
     async with _CloseOnError(disk) as closing:
         if recovered.is_init_unfinished:
             await disk.forget()
@@ -550,7 +552,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
     settings = with_listener(settings)
 
     async def prepare() -> PreparedNode:
-        disk, recovered = open_disk(settings.state)
+        disk, recovered = await _open_new_disk(settings.state, None)
         async with _CloseOnError(disk) as closing:
             _check_new(recovered)
             executor = _checked_executor(settings)
@@ -620,7 +622,8 @@ async def ask_to_join(
         if isinstance(message, JoinReply) and message.request_id == request.request_id:
             trio_token.run_sync_soon(post, message)
 
-    endpoint = network.attach(addr, lambda: None, receive)
+    faults = PluginFaults(trio.current_time)
+    endpoint = GuardedEndpoint(network.attach(addr, lambda: None, receive), faults, addr)
     last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     with contextlib.closing(endpoint), TrackedWrites():
         async with endpoint.serving(lambda _: None):
@@ -640,6 +643,8 @@ async def ask_to_join(
                                 break
                     else:
                         await trio.sleep(JOIN_PAUSE_S)
+        if isinstance(last_error, Unavailable) and (problems := faults.problems()):
+            raise Unavailable(f"{last_error.message}; {problems[0]}")
         raise last_error
 
 
@@ -672,7 +677,18 @@ async def reopen_disk(
     read = partial(open_disk, state_dir, unlock_key=options.unlock_key)
     if isinstance(state_dir, MemoryDirectory | None):
         return read()
-    return await trio.to_thread.run_sync(read)
+    # A storage may hang, and has no lock that an abandoned thread would keep.
+    is_storage = not isinstance(state_dir, str | os.PathLike)
+    return await trio.to_thread.run_sync(read, abandon_on_cancel=is_storage)
+
+
+async def _open_new_disk(
+    state: StateDir | Storage | None, unlock_key: UnlockKey | None
+) -> tuple[Disk, RecoveredState]:
+    """Open a disk that should be empty, so that only a storage can be slow."""
+    if isinstance(state, str | os.PathLike):
+        return open_disk(state, unlock_key=unlock_key)
+    return await reopen_disk(state, ReopenOptions(unlock_key=unlock_key))
 
 
 def check_has_node(state_dir: StateDir, has_node: bool) -> None:

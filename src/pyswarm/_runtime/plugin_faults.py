@@ -6,7 +6,8 @@ failures too. :mod:`.self_check` reports the lasting ones to the leader, with th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import attrs
 
@@ -46,6 +47,7 @@ class PluginFaults:
         self.now = now
         self._failures: dict[tuple[str, str], _Failure] = {}  # the latest is last
         self._reported: dict[str, tuple[str, float]] = {}  # each error, and when it was chosen
+        self._calls: dict[object, tuple[str, str, float]] = {}  # plug-in, method and deadline
 
     def note_failure(self, plugin: str, error: str, subject: str = "") -> bool:
         """Note a failed call, and return whether it is the first in a row. The error is stored and
@@ -59,6 +61,15 @@ class PluginFaults:
         if self._failures:
             self._failures.pop((plugin, subject), None)
 
+    @contextmanager
+    def watch_call(self, plugin: str, method: str, limit_s: float) -> Iterator[None]:
+        """Report a call that has no timeout for as long as it runs beyond ``limit_s``."""
+        self._calls[call := object()] = plugin, method, self.now() + limit_s
+        try:
+            yield
+        finally:
+            del self._calls[call]
+
     def problems(self) -> list[str]:
         """Return a message for each plug-in whose failure lasts. Call this regularly."""
         now, reported = self.now(), {}
@@ -69,5 +80,8 @@ class PluginFaults:
                 latest = (truncated(failure.error, ERROR_CHARACTERS_MAX), now)
                 earlier = self._reported.get(plugin, latest)
                 reported[plugin] = earlier if now - earlier[1] < REWORD_AFTER_S else latest
+        for plugin, method, deadline in self._calls.values():
+            if now >= deadline:
+                reported.setdefault(plugin, (f"{method}() hangs", now))
         self._reported = reported
         return [f"{plugin} is failing: {error}" for plugin, (error, _) in reported.items()]

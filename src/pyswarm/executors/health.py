@@ -33,6 +33,7 @@ from pyswarm._core.agent.health import (
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import SwarmError, TaskGone
 from pyswarm.executors.function import CallableExecutor
+from pyswarm.executors.guard import ExecutorGuard
 from pyswarm.executors.probes import Address, NetworkProbes, OpenSocket
 from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
@@ -57,6 +58,7 @@ class HealthWatch:
 
     def __init__(self, executor: Executor, open_in_router: OpenSocket | None = None) -> None:
         self._executor = executor
+        self.guard: ExecutorGuard = ExecutorGuard(executor)
         self._network_probes = NetworkProbes(executor, open_in_router)
         self._health: dict[str, Health] = {}
         self.expected_address: (
@@ -86,7 +88,7 @@ class HealthWatch:
 
         ``on_start`` is called as soon as the task runs, ``report`` with a note after failed probes.
         """
-        started = await self._executor.start(task.id)
+        started = await self.guard.start(task.id)
         on_start(task.id)
         health = self._track(task, healthy=False)
         if health is None:
@@ -108,9 +110,9 @@ class HealthWatch:
         """
         health = self._health.get(task.id) or self._track(task, healthy=True)
         if health is None:
-            return await self._executor.wait(task.id)
+            return await self.guard.wait(task.id)
         async with run_alongside(partial(self._watch, task.id, health, is_stopping, report)):
-            exited = await self._executor.wait(task.id)
+            exited = await self.guard.wait(task.id)
         self.forget(task.id)
         if health.state is HealthState.UNHEALTHY and not is_stopping():
             return unhealthy_exit(health)
@@ -143,7 +145,7 @@ class HealthWatch:
 
         async def wait() -> None:
             nonlocal exited
-            exited = await self._executor.wait(task_id)
+            exited = await self.guard.wait(task_id)
             scope.cancel()
 
         with trio.CancelScope() as scope:
@@ -199,4 +201,4 @@ class HealthWatch:
     async def _shut_down(self, task_id: str) -> None:
         self.forget(task_id)
         with suppress(TaskGone):
-            await self._executor.shutdown(task_id)
+            await self.guard.shutdown(task_id)
