@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from pyswarm import DeadlineExceeded, InvalidArgument, blocking
-from pyswarm._api.sdk.leased_command import LeasedCommand
+from pyswarm._api.sdk.leased_command import PROGRAM, LeasedCommand, source
+from pyswarm._io.ioutil import procfs
 from support.calling_styles import daemon
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -143,6 +144,24 @@ def test_the_command_and_its_descendants_end_before_the_next_holder_begins(addre
         finally:
             holder.send_signal(signal.SIGCONT)
         assert holder.wait() == {"stop": 1, "kill-supervisor": 137}.get(fault, -9)
+
+
+@pytest.mark.long
+def test_a_process_is_found_and_killed_even_in_the_middle_of_exec():
+    script = 'exec sh -c "$0" "$0"'
+    exec("\n".join(map(source, PROGRAM)), supervisor := {})
+    watchdog = ["sh", "-c", supervisor["WATCHDOG"]]
+    for number in range(8):
+        mark = f"TEST_MARK={os.getpid()}-{number}"
+        command = ["env", mark, "sh", "-c", f"echo; {script}", script]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+            try:
+                process.stdout.readline()
+                assert procfs.task_processes(-1, mark) == [process.pid]
+                subprocess.run(watchdog, input=f"{mark}\n", text=True, check=True)
+                assert process.wait(30) == -signal.SIGKILL
+            finally:
+                process.kill()
 
 
 @pytest.mark.long

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address
@@ -13,6 +14,8 @@ from pyswarm._core.agent.executor import Usage
 from pyswarm._io.ioutil.socket_table import listeners_at
 
 _LISTEN_STATES = {"tcp": " 0A ", "udp": " 07 "}  # as ``/proc/net`` shows them
+EXEC_WAIT_MS = 100  # how long a search waits for a process that is in the middle of `exec`
+_MEMORY_SIZE, _ENV_START, _ENV_END = 20, 47, 48  # indexes into `stat_fields`
 _ENDED = (b"Z", b"X")  # the states of a zombie
 PR_GET_DUMPABLE, PR_SET_DUMPABLE = 3, 4
 
@@ -59,10 +62,25 @@ def _belongs(pid: int, session: int, mark: bytes) -> bool:
     if int(words[3]) == session:
         return True
     try:
-        with open(f"/proc/{pid}/environ", "rb") as environ:
-            return mark in environ.read().split(b"\0")
+        return mark in _environment(pid).split(b"\0")
     except OSError:
         return False  # it ended, or is another user's
+
+
+def _environment(pid: int) -> bytes:
+    """Return a process's environment. During ``exec`` it reads as empty or incomplete, so it is
+    read again until it has the size that the kernel reports."""
+    for attempt in range(EXEC_WAIT_MS):
+        with open(f"/proc/{pid}/environ", "rb") as file:
+            data = file.read()
+        words = stat_fields(pid)
+        if len(words) <= _ENV_END or words[_MEMORY_SIZE] == b"0":  # ended, or a kernel thread
+            break
+        start, end = int(words[_ENV_START]), int(words[_ENV_END])
+        if end and len(data) == end - start and (data or attempt):
+            break
+        time.sleep(0.001)
+    return data
 
 
 def stat_fields(pid: int) -> list[bytes]:

@@ -56,14 +56,19 @@ WATCHDOG = """
 trap '' HUP INT QUIT TERM
 read -r mark || exit
 read -r _
-while files=$(grep -lsF -e "$mark" /proc/[0-9]*/environ); [ -n "$files" ]; do
-    pause=1
+empty=0
+while [ $empty -lt 30 ]; do
+    files=$(grep -lsF -e "$mark" /proc/[0-9]*/environ)
+    if [ -n "$files" ]; then empty=0 pause=1; else empty=$((empty + 1)) pause=0.02; fi
     for file in $files; do file=${file#/proc/}; kill -9 "${file%/*}" && pause=; done
     [ -z "$pause" ] || sleep "$pause"
 done
 """
 """Kills the marked processes when its input closes, which means that the supervisor has been
-killed. It is a shell script, so that it survives an operator who kills every Python process."""
+killed. It is a shell script, so that it survives an operator who kills every Python process.
+
+A search misses a process that is in the middle of ``exec``, or that has just been forked. So the
+script ends only after many searches in a row have found nothing."""
 
 
 class LeaseSupervisor(Supervisor):
