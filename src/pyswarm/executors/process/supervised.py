@@ -110,38 +110,18 @@ class Launch:
     """The task's private directory, in which it can start even if its user cannot get there."""
 
     def frame(self) -> bytes:
-        """Encode the values for the supervisor."""
-        fields: list[str] = [
-            self.secrets_dir,
-            self.log_dir,
-            str(self.log_size_max),
-            str(self.log_files_max),
-            self.directory,
-            str(self.uid),
-            str(self.gid),
-            ",".join(map(str, self.groups)),
-            ",".join(":".join(map(str, limit)) for limit in self.limits),
-            "1" if self.no_new_privileges else "0",
-            str(self.oom_score),
-            "1" if self.tty else "0",
-            str(self.log_stream_bytes),
-            self.plan,
-            "\n".join(self.cgroups),
-            self.live_dir,
-            "\n".join(self.kept),
-            self.record,
-            str(self.stop_signal),
-            str(self.grace_s),
-            "1" if self.is_reusable else "0",
-            str(self.memory_limit),
-            self.own_directory,
-            str(len(self.argv)),
-            *self.argv,
-            str(len(self.check)),
-            *self.check,
-            *(f"{name}={value}" for name, value in self.env.items()),
-        ]
-        return encode_frame(fields)
+        """Encode the values for the supervisor as ``name=value``, once for each item of a list."""
+        values = attrs.asdict(self, recurse=False) | {
+            "env": tuple(f"{name}={value}" for name, value in self.env.items()),
+            "limits": tuple(":".join(map(str, limit)) for limit in self.limits),
+        }
+        return encode_frame(
+            [
+                f"{name}={int(item) if isinstance(item, int) else item}"
+                for name, value in values.items()
+                for item in (value if isinstance(value, tuple | list) else (value,))
+            ]
+        )
 
 
 @attrs.define(eq=False)
