@@ -182,8 +182,19 @@ def _call_method(method: Any, args: Any, kwargs: Any) -> Any:
     return method(*args, **kwargs)
 
 
+def _make_handle(
+    host: NodeSource, target: str, state: Any, scope: RequestScope | None = None
+) -> Any:
+    cls: Any = target_class(target)
+    if not has_state(cls):
+        raise InvalidArgument(f"{target} is not a kind of handle")
+    member = host.member()
+    return cls(member if scope is None else member.scoped(scope), state)
+
+
 class _ClientSession:
-    """One connection."""
+    """One connection. It must not be part of a reference cycle once it has ended, because a leader
+    with ``tune_gc`` would never free it."""
 
     def __init__(self, server: ControlServer, frames: Frames, guard: Guard | None) -> None:
         self._server = server
@@ -197,6 +208,7 @@ class _ClientSession:
         self._ages: dict[int, float] = {}  # the age of each write that it repeats, by call number
         self._frames = frames
         self._writing = trio.Lock()
+        self._handle = partial(_make_handle, self._host)
         self._wire = (Wire if guard is None else guard.wire_class)(self._handle, trusted=False)
         self._calls: dict[int, trio.CancelScope] = {}
         self._running = 0
@@ -523,13 +535,6 @@ class _ClientSession:
             member = member if scope is None else member.scoped(scope)
             api_object = self._server._make_cluster(member) if target == "cluster" else cls(member)
         return api_object, getattr(api_object, name)
-
-    def _handle(self, target: str, state: Any, scope: RequestScope | None = None) -> Any:
-        cls: Any = target_class(target)
-        if not has_state(cls):
-            raise InvalidArgument(f"{target} is not a kind of handle")
-        member = self._host.member()
-        return cls(member if scope is None else member.scoped(scope), state)
 
     async def _encode(self, value: Any) -> Any:
         """Encode the value; a long list in slices, so that the node continues meanwhile."""

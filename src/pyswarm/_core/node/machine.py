@@ -144,7 +144,7 @@ class NodeMachine:
         self._now = now
         self._wall_offset = 0.0
         self._forwarder = RequestForwarder(self._out, self._rng.child("calls"))
-        self.managers: tuple[ManagerAddress, ...] = config.managers
+        self._managers = config.managers
         """The managers this node knows of."""
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
@@ -191,6 +191,17 @@ class NodeMachine:
     def is_leader(self) -> bool:
         """True while this node leads and takes requests."""
         return self.manager is not None and self.manager.leadership is not None
+
+    @property
+    def managers(self) -> tuple[ManagerAddress, ...]:
+        """The last known managers."""
+        return self._managers
+
+    @property
+    def has_followers(self) -> bool:
+        """True while this node leads other voters."""
+        manager = self.manager if self.is_leader else None
+        return manager is not None and len(manager.replica.configuration.voters) > 1
 
     @property
     def disk_refusal(self) -> str:
@@ -647,7 +658,7 @@ class NodeMachine:
 
     def _note_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         if managers and managers != self.managers:
-            self.managers = managers
+            self._managers = managers
             self._save_record()
             # A session may have reported newer managers, but the agent should try these addresses
             # too.

@@ -134,7 +134,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
             if settings.ipam:
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:
-                nursery.start_soon(keep_frozen, lambda: prepared.machine.is_leader)
+                nursery.start_soon(keep_frozen, lambda: prepared.machine.has_followers)
             if settings.backup is not None:
                 stream = node.backup = BackupStream(node, settings.backup)
                 node_tasks.start_soon(stream.run)
