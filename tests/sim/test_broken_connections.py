@@ -51,7 +51,8 @@ def test_silent_connections_cost_less_than_four_seconds_and_no_node(seed, manage
 
     def write(lock=None, error=None):
         if lock is None:
-            world.at(0.1, lambda: world.request(host, AcquireLock("one", "migrate", TTL), write))
+            request = AcquireLock(f"at{world.steps}", "migrate", TTL)
+            world.at(0.1, lambda: world.request(host, request, write))
         else:
             locks.append(lock)
 
