@@ -8,7 +8,9 @@ begins with the affected name.
 from __future__ import annotations
 
 import ast
+import tarfile
 import warnings
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
@@ -49,6 +51,32 @@ def _broken(released: Mapping[str, griffe.Module]) -> Iterator[str]:
                     yield f"{module}.{name}: is not {member.target_path} any more"
         lines = [line for name, thing in there.items() for line in definition(name, thing, known)]
         yield from differences(then, tree(module, "\n".join(lines)))
+
+
+def lost_properties(commit: Path) -> Iterator[str]:
+    """Yield the properties that are no longer attributes of their class, where subclasses and
+    ``mock.patch`` look for them. Stubs show a property like an attribute of instances, so this
+    reads the release's source."""
+    properties = defaultdict(set)
+    with tarfile.open(commit / "sources.tar.xz") as archive:
+        sources = [archive.extractfile(member).read() for member in archive]
+    for source in sources:
+        for cls in _classes(source) if b"@property" in source else ():
+            for node in cls.body:
+                if "property" in map(ast.unparse, getattr(node, "decorator_list", ())):
+                    properties[cls.name].add(node.name)
+    for stub in sorted(commit.glob("names/*.pyi")):
+        for cls in _classes(stub.read_bytes()):
+            offered = {node.targets[0].id for node in cls.body if isinstance(node, ast.Assign)}
+            for name in sorted(offered & properties[cls.name]):
+                with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+                    now = getattr(imported(stub.stem), cls.name)
+                if not hasattr(now, name):
+                    yield f"{stub.stem}.{cls.name}.{name}"
+
+
+def _classes(source: bytes) -> list[ast.ClassDef]:
+    return [node for node in ast.parse(source).body if isinstance(node, ast.ClassDef)]
 
 
 def tree(module: str, text: str) -> griffe.Module:

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from released import interfaces
-from released.promise import broken, differences, tree
+from released.promise import broken, differences, lost_properties, tree
 from released.releases import COMMITS
 
 HERE = Path(__file__).parent
@@ -54,3 +54,9 @@ COMPARISONS = {
 def test_everything_released_is_still_available(commit: str, kind: str) -> None:
     missing = sorted(COMPARISONS[kind](HERE / commit))
     assert missing == [], "nothing that was released may be dropped"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", COMMITS)
+def test_a_released_property_is_still_an_attribute_of_its_class(commit: str) -> None:
+    assert list(lost_properties(HERE / commit)) == []

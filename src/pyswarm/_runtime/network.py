@@ -166,9 +166,14 @@ class MemoryEndpoint:
     """A node's endpoint in a :class:`MemoryNetwork`."""
 
     _network: MemoryNetwork
-    addr: str
+    _addr: str
     identity: Callable[[], Identity | None]
     receive: Receive
+
+    @property
+    def addr(self) -> str:
+        """The address at which others reach this node."""
+        return self._addr
 
     def send(self, addr: str, message: object, node_id: str = "") -> bool:
         """Deliver ``message``; return False if no node listens at ``addr``."""

@@ -123,7 +123,7 @@ class Host:
     """A process that may become a node, created by :func:`open_host`."""
 
     def __init__(self, config: HostConfig, nursery: trio.Nursery) -> None:
-        self.config = config
+        self._config = config
         self._nursery = nursery
         self._command_lock = trio.Lock()
         self._address_file = AddressFile(config.state_dir)
@@ -139,6 +139,11 @@ class Host:
         self._idle_executor: Executor | None = None
         self._unlock_key: UnlockKey | None = None
         """The key of a manager that was unlocked, but cannot start with its certificates."""
+
+    @property
+    def config(self) -> HostConfig:
+        """The options with which the host was opened."""
+        return self._config
 
     # -- queries
 

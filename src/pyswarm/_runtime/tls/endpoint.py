@@ -125,10 +125,8 @@ class TlsEndpoint:
     def __init__(
         self, listener: socket.socket, addr: str, credentials: Credentials, receive: Receive
     ) -> None:
-        self.addr = addr
-        """The node's address for other nodes."""
-        self.host: str = listener.getsockname()[0]
-        """The host address at which the node was told to listen."""
+        self._addr = addr
+        self._host: str = listener.getsockname()[0]
         self.refused: Counter[str] = Counter()  # counts of refusals, by reason
         self.rights: Rights = Rights()
         self.on_refused: Callable[[str, dict[str, Any]], None] = lambda reason, fields: None
@@ -165,6 +163,20 @@ class TlsEndpoint:
         self.use(credentials)
 
     # -- the interface for the node
+
+    @property
+    def addr(self) -> str:
+        """The node's address for other nodes."""
+        return self._addr
+
+    @property
+    def host(self) -> str:
+        """The host address at which the node was told to listen."""
+        return self._host
+
+    @host.setter
+    def host(self, host: str) -> None:
+        self._host = host
 
     @property
     def port(self) -> int:

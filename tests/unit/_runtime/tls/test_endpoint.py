@@ -240,7 +240,7 @@ async def test_a_worker_cannot_claim_a_managers_address() -> None:
     async with peers(Peer("a"), Peer("m"), Peer("w", Role.WORKER)) as (a, manager, worker):
         manager.say(a, Heartbeat("1"))
         await until(lambda: bool(a.heard))
-        worker.door.addr = manager.door.addr
+        worker.door._addr = manager.door.addr
         worker.say(a, Heartbeat("2"))
         await until(lambda: a.door.refused["peer"] == 1)
         assert len(a.heard) == 1

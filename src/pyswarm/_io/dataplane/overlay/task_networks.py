@@ -101,8 +101,7 @@ class TaskNetworks:
     def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
         configured_pools(os.environ)  # an invalid setting stops the node at its start
         self.is_on: bool = False
-        self.view = view
-        """The networks that the leader has sent to this node."""
+        self._view = view
         self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
         self._leaving: frozenset[str] = frozenset()
         """The networks that are being removed; a task that needs such a network waits until it has
@@ -125,6 +124,11 @@ class TaskNetworks:
         self._attaching = trio.Lock()
         self.followers: tuple[Callable[[Sequence[Subject]], None], ...] = ()
         """Called with the subjects that have changed in the view."""
+
+    @property
+    def view(self) -> NetworksView:
+        """The networks that the leader has sent to this node."""
+        return self._view
 
     def learn(self, said: NetworksChanged) -> None:
         """Apply the leader's update to the view."""
