@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from logging import Logger, getLogger
 
+from pyswarm._base.arguments import check_type
 from pyswarm._io.ioutil.addresses import is_ip, is_local_address
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
@@ -55,8 +56,12 @@ def check_change(change: MembershipChange, configuration: Configuration) -> None
     """Check the address that ``change`` gives a member as its context. Raises ``InvalidArgument``
     if the context is not an address, and checks the members after the change as
     :func:`check_wildcards` does."""
+    check_type("change", change, MembershipChange, "a membership change from pyswarm.raft")
+    if isinstance(change, AddMember):
+        check_type("voter", change.voter, bool, "True or False")
     if not isinstance(change, AddMember | UpdateMember):
         return
+    check_type("a member's address", change.context, bytes | bytearray, 'bytes, as in b"host:port"')
     try:
         address = change.context.decode()
     except UnicodeDecodeError:
@@ -109,6 +114,11 @@ class MemberAddresses:
 
     def _choose_address(self, id: MemberID, logged: str) -> str:
         return self._given[id] if self._replaced.get(id) == logged else logged
+
+    def all_known(self, configuration: Configuration) -> tuple[tuple[MemberID, str], ...]:
+        """Return the ids and addresses in ``configuration`` and among the configured founders."""
+        logged = [(m.id, m.context.decode(errors="replace")) for m in configuration.members]
+        return tuple(sorted({*logged, *self._given.items()}))
 
     def alternative(self, id: MemberID | None, address: str) -> str | None:
         """Return another address to try if ``id`` does not answer at ``address``."""

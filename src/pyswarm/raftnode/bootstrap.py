@@ -24,18 +24,22 @@ from pyswarm.raft import (
     new_epoch,
 )
 from pyswarm.raftnode.addresses import check_wildcards, is_wildcard
+from pyswarm.raftnode.diskstate import DiskState
 from pyswarm.raftnode.statemachine import AnyStateMachine, restore_snapshot
 from pyswarm.storage.protocol import Batch, Recovered
 
 
 def restored_replica(
-    config: RaftConfig, rng: Rng, recovered: Recovered, machine: AnyStateMachine
+    config: RaftConfig, rng: Rng, recovered: Recovered, machine: AnyStateMachine | DiskState
 ) -> Replica:
     """Return the replica of a restarted member, and restore its state machine."""
     if recovered.snapshot is not None:
         try:
-            for _ in restore_snapshot(machine, recovered.snapshot.chunks):
-                pass  # no peer waits for this member yet, so all slices are restored at once
+            if isinstance(machine, DiskState):
+                machine.restore(recovered.snapshot)
+            else:
+                for _ in restore_snapshot(machine, recovered.snapshot.chunks):
+                    pass  # no peer waits for this member yet, so all slices are restored at once
         except MachineFailed as failure:
             assert failure.__cause__ is not None
             failure.__cause__.add_note(failure.message)
@@ -65,9 +69,12 @@ def new_replica(
     return Replica(config, rng, bootstrap=configuration, counts_starts=True)
 
 
-def force_single_member(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batch]:
+def force_single_member(
+    id: MemberID, stored: Recovered, address: str, disk: DiskState | None
+) -> tuple[Recovered, Batch]:
     """Return the disk's contents after this member is forced into a single-member group, and the
     batch that writes them. Raises ``FailedPrecondition`` if the disk is empty."""
+    found = stored if disk is None else disk.rebase(stored)
     forced = force_new_cluster(
         id,
         found.hard_state,
@@ -78,4 +85,5 @@ def force_single_member(id: MemberID, found: Recovered, address: str) -> tuple[R
     )
     entries = (*found.entries, *forced.entries)
     after = attrs.evolve(found, hard_state=forced.hard_state, entries=entries)
-    return after, Batch(forced.hard_state, forced.entries)
+    checkpoint = None if found is stored else found.snapshot
+    return after, Batch(forced.hard_state, forced.entries, checkpoint)

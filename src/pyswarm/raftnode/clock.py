@@ -37,6 +37,11 @@ class TickClock:
         if not self._tick_seconds > 0:
             raise InvalidArgument(f"tick_seconds must be positive, not {self._tick_seconds}")
 
+    @property
+    def election_seconds(self) -> float:
+        """The shortest election timeout."""
+        return self._replica.config.election_timeout_ticks * self._tick_seconds
+
     def start(self) -> None:
         """Start counting ticks now."""
         self._time = trio.lowlevel.current_clock().current_time

@@ -6,10 +6,10 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from pyswarm._base.env import system_entropy
 from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm.errors import SwarmError, Unavailable, from_wire
 from pyswarm.raft import Entry, Replica
+from pyswarm.raftnode.calls import new_request_number
 from pyswarm.raftnode.peers import Frame, Peers
 
 RECENT_RESULTS = 4096
@@ -26,12 +26,13 @@ duplicates by them. Earlier releases count from 1 at each start."""
 
 
 class ProposalForwarder:
-    """Sends this member's proposals to the leader, and answers other members' proposals."""
+    """Sends this member's proposals to the leader, and answers other members' proposals.
+    ``check_ready`` raises an error while this member must not accept any."""
 
-    def __init__(self, replica: Replica, peers: Peers) -> None:
-        self._replica, self._peers = replica, peers
+    def __init__(self, replica: Replica, peers: Peers, check_ready: Callable[[], None]) -> None:
+        self._replica, self._peers, self._check_ready = replica, peers, check_ready
         self.waiting: dict[int, Waiter] = {}  # by request number
-        self._number = UNIQUE_FROM + int.from_bytes(system_entropy(7), "big")
+        self._number = UNIQUE_FROM + new_request_number()
         self._answers: OrderedDict[tuple[str, int], tuple[Any, ...]] = OrderedDict()
         self._recent: dict[int, tuple[int, Any, BaseException | None]] = {}  # by index
 
@@ -72,6 +73,7 @@ class ProposalForwarder:
         answer = self._answers.get((address, number))
         if answer is None:
             try:
+                self._check_ready()
                 answer = number, (self._replica.propose(command), self._replica.term), None
             except SwarmError as error:
                 answer = number, None, error.to_wire()

@@ -10,16 +10,19 @@ meanwhile the last few frames for the peer are queued.
   twice in a term, or deny what it has acknowledged. Members that know its former disk refuse it and
   tell it so; then it stops. The replicas themselves detect an older copy of the same disk, and a
   new disk that the others forgot when they restarted (:mod:`pyswarm.raft.starts`).
+- A member of *another group* is ignored, which takes a :class:`Profile` as a fifth field. Release
+  1.0 drops such a handshake, so the first one only offers it, by giving the version as a float.
+  Release 1.0 takes that for the integer, and later releases begin again with their profile.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
 
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm.errors import IncompatiblePeer, InvalidArgument, SwarmError
+from pyswarm.errors import FailedPrecondition, IncompatiblePeer, InvalidArgument, SwarmError
 from pyswarm.raft import DiskLost, MemberID
 
 FRAME_VERSION = 1  # the version of the frames; replicas' messages inside them have their own
@@ -36,23 +39,49 @@ unknown peers could otherwise exhaust memory."""
 Handshake = tuple[Any, ...]
 
 
+class Profile(NamedTuple):
+    """What a member reports about its group and its machine."""
+
+    epoch: int = 0
+    name: str = ""  # the group's name in the storage's `Identity`, if it has one
+    is_on_disk: bool = False
+    members: tuple[tuple[MemberID, str], ...] = ()  # all ids and addresses that it knows
+
+
+def are_strangers(ours: Profile, theirs: Profile) -> bool:
+    """Return whether two members are in different groups.
+
+    Release 1.0 let the members of one group have different names. With its kinds of machines, names
+    therefore count only if the members' addresses conflict too, apart from one that was reused.
+    """
+    if ours.epoch != theirs.epoch:
+        return True
+    if not (ours.name and theirs.name) or ours.name == theirs.name:
+        return False
+    common = dict(ours.members).keys() & dict(theirs.members).keys()
+    agreed = {id for id, address in ours.members if (id, address) in theirs.members}
+    return (ours.is_on_disk and theirs.is_on_disk) or len(agreed) < min(len(common), 2)
+
+
 class Handshakes:
-    """The handshakes of one member with its peers."""
+    """The handshakes of one member with its peers. ``profile`` returns its current profile."""
 
-    __slots__ = ("_asked", "_disk", "_disks", "_id", "_waiting", "met", "refused")
-
-    def __init__(self, id: MemberID, disk: bytes) -> None:
+    def __init__(self, id: MemberID, disk: bytes, profile: Callable[[], Profile] = Profile) -> None:
+        self._profile = profile
+        self.profiles: dict[MemberID, Profile | None] = {}  # None for a member of release 1.0
         self.refused: dict[str, SwarmError] = {}  # address → why that peer is refused
         self.met: dict[str, MemberID] = {}  # address → the member whose handshake came from there
         self._id = id
         self._disk = disk
-        self._disks: dict[MemberID, bytes] = {}
+        self._disks: dict[tuple[str, MemberID], bytes] = {}  # by group name and id
         self._waiting: dict[str, deque[bytes]] = {}
         self._asked: dict[str, float] = {}
 
-    def handshake(self, *, asks: bool) -> Handshake:
+    def handshake(self, *, asks: bool, with_profile: bool = False) -> Handshake:
         """Return this member's handshake. ``asks`` requests the peer's handshake in return."""
-        return FRAME_VERSION, asks, self._id, self._disk
+        if with_profile:
+            return FRAME_VERSION, asks, self._id, self._disk, self._profile()
+        return float(FRAME_VERSION), asks, self._id, self._disk
 
     def hold(self, address: str, frame: bytes) -> None:
         """Hold ``frame`` until that peer's handshake."""
@@ -83,15 +112,21 @@ class Handshakes:
         if version != FRAME_VERSION:
             self.refuse(address, IncompatiblePeer(address, version, FRAME_VERSION))
             return False
-        _, _, id, disk = handshake
+        _, _, id, disk, *more = handshake
         if type(id) is not int or type(disk) is not bytes:
             raise InvalidArgument("raft: a handshake is malformed")
-        if disk and self._disks.setdefault(id, disk) != disk:
+        ours = self._profile()
+        theirs = Profile(*tuple(more[0])[: len(ours)]) if more else None  # it may gain fields
+        if theirs is not None and are_strangers(ours, theirs):
+            self.refuse(address, _other_group_error(address, ours, theirs))
+            return False
+        if disk and self._disks.setdefault(((theirs or ours).name or ours.name, id), disk) != disk:
             lost = DiskLost(id)
             self.refuse(address, lost)
             raise lost
         self.refused.pop(address, None)
-        self.met[address] = id
+        self.met[address], self.profiles[id] = id, theirs
+        _evict_oldest_if_full(self.profiles)
         _evict_oldest_if_full(self.met)
         _evict_oldest_if_full(self._disks)
         return True
@@ -110,6 +145,14 @@ class Handshakes:
         if previous is None or str(previous) != str(error):
             fields = {"address": address, "error": str(error), "hint": error.hint}
             log_event(f"member-{self._id}", "peer.refused", "warning", fields)
+
+
+def _other_group_error(address: str, ours: Profile, theirs: Profile) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"raft: {address} belongs to the group {theirs.name!r} with epoch {theirs.epoch}, and this "
+        f"member to {ours.name!r} with epoch {ours.epoch}",
+        hint="if both are meant to be in one group, give them the same Identity name and epoch",
+    )
 
 
 def _evict_oldest_if_full(known: dict[Any, Any]) -> None:

@@ -15,11 +15,11 @@ import msgpack
 import trio
 
 from pyswarm.errors import SwarmError
-from pyswarm.raft import DiskLost, Entry, MemberID, Replica, UpdateMember
+from pyswarm.raft import Configuration, DiskLost, Entry, MemberID, Replica, UpdateMember
 from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.raft.wire import to_form
 from pyswarm.raftnode.addresses import MemberAddresses, is_wildcard
-from pyswarm.raftnode.handshake import Handshake, Handshakes
+from pyswarm.raftnode.handshake import FRAME_VERSION, Handshake, Handshakes, Profile
 from pyswarm.raftnode.transport import RaftTransport
 
 IMMEDIATE_REPLY_PROPOSALS_MAX = 4
@@ -47,6 +47,14 @@ class Frame(IntEnum):
     :mod:`~pyswarm.raftnode.handshake`."""
     REFUSAL = 4
     """Tells a member that it is refused because its disk was replaced."""
+    CHANGE = 5
+    """A membership change, to the leader. Release 1.0 drops this kind and the following ones."""
+    CHANGED = 6
+    """The outcome of a forwarded change."""
+    FETCH = 7
+    """A request for a piece of the state: see :mod:`~pyswarm.raftnode.supplier`."""
+    PIECE = 8
+    """The answer to that request."""
 
 
 MESSAGE, _HANDSHAKE, _REFUSAL = int(Frame.MESSAGE), int(Frame.HANDSHAKE), int(Frame.REFUSAL)
@@ -82,9 +90,11 @@ class Peers:
 
     def _request_handshake(self, address: str) -> None:
         if self._handshakes.should_ask(address, trio.current_time()):
-            self._send_handshake_frame(
-                address, Frame.HANDSHAKE, self._handshakes.handshake(asks=True)
-            )
+            self._send_handshake(address, asks=True, with_profile=False)
+
+    def _send_handshake(self, address: str, *, asks: bool, with_profile: bool) -> None:
+        handshake = self._handshakes.handshake(asks=asks, with_profile=with_profile)
+        self._send_handshake_frame(address, Frame.HANDSHAKE, handshake)
 
     def _send_handshake_frame(self, address: str, kind: Frame, content: Any) -> None:
         self._update_own_address()
@@ -109,6 +119,18 @@ class Peers:
                 raise lost
             if address := self._addresses.address_of(id, self._replica.configuration):
                 self._handshakes.refuse(address, lost)
+
+    def address_of(self, id: MemberID | None, configuration: Configuration) -> str | None:
+        """Return the address of a peer, or None if it is not known."""
+        return self._addresses.address_of(id, configuration)
+
+    def has_met(self, id: MemberID) -> bool:
+        """Return whether a handshake of the member ``id`` was accepted."""
+        return id in self._handshakes.profiles
+
+    def profile_of(self, id: MemberID | None) -> Profile | None:
+        """Return a peer's profile. It is None before the handshake, and for release 1.0."""
+        return None if id is None else self._handshakes.profiles.get(id)
 
     def address_changes(self) -> list[UpdateMember]:
         """Return the changes that record new addresses of members in the log."""
@@ -140,18 +162,24 @@ class Peers:
         """Answer a peer's handshake if it asks for an answer. Then send the frames that were held
         for the peer, unless the peer is refused."""
         handshakes = self._handshakes
+        version, *_ = handshake = tuple(handshake)
+        if type(version) is float and version == FRAME_VERSION and type(address) is str:
+            self._send_handshake(address, asks=True, with_profile=True)
+            return
         try:
             is_accepted = handshakes.take(address, handshake)
         except DiskLost:
             self._send_handshake_frame(address, Frame.REFUSAL, handshake[3])
             return
         if handshake[1]:
-            self._send_handshake_frame(address, Frame.HANDSHAKE, handshakes.handshake(asks=False))
+            self._send_handshake(address, asks=False, with_profile=len(handshake) > 4)
         if is_accepted:
             self._addresses.confirm(handshake[2], address, self._replica.configuration)
             self.has_unsent = True
             for frame in handshakes.release(address):
                 self._transport.send(address, frame)
+        else:
+            self._replica.report_dropped()
 
     def send_messages(self, messages: tuple[Message, ...]) -> None:
         """Send a replica's messages."""

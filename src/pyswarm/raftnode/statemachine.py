@@ -8,13 +8,16 @@ snapshots.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkable
 
-from pyswarm.errors import InvalidArgument, MachineFailed, exception_text
-from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
+from pyswarm._io.ioutil.outcomes import with_unknown_outcome
+from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable, exception_text
+from pyswarm.raft import MemberID, SlicePacker, split_chunks, unpack_slices
+from pyswarm.raftnode.calls import log_member_event
 
 if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
     import typing_extensions
@@ -26,11 +29,19 @@ else:
 SLICED = b"pyswarm: slices, format 1"
 """The first chunk of a sliced snapshot. An unsliced snapshot has the same first chunk only if its
 entire state is exactly these bytes, since all chunks but the last are full."""
+CHECKPOINT = b"\xff\xff\xff\xffpyswarm: state on disk, format 1"
+"""The beginning of a checkpoint's second chunk. It looks like an incomplete slice, so that release
+1.0 refuses it instead of taking it for a state."""
+LOCAL_ERRNOS = frozenset(
+    {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+)
+"""The errors that are certainly about one host. Any other ``OSError`` may be a refusal, such as
+``FileNotFoundError`` in a replicated tree, and stopping for it would stop the whole group."""
 
 
 class StateMachine(Protocol[R_co]):
     """The replicated state. Each member has a copy, and copies that have applied the same commands
-    are equal.
+    are equal. It must start empty, because every start restores a snapshot and replays the log.
 
     The type parameter is the result of ``apply``.
     """
@@ -50,8 +61,8 @@ class StateMachine(Protocol[R_co]):
 
 @runtime_checkable
 class SlicedStateMachine(Protocol[R_co]):
-    """A state machine of any size. A slice should take a few milliseconds: peers are answered, and
-    commands applied, between slices."""
+    """A state machine with a large state in memory. A slice should take a few milliseconds: peers
+    are answered, and commands applied, between slices."""
 
     def apply(self, command: bytes, /) -> R_co:
         """Apply one command, and return its result."""
@@ -83,9 +94,71 @@ def machine_errors(machine: object, method: str) -> Iterator[None]:
         raise MachineFailed(machine, method, what) from error
 
 
-def check_machine(machine: object) -> None:
-    """Raise ``InvalidArgument`` if a method is async: nothing may run between two commands."""
-    for method in ("apply", "snapshot", "restore", "snapshot_slices", "restore_slices"):
+class Refusals:
+    """Tells the exceptions with which ``apply`` rejects a command from failures of the member.
+    Raises ``InvalidArgument`` unless ``declared`` is None or consists of exception classes."""
+
+    def __init__(
+        self,
+        machine: object,
+        id: MemberID,
+        declared: type[Exception] | tuple[type[Exception], ...] | None,
+    ) -> None:
+        classes = declared if isinstance(declared, tuple) else (declared,)
+        is_valid = all(isinstance(cls, type) and issubclass(cls, Exception) for cls in classes)
+        if declared is not None and not is_valid:
+            raise InvalidArgument(
+                f"refusals must be a tuple of exception classes, not {declared!r}",
+                hint="for example, pass refusals=(ValueError, KeyError)",
+            )
+        self._machine, self._id, self._declared = machine, id, declared
+        self._logged: set[type] = set()
+
+    def check(self, error: Exception, index: int) -> Exception:
+        """Return the error for the proposer of the command at ``index``. Raises ``MachineFailed``
+        if ``error`` is not a refusal, since other members may have applied the command."""
+        if not self._includes(error):
+            what = f"raised {exception_text(error)}, at index {index}"
+            failure = MachineFailed(self._machine, "apply", what)
+            failure.hint = (
+                "no data is lost: remove the cause and restart this member; if the exception "
+                "rejects the command on every member, add its class to refusals="
+            )
+            raise failure from error
+        if self._declared is None and type(error) not in self._logged:
+            self._logged.add(type(error))
+            hint = "pass refusals= to RaftNode, so that a failure of this member alone stops it"
+            text = exception_text(error)
+            log_member_event(
+                self._id, "apply.raised", "warning", index=index, error=text, hint=hint
+            )
+        # `propose` must not mistake it for a reason to retry.
+        return with_unknown_outcome(error) if isinstance(error, Unavailable) else error
+
+    def _includes(self, error: Exception) -> bool:
+        if self._declared is not None:
+            return isinstance(error, self._declared)
+        if isinstance(error, OSError):
+            return error.errno not in LOCAL_ERRNOS
+        return not isinstance(error, MemoryError)
+
+
+def can_snapshot(machine: object) -> bool:
+    """Return whether ``machine`` has the methods to take and to restore a snapshot."""
+    is_plain = hasattr(machine, "snapshot") and hasattr(machine, "restore")
+    return is_plain or isinstance(machine, SlicedStateMachine)
+
+
+def check_machine(machine: object, id: MemberID, disk_methods: Sequence[str]) -> None:
+    """Raise ``InvalidArgument`` if a method is async, since nothing may run between two commands.
+    A machine without snapshots gets only a warning, because short-lived programs work without."""
+    if not disk_methods and not can_snapshot(machine):
+        if hasattr(machine, "snapshot_to") and hasattr(machine, "applied_index"):
+            raise InvalidArgument(f"raft: {type(machine).__name__} must inherit from DiskMachine")
+        hint = "define snapshot() and restore(), or this member stops when it first needs them"
+        log_member_event(id, "machine.incomplete", "warning", hint=hint)
+    methods = "apply", "snapshot", "restore", "snapshot_slices", "restore_slices", *disk_methods
+    for method in methods:
         if iscoroutinefunction(getattr(machine, method, None)):
             raise InvalidArgument(
                 f"raft: {type(machine).__name__}.{method}() is async",
@@ -118,13 +191,18 @@ def take_snapshot(machine: AnyStateMachine) -> Generator[None, None, tuple[bytes
     return (SLICED, *packer.chunks())
 
 
-def restore_snapshot(machine: AnyStateMachine, chunks: Sequence[bytes]) -> Iterator[None]:
+def restore_snapshot(machine: object, chunks: Sequence[bytes]) -> Iterator[None]:
     """Replace the state of ``machine`` by the snapshot in ``chunks``, a slice for each ``next``.
 
     Raises ``InvalidArgument`` if the machine cannot read that kind, and ``MachineFailed``.
     """
     if chunks and chunks[0] == SLICED:
-        if not isinstance(machine, SlicedStateMachine):
+        if chunks[1:] and chunks[1].startswith(CHECKPOINT):
+            raise InvalidArgument(
+                "the log was written for a DiskMachine, and does not contain the state",
+                hint="start this member with its DiskMachine",
+            )
+        if not hasattr(machine, "restore_slices"):
             raise InvalidArgument("the snapshot is in slices: the machine needs restore_slices()")
         with machine_errors(machine, "restore_slices"):
             yield from machine.restore_slices(unpack_slices(chunks[1:]))

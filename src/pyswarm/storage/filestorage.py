@@ -157,6 +157,10 @@ class FileStorage:
         self.disk.run(begin)
         self.disk.run_in_slices(slices, done)
 
+    def _limit_segments(self, size: int) -> None:
+        """Preallocate at most ``size`` bytes for new segments. Call this before the first write."""
+        self._wal.segment_bytes = min(self._wal.segment_bytes, size)
+
     def trim(self) -> None:
         """Free the space that a crash has left, as the first write would. Errors are ignored."""
         self.disk.run(self._wal.cut_tails, lambda error: None)
