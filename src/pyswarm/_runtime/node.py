@@ -90,7 +90,14 @@ from pyswarm._runtime.callers import current_caller
 from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.disk_lock import KeyWrapper
 from pyswarm._runtime.driver import INBOX_MAX, Driver, driver_class
-from pyswarm._runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
+from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
+from pyswarm._runtime.network import (
+    DefaultNetwork,
+    Endpoint,
+    MemoryEndpoint,
+    MemoryNetwork,
+    Network,
+)
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.plugin_faults import PluginFaults
 from pyswarm._runtime.request_ids import current_call, history_lost_error
@@ -216,6 +223,8 @@ class RunningNode:
         if isinstance(self.endpoint, TlsEndpoint):
             self._revocations = Revocations(disk, self.endpoint.restrict)
             self._follow_revocations()
+        elif type(self.endpoint) is not MemoryEndpoint:
+            self.endpoint = GuardedEndpoint(self.endpoint, self.plugin_faults, name)
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
         self._create_data_plane(network)
 
@@ -712,6 +721,7 @@ class RunningNode:
                     self._bridge = bridge
                     bridge.names, bridge.networks = self.names, self.overlay
                     bridge.attachments = self.attachments
+                    bridge.health.guard.faults = self.plugin_faults
                     if self.mesh.is_on:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
                         bridge.mesh = self.mesh
