@@ -101,7 +101,7 @@ def test_strings_are_accepted_for_secrets_passphrases_and_pem():
         lambda: VxlanIds().search_after("4097"),
         lambda: SecretStore(bytes(32)),
         lambda: SecretStore().revoke("password", ["web"]),
-        lambda: Sealer(bytes(32)),
+        lambda: Sealer(bytes(31)),
         lambda: Sealer().seal(b"x", purpose=b"backup"),
         lambda: Replica(RaftConfig(id=1), 1),
         lambda: Configuration([1, 2, 3]),

@@ -6,11 +6,13 @@ seconds since the Unix epoch. Every change creates a new object.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Mapping
 
 import attrs
 
 from pyswarm._base.machine import Caller
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.serializable import Serializable
@@ -51,6 +53,22 @@ NO_READING = "configured logging driver does not support reading"
 """The error for reading the log of a task whose log driver keeps none."""
 
 
+SEALING_KEY_BYTES = 32  # AES-256
+_BYTES_FORMAT = b"\x01"  # the first byte of a sealed value or a key, so that their form can change
+_SEALED_HEADER = struct.Struct(">cQQ12s32s")  # the format, key id, length, nonce and digest
+_KEY_WITH_ID = struct.Struct(f">cQ{SEALING_KEY_BYTES}s")
+_TAG_BYTES = 16  # what AES-GCM adds to a payload
+
+
+def _checked_bytes(data: object) -> bytes:
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise InvalidArgument(
+            f"expected bytes, not a {type(data).__name__}",
+            hint="decode text first, for example with bytes.fromhex() or base64.b64decode()",
+        )
+    return bytes(data)
+
+
 @value
 class Sealed:
     """An encrypted payload, as in store, log and snapshots.
@@ -64,6 +82,25 @@ class Sealed:
     ciphertext: bytes = attrs.field(repr=False)
     length: int
     digest: bytes = attrs.field(repr=False)
+
+    def to_bytes(self) -> bytes:
+        """Return the value as bytes, still encrypted, for a file or a database."""
+        fields = (_BYTES_FORMAT, self.key_id, self.length, self.nonce, self.digest)
+        return _SEALED_HEADER.pack(*fields) + self.ciphertext
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Sealed:
+        """Restore the result of :meth:`to_bytes`. Raises ``InvalidArgument`` for other data. Only
+        ``Sealer.open`` detects whether the payload was modified."""
+        data = _checked_bytes(data)
+        if data.startswith(_BYTES_FORMAT) and (ciphertext := data[_SEALED_HEADER.size :]):
+            _, key_id, length, nonce, digest = _SEALED_HEADER.unpack_from(data)
+            if len(ciphertext) == length + _TAG_BYTES:
+                return cls(key_id, nonce, ciphertext, length, digest)
+        raise InvalidArgument(
+            "the data is not a complete sealed value",
+            hint="pass the bytes that Sealed.to_bytes() returned",
+        )
 
 
 @value
@@ -625,6 +662,24 @@ class SealingKey:
 
     id: int
     key: bytes = attrs.field(repr=False)
+
+    def to_bytes(self) -> bytes:
+        """Return the key and its id, unencrypted."""
+        return struct.pack(">cQ", _BYTES_FORMAT, self.id) + self.key
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> SealingKey:
+        """Restore the result of :meth:`to_bytes`, or make the key with the id 1 from 32 random
+        bytes. Raises ``InvalidArgument`` for other data."""
+        data = _checked_bytes(data)
+        if len(data) == SEALING_KEY_BYTES:
+            return cls(1, data)
+        if len(data) == _KEY_WITH_ID.size and data.startswith(_BYTES_FORMAT):
+            return cls(*_KEY_WITH_ID.unpack(data)[1:])
+        raise InvalidArgument(
+            f"these {len(data)} bytes are not a sealing key",
+            hint=f"pass {SEALING_KEY_BYTES} random bytes, or the result of SealingKey.to_bytes()",
+        )
 
 
 @value

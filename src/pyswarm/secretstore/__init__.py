@@ -8,6 +8,7 @@ Importing this package does not load ``cryptography``.
 
 from pyswarm._base.exports import export_classes
 from pyswarm.errors import InvalidUnlockKey, PayloadDamaged, UnknownSealingKey
+from pyswarm.model import Sealed, SealingKey
 
 from .files import TaskFile, config_path, files_for_task, secret_path
 from .references import check_references
@@ -26,10 +27,11 @@ from .store import SecretStore
 from .unlock_key import UnlockKey
 
 __all__ = [
-    "DATA_BYTES_LIMIT", "InvalidUnlockKey", "Kind", "PayloadDamaged", "Sealer", "SecretStore",
-    "TaskFile", "UnknownSealingKey", "UnlockKey", "already_exists_error", "check_name",
-    "check_only_labels_changed", "check_payload_size", "check_references", "config_path",
-    "files_for_task", "in_use_error", "new_sealing_key", "secret_path", "version_of",
+    "DATA_BYTES_LIMIT", "InvalidUnlockKey", "Kind", "PayloadDamaged", "Sealed", "Sealer",
+    "SealingKey", "SecretStore", "TaskFile", "UnknownSealingKey", "UnlockKey",
+    "already_exists_error", "check_name", "check_only_labels_changed", "check_payload_size",
+    "check_references", "config_path", "files_for_task", "in_use_error", "new_sealing_key",
+    "secret_path", "version_of",
 ]  # fmt: skip
 
 export_classes(globals())

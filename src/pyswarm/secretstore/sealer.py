@@ -23,14 +23,14 @@ from typing import TYPE_CHECKING
 
 from pyswarm._base.arguments import as_bytes, as_tuple, check_type
 from pyswarm._base.env import Entropy, system_entropy
-from pyswarm.errors import PayloadDamaged, UnknownSealingKey
+from pyswarm.errors import InvalidArgument, PayloadDamaged, UnknownSealingKey
 from pyswarm.model import saved
-from pyswarm.model.objects import Sealed, SealingKey
+from pyswarm.model.objects import SEALING_KEY_BYTES, Sealed, SealingKey
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-KEY_BYTES = 32  # AES-256
+KEY_BYTES = SEALING_KEY_BYTES
 NONCE_BYTES = 12  # the length that GCM uses without hashing
 _PURPOSE = b"pyswarm payload 1"
 _DIGEST_PURPOSE = b"pyswarm payload digest 1"
@@ -50,24 +50,37 @@ def digest_key(key: SealingKey) -> bytes:
 class Sealer:
     """Authenticated encryption of payloads with one or more keys.
 
-    The key with the highest id seals. Without ``keys``, a new one is created.
+    The key with the highest id seals. Without ``keys``, a new one is created. A key may be given as
+    bytes, as for ``SealingKey.from_bytes``. Raises ``InvalidArgument``.
     """
 
-    def __init__(self, keys: Sequence[SealingKey] = (), entropy: Entropy = system_entropy) -> None:
+    def __init__(
+        self,
+        keys: Sequence[SealingKey | bytes] | SealingKey | bytes = (),
+        entropy: Entropy = system_entropy,
+    ) -> None:
         self._entropy = entropy
         self._keys: dict[int, SealingKey] = {}
         self._ciphers: dict[int, AESGCM] = {}
         self._digests: dict[int, hmac.HMAC] = {}
-        keys = as_tuple(keys or new_sealing_key(entropy), str | bytes)
-        for key in keys:
-            check_type("a key", key, SealingKey, "a SealingKey")
-        for key in sorted(keys, key=lambda key: key.id):
+        self._stores = 0  # how many secret stores were given this sealer
+        # An empty string of bytes is a missing key, and must not be replaced by a random one.
+        given = [keys] if isinstance(keys, str | bytes | bytearray | memoryview) else keys
+        parsed = map(_as_key, as_tuple(given or new_sealing_key(entropy)))
+        for key in sorted(parsed, key=lambda key: key.id):
             self._add(key)
 
     def _add(self, key: SealingKey) -> None:
-        assert len(key.key) == KEY_BYTES
-        assert key.id > 0
-        assert key.id not in self._keys, "two sealing keys with one id"
+        if len(key.key) != KEY_BYTES or key.id < 1:
+            raise InvalidArgument(
+                f"a sealing key needs {KEY_BYTES} bytes and a positive id, but the key with the id "
+                f"{key.id} has {len(key.key)} bytes"
+            )
+        if key.id in self._keys:
+            raise InvalidArgument(
+                f"two sealing keys have the id {key.id}",
+                hint="give each key its own id, as in SealingKey(2, key)",
+            )
         self._keys[key.id] = key
 
     def __repr__(self) -> str:
@@ -162,7 +175,11 @@ class Sealer:
     def forget(self, key_id: int) -> None:
         """Delete a key other than the current one. Payloads that still need it become
         unreadable."""
-        assert key_id != self.key_id, "the current sealing key cannot be removed"
+        if key_id == self.key_id:
+            raise InvalidArgument(
+                f"the key {key_id} is the current sealing key, so it cannot be deleted",
+                hint="call rotate() and reseal the payloads first",
+            )
         if self._keys.pop(key_id, None) is None:
             raise UnknownSealingKey(key_id)
         self._ciphers.pop(key_id, None)
@@ -181,6 +198,15 @@ class Sealer:
 
             cipher = self._ciphers[key_id] = AESGCM(self._key(key_id).key)
         return cipher
+
+
+def _as_key(key: SealingKey | bytes) -> SealingKey:
+    if not isinstance(key, SealingKey | bytes | bytearray | memoryview):
+        raise InvalidArgument(
+            f"a key must be a SealingKey or bytes, not a {type(key).__name__}",
+            hint="decode text first, for example with bytes.fromhex() or base64.b64decode()",
+        )
+    return key if isinstance(key, SealingKey) else SealingKey.from_bytes(key)
 
 
 def _context(key_id: int, length: int, purpose: str) -> bytes:

@@ -17,6 +17,7 @@ import base64
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
 import attrs
@@ -52,10 +53,14 @@ class SecretStore:
     def __init__(self, sealer: Sealer | None = None, *, entropy: Entropy = system_entropy) -> None:
         check_type("sealer", sealer, Sealer | None, "a Sealer")
         self.sealer: Sealer = sealer or Sealer(entropy=entropy)
+        self.sealer._stores += 1
         self._rng = Rng(entropy(32))
         self._secrets: dict[str, Secret] = {}
         self._id_by_name: dict[str, str] = {}
         self._grants: dict[str, dict[str, SecretReference]] = {}  # grantee → target → reference
+        self._paths: dict[str, dict[str, dict[str, None]]] = {}  # secret id → grantee → targets
+        self._rank: dict[str, int] = {}  # the order of the grantees in `_grants`
+        self._ranks = count()
         self._version = 0
 
     def __repr__(self) -> str:
@@ -131,16 +136,13 @@ class SecretStore:
         if users:
             raise in_use_error("secret", secret.spec.name, users)
         del self._secrets[secret.id]
+        self._paths.pop(secret.id, None)
         del self._id_by_name[secret.spec.name.lower()]
 
     def grantees(self, id_or_name: str) -> tuple[str, ...]:
         """Return the grantees that may read a secret, in the order of their first grant."""
         id = self.get(id_or_name).id
-        return tuple(
-            grantee
-            for grantee, references in self._grants.items()
-            if any(reference.secret_id == id for reference in references.values())
-        )
+        return tuple(sorted(self._paths.get(id, ()), key=self._rank.__getitem__))
 
     def grant(
         self,
@@ -163,24 +165,32 @@ class SecretStore:
         secret = self.get(id_or_name)
         name = secret.spec.name
         reference = SecretReference(secret.id, name, target or name, uid, gid, mode)
-        granted = self._grants.get(grantee, {})
-        others = [other for other in granted.values() if other != reference]
-        check_files("secret", [*others, reference])
-        self._grants.setdefault(grantee, {})[secret_path(reference.target)] = reference
+        check_files("secret", [reference])
+        other = self._grants.get(grantee, {}).get(secret_path(reference.target), reference)
+        if other.secret_id != secret.id:  # two spellings of a target can name the same file
+            other = attrs.evolve(other, target=reference.target)
+        if other != reference:
+            check_files("secret", [other, reference])
+        self._keep_grant(grantee, reference)
         return reference
+
+    def _keep_grant(self, grantee: str, reference: SecretReference) -> None:
+        path = secret_path(reference.target)
+        self._grants.setdefault(grantee, {})[path] = reference
+        self._paths.setdefault(reference.secret_id, {}).setdefault(grantee, {})[path] = None
+        self._rank.setdefault(grantee, next(self._ranks))
 
     def revoke(self, id_or_name: str, grantee: str) -> None:
         """Revoke all grants of a secret to ``grantee``. Raises ``NotFound``."""
         check_type("grantee", grantee, str, "one name or id")
         id = self.get(id_or_name).id
-        before = self._grants.get(grantee, {})
-        after = {path: ref for path, ref in before.items() if ref.secret_id != id}
-        if len(after) == len(before):
+        paths = self._paths.get(id, {}).pop(grantee, None)
+        if paths is None:
             raise NotFound(f"secret {id_or_name} is not granted to {grantee}")
-        if after:
-            self._grants[grantee] = after
-        else:
-            del self._grants[grantee]
+        for path in paths:
+            del self._grants[grantee][path]
+        if not self._grants[grantee]:
+            del self._grants[grantee], self._rank[grantee]
 
     def references(self, grantee: str) -> tuple[SecretReference, ...]:
         """Return the grants of ``grantee``, as references for a service's spec."""
@@ -204,22 +214,31 @@ class SecretStore:
         return self.sealer.open(secret.payload)
 
     def _may_open(self, id: str, task: Task | str) -> bool:
+        grantees = self._paths.get(id, {})
         if isinstance(task, str):
-            return any(ref.secret_id == id for ref in self.references(task))
+            return task in grantees
         container = task.spec.container
         if container and any(ref.secret_id == id for ref in container.secrets):
             return True
-        grantees = (task.id, task.service_id, task.service_name)
-        return any(ref.secret_id == id for name in grantees for ref in self.references(name))
+        return any(name in grantees for name in (task.id, task.service_id, task.service_name))
 
-    def reseal(self) -> None:
-        """Create a new sealing key, move every payload to it, and delete the old keys."""
-        self.sealer.rotate()
+    def reseal(self, *, rotate: bool = True) -> None:
+        """Move every payload to the sealer's newest key.
+
+        Pass ``rotate=False`` for a store that you save. The keys then stay as they are: call
+        ``sealer.rotate()`` before, and ``sealer.forget()`` once every store has been saved.
+
+        By default, this first creates a new key. It then deletes the old keys, so that no earlier
+        dump can be loaded, unless the sealer has also been given to another store.
+        """
+        if rotate:
+            self.sealer.rotate()
         for id, secret in self._secrets.items():
             assert secret.payload is not None
             self._secrets[id] = attrs.evolve(secret, payload=self.sealer.reseal(secret.payload))
-        for key in self.sealer.keys[:-1]:
-            self.sealer.forget(key.id)
+        if rotate and self.sealer._stores == 1:
+            for key in self.sealer.keys[:-1]:
+                self.sealer.forget(key.id)
 
     def dump(self) -> bytes:
         """Return everything but the keys, encrypted and authenticated with the sealing key."""
@@ -257,9 +276,7 @@ class SecretStore:
             for plain in content["secrets"]:
                 store._keep(_secret(plain))
             for grantee, fields in content["grants"]:
-                reference = SecretReference(*fields)
-                path = secret_path(reference.target)
-                store._grants.setdefault(grantee, {})[path] = reference
+                store._keep_grant(grantee, SecretReference(*fields))
         except SwarmError:
             raise
         except (KeyError, TypeError, ValueError):
