@@ -11,7 +11,8 @@ Checkpoints are positions in one list, so they nest.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 Undo = Callable[..., object]
@@ -49,6 +50,19 @@ class Journal:
         """Keep all changes, drop all checkpoints and stop recording."""
         self._undos.clear()
         self._recording = False
+
+    @contextmanager
+    def _all_or_nothing(self) -> Iterator[None]:
+        """Undo the block's changes if it raises. The caller's checkpoints stay open."""
+        is_nested, mark = self._recording, self.checkpoint()
+        try:
+            yield
+        except BaseException:
+            self.rollback(mark)
+            raise
+        finally:
+            if not is_nested:
+                self.commit()
 
     def __len__(self) -> int:
         return len(self._undos)

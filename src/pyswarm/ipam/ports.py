@@ -104,12 +104,13 @@ class PortAllocator:
         Raises:
             PortInUse: two services have the same port.
         """
-        for lease in as_tuple(leases, PortLease):
-            check_type("a lease", lease, PortLease, "a PortLease")
-            self.allocate(lease.protocol, lease.port, holder=lease.holder)
-            if lease.dynamic:
-                self._leases[lease.protocol, lease.port] = lease
-                self.search_after(lease.protocol, lease.port)
+        with self.journal._all_or_nothing():
+            for lease in as_tuple(leases, PortLease):
+                check_type("a lease", lease, PortLease, "a PortLease")
+                self.allocate(lease.protocol, lease.port, holder=lease.holder)
+                if lease.dynamic:
+                    self._leases[lease.protocol, lease.port] = lease
+                    self.search_after(lease.protocol, lease.port)
 
     def dump(self) -> bytes:
         """Return the leases and the positions of the search, as JSON."""

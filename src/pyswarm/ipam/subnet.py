@@ -121,15 +121,16 @@ class Subnet:
 
         A new leader calls this with the addresses in its store. The search then continues after the
         last one. Use :meth:`allocate` for addresses that were requested and must not move the
-        search.
+        search. If one address is refused, none is leased.
 
         Raises:
             AddressInUse: two holders have the same address.
             AddressOutOfRange: an address is not in this subnet.
         """
-        for address in as_tuple(addresses, AddressLike):
-            self.allocate(address)
-            self.search_after(address)
+        with self._serial._journal._all_or_nothing():
+            for address in as_tuple(addresses, AddressLike):
+                self.allocate(address)
+                self.search_after(address)
 
     def dump(self) -> bytes:
         """Return the settings, the leases and the position of the search, as JSON."""

@@ -58,9 +58,10 @@ class VxlanIds:
 
     def restore(self, vxlan_ids: Iterable[int]) -> None:
         """Lease stored ids again, in the order in which their networks were created."""
-        for vxlan_id in as_tuple(vxlan_ids):
-            self.allocate(vxlan_id)
-            self.search_after(vxlan_id)
+        with self._serial._journal._all_or_nothing():
+            for vxlan_id in as_tuple(vxlan_ids):
+                self.allocate(vxlan_id)
+                self.search_after(vxlan_id)
 
     def dump(self) -> bytes:
         """Return the leases and the position of the search, as JSON."""
