@@ -1486,8 +1486,9 @@ class NodeHandle(Handle[Node]):
         """Remove a taint. Nothing happens if the node does not have it."""
     def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
-        New labels replace the old ones, but taints and other settings stay. Raises
-        ``InvalidArgument``, ``FailedPrecondition``.
+        New labels replace the old ones, but taints and other settings stay. ``label_add`` and
+        ``label_rm`` change single labels. Raises ``InvalidArgument``, ``NotFound``,
+        ``FailedPrecondition``.
         """
     def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down from the swarm. With ``force``, it need not be down.
@@ -1559,9 +1560,10 @@ class ConfigHandle(Handle[Config]):
 class _Payloads(Collection[H]):
     """The common part of secrets and configs."""
     def register_driver(self, name: str, function: DriverFunction) -> None:
-        """Register a function that supplies payloads: see :mod:`pyswarm._runtime.secret_drivers`.
+        """Register a function that supplies each task's payload, or replace one.
 
-        The leader calls it, so register it on every manager, under the same name.
+        The leader calls it, so register it on every manager, under the same name. Prefer the node
+        option ``secret_drivers``, with which a manager has its drivers from the start.
         """
     def create(
         self,

@@ -372,10 +372,28 @@ def apply_list_edits(
         added = [entry for item in to_add for entry in option.entries(item)]
         if name == "network":
             added = [attrs.evolve(entry, target=network_id(entry.target)) for entry in added]
-        spec = _apply_option(spec, option, _removed_entries(spec, option, removals), added)
+        removed = _removed_entries(f"service {spec.name}", option, removals)
+        spec = _apply_option(spec, option, removed, added)
         if removes_field:
             spec = fields_from_labels(spec)
     return spec
+
+
+def edited_labels(
+    owner: str, labels: Mapping[str, str], edits: Mapping[str, Any]
+) -> dict[str, str]:
+    """Apply ``label_add`` and ``label_rm`` to the labels of an object other than a service."""
+    option = LIST_OPTIONS["label"]
+    to_remove, to_add = (
+        _arguments(option, edits.get(key, ())) for key in ("label_rm", "label_add")
+    )
+    present = Present({pair[0]: [pair] for pair in labels.items()}, str, ())
+    removals = [removal for item in to_remove for removal in option.removals(item, present)]
+    removed = _removed_entries(owner, option, removals)
+    kept = [pair for pair in labels.items() if pair not in removed]
+    added = [pair for item in to_add for pair in option.entries(item)]
+    _check_added(option, kept, removed, added)
+    return dict([*kept, *added])
 
 
 def edited_networks(edits: Mapping[str, Any]) -> tuple[str, ...]:
@@ -405,13 +423,13 @@ def _arguments(option: ListOption, content: Any) -> list[Any]:
 
 
 def _removed_entries(
-    spec: ServiceSpec, option: ListOption, removals: list[tuple[str, list[Any]]]
+    owner: str, option: ListOption, removals: list[tuple[str, list[Any]]]
 ) -> dict[Any, None]:
     """Return the entries to remove, after checking that each removal matches at least one."""
     described: set[str] = set()
     for description, entries in removals:
         if not entries:
-            raise NotFound(f"service {spec.name} has no {option.what} {description}")
+            raise NotFound(f"{owner} has no {option.what} {description}")
         if description in described:
             raise InvalidArgument(f"{option.what} {description} is removed twice")
         described.add(description)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Unpack
+from typing import TYPE_CHECKING, ClassVar, Unpack
 from uuid import uuid4
 
 import attrs
@@ -45,6 +45,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.budgets import max_unavailable
+from pyswarm.model.change import edited_labels, split_list_edits
 from pyswarm.model.draining import (
     FORCED,
     GRACEFUL,
@@ -276,11 +277,14 @@ class NodeHandle(Handle[Node], target="node"):
     @writes(in_any_loop=True)
     async def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
-        New labels replace the old ones, but taints and other settings stay. Raises
-        ``InvalidArgument``, ``FailedPrecondition``."""
+        New labels replace the old ones, but taints and other settings stay. ``label_add`` and
+        ``label_rm`` change single labels. Raises ``InvalidArgument``, ``NotFound``,
+        ``FailedPrecondition``."""
 
         def changed(spec: NodeSpec) -> NodeSpec:
-            changes: dict[str, Any] = dict(fields)
+            changes, edits = split_list_edits(fields)
+            if edits:
+                changes["labels"] = edited_labels(f"node {self.hostname}", spec.labels, edits)
             if "labels" in fields:
                 changes["labels"] = with_user_labels(spec.labels, fields["labels"])
             return attrs.evolve(spec, **changes)

@@ -6,7 +6,7 @@ time. The keywords of services are in :mod:`pyswarm.model.build`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias, TypedDict, TypeVar
 
 from pyswarm._base.exports import exported_by
@@ -91,13 +91,17 @@ class NetworkFilters(ListFilters, total=False):
 
 @exported_by("pyswarm")
 class NodeChanges(TypedDict, total=False):
-    """The keywords of ``node.update``: the fields of ``NodeSpec``."""
+    """The keywords of ``node.update``: the fields of ``NodeSpec``, and edits of its labels."""
 
     name: str
     """A free-form name. Listings of nodes show the host name instead."""
     labels: Mapping[str, str]
     """Replaces the labels, except for settings such as taints, whose keys begin with ``pyswarm.``.
     ``node.label`` sets and removes single labels, including those."""
+    label_add: Mapping[str, str] | Sequence[str] | str
+    """Labels to set: a mapping, or ``KEY=VALUE``."""
+    label_rm: Mapping[str, str] | Sequence[str] | str
+    """Labels to remove: ``KEY``, or ``KEY=VALUE``. A missing one raises ``NotFound``."""
     desired_role: Role | str
     """``"manager"`` or ``"worker"``."""
     membership: Membership | str

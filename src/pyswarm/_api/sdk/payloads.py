@@ -115,9 +115,10 @@ class _Payloads(Collection[H]):
     create_class: ClassVar[type[CreateSecret] | type[CreateConfig]]
 
     def register_driver(self, name: str, function: core.DriverFunction) -> None:
-        """Register a function that supplies payloads: see :mod:`pyswarm._runtime.secret_drivers`.
+        """Register a function that supplies each task's payload, or replace one.
 
-        The leader calls it, so register it on every manager, under the same name.
+        The leader calls it, so register it on every manager, under the same name. Prefer the node
+        option ``secret_drivers``, with which a manager has its drivers from the start.
         """
         require_node(self._backend, "driver_functions").drivers.register(name, function)
 
