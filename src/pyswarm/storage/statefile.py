@@ -218,7 +218,7 @@ class StateFile:
 
     def rewrite(self) -> None:
         """Write the whole file again, under the current data key."""
-        if self._written or self._codec is not None:
+        if self._written or self._generation:  # a file without values still has the deleted ones
             with disk_errors("the node's state"):
                 self._rewrite()
 
