@@ -33,5 +33,5 @@ AREAS = {
     "ca": _area("ca secretstore", "unit/ca unit/secretstore"),
     "ipam": _area("ipam", "unit/ipam"),
     "scheduler": _area("scheduler", "unit/scheduler"),
-    "orchestrator": _area("_core/orchestrator", "unit/_core/orchestrator"),
+    "orchestrator": _area("_core/orchestrator", "unit/_core/orchestrator scripts/updates"),
 }

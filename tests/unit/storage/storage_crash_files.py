@@ -43,6 +43,7 @@ class CrashFiles(SystemFiles):
         self.durable: dict[int, bytes] = {}  # inode → contents, as synced
         self.names: dict[Path, int] = {}  # as seen by the process
         self.durable_names: dict[Path, int] = {}
+        self.last_removed: Path | None = None
         self.next_inode = 1
 
     def step(self, what: str) -> None:
@@ -108,6 +109,7 @@ class CrashFiles(SystemFiles):
             self.step(f"unlink {path.name}")
         super().unlink(path)
         del self.names[path]
+        self.last_removed = path
 
     def sync_directory(self, path: Path) -> None:
         self.step("sync directory")
@@ -121,12 +123,15 @@ class CrashFiles(SystemFiles):
         """Write the files of ``root`` that survive the power loss to ``target``.
 
         With ``how="dropped"`` all unsynced changes are lost, and with ``"kept"`` none are. With
-        ``"torn"`` the names are as synced, and half of the unsynced contents survive.
+        ``"torn"`` the names are as synced, and half of the unsynced contents survive. With
+        ``"reordered"`` the names are as synced, except that the latest removal survives.
         """
         for fd in self.path_by_fd:
             os.close(fd)
         self.path_by_fd.clear()
-        names = self.names if how == "kept" else self.durable_names
+        names = self.names if how == "kept" else dict(self.durable_names)
+        if how == "reordered":
+            names.pop(self.last_removed, None)
         for path, inode in names.items():
             place = target / path.relative_to(root)
             place.parent.mkdir(parents=True, exist_ok=True)
@@ -134,7 +139,7 @@ class CrashFiles(SystemFiles):
 
     def contents(self, inode: int, how: str) -> bytes:
         live, durable = bytes(self.live[inode]), self.durable[inode]
-        if how == "dropped":
+        if how in ("dropped", "reordered"):
             return durable
         if how == "kept":
             return live
@@ -145,3 +150,44 @@ class CrashFiles(SystemFiles):
             return live
         middle = changed[len(changed) // 2]  # the first half of the changes reached the disk
         return live[:middle].ljust(middle, b"\0") + durable[middle:]
+
+
+class FailingFiles(SystemFiles):
+    """Operations fail with ``code`` while it is set: those named in ``at``, or all that write.
+    A failing write leaves half of its data behind."""
+
+    def __init__(self) -> None:
+        self.code = 0
+        self.at = {"create", "allocate", "write", "sync", "rename", "sync_directory"}
+
+    def fail(self, operation: str) -> None:
+        if self.code and operation in self.at:
+            raise OSError(self.code, os.strerror(self.code))
+
+    def create(self, path: Path) -> int:
+        self.fail("create")
+        return super().create(path)
+
+    def allocate(self, fd: int, size: int) -> None:
+        self.fail("allocate")
+        super().allocate(fd, size)
+
+    def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
+        if self.code and "write" in self.at:
+            super().write(fd, data[: len(data) // 2], offset, sync=sync)
+        self.fail("write")
+        super().write(fd, data, offset, sync=sync)
+        if sync:
+            self.fail("sync")
+
+    def sync(self, fd: int) -> None:
+        self.fail("sync")
+        super().sync(fd)
+
+    def rename(self, source: Path, target: Path) -> None:
+        self.fail("rename")
+        super().rename(source, target)
+
+    def sync_directory(self, path: Path) -> None:
+        self.fail("sync_directory")
+        super().sync_directory(path)

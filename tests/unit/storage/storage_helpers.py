@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import threading
+from contextlib import contextmanager
 from pathlib import Path
 
+import trio
 from storage_crash_files import QuietFiles
 
 from pyswarm._base.env import Rng
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
-from pyswarm.storage import Batch, DiskThread, FileStorage, Identity, KeyRing, Recovered
+from pyswarm.storage import Batch, DiskThread, FileStorage, Identity, KeyRing, LogStorage, Recovered
 from pyswarm.storage.files import Files
 
 IDENTITY = Identity("swarm1", "node1")
@@ -76,6 +78,7 @@ class Log:
         assert error is None, error
 
     def close(self) -> None:
+        self.storage.disk.close()
         self.storage.close_blocking()
 
 
@@ -95,3 +98,56 @@ class Answers:
         with self.changed:
             assert self.changed.wait_for(lambda: len(self.errors) >= count, timeout=60)
         return self.errors
+
+
+class Model:
+    """What a log should hold, naively."""
+
+    def __init__(self) -> None:
+        self.hard_state = HardState()
+        self.snapshot: Snapshot | None = None
+        self.log: dict[int, Entry] = {}
+
+    def apply(self, item: Batch) -> None:
+        if item.snapshot is not None:
+            held = self.log.get(item.snapshot.index)
+            keeps = held is not None and held.term == item.snapshot.term
+            self.log = {i: e for i, e in self.log.items() if keeps and i > item.snapshot.index}
+            self.snapshot = item.snapshot
+        if item.hard_state is not None:
+            self.hard_state = item.hard_state
+        for new in item.entries:
+            self.log = {i: e for i, e in self.log.items() if i < new.index}
+            self.log[new.index] = new
+
+    def matches(self, found: Recovered) -> bool:
+        mine = (self.hard_state, self.snapshot, tuple(self.log.values()))
+        return mine == (found.hard_state, found.snapshot, found.entries)
+
+
+async def put(log: LogStorage, *batches: Batch) -> None:
+    ended = trio.Event()
+    errors: list[BaseException] = []
+
+    def done(error: BaseException | None) -> None:
+        if error is not None:
+            errors.append(error)
+        ended.set()
+
+    for item in batches[:-1]:
+        log.submit(item, lambda error: None)
+    log.submit(batches[-1], done)
+    await ended.wait()
+    assert not errors
+
+
+@contextmanager
+def blocked(disk: DiskThread):
+    """Keep the disk's thread busy, so that everything that the block submits waits together."""
+    is_busy, may_continue = threading.Event(), threading.Event()
+    disk.run(lambda: (is_busy.set(), may_continue.wait()))
+    try:
+        assert is_busy.wait(60)
+        yield
+    finally:
+        may_continue.set()

@@ -6,14 +6,12 @@ import sys
 
 import pytest
 import trio
-from storage_helpers import IDENTITY, batch, entries, entry, snapshot
+from storage_helpers import IDENTITY, batch, entries, entry, put, snapshot
 
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import (
-    Batch,
     DirectoryInUse,
     FileDirectory,
-    LogStorage,
     MemoryDirectory,
     MissingFile,
     StorageLocked,
@@ -21,22 +19,6 @@ from pyswarm.storage import (
 )
 
 KEK = UnlockKey(b"k" * 32)
-
-
-async def put(log: LogStorage, *batches: Batch) -> None:
-    ended = trio.Event()
-    errors: list[BaseException] = []
-
-    def done(error: BaseException | None) -> None:
-        if error is not None:
-            errors.append(error)
-        ended.set()
-
-    for item in batches[:-1]:
-        log.submit(item, lambda error: None)
-    log.submit(batches[-1], done)
-    await ended.wait()
-    assert not errors
 
 
 async def test_directory_is_private_and_its_log_survives_reopening(tmp_path) -> None:
@@ -153,4 +135,26 @@ async def test_memory_directory_keeps_and_drops_its_log() -> None:
     assert directory.has_log()
     directory.drop_log()
     assert not directory.has_log()
+    await directory.aclose()
+
+
+async def test_a_log_keeps_its_id_until_it_is_dropped(tmp_path) -> None:
+    directory = FileDirectory.open(tmp_path)
+    first = directory.log(IDENTITY).instance
+    assert directory.log(IDENTITY).instance == first
+    directory.drop_log()
+    await directory.state.flush()
+    assert directory.log(IDENTITY).instance != first
+    await directory.aclose()
+
+
+async def test_closing_a_log_finishes_its_writes_even_when_cancelled(tmp_path) -> None:
+    directory, answers = FileDirectory.open(tmp_path), []
+    log = directory.log(IDENTITY)
+    log.start_empty()
+    log.submit(batch(entry(1)), answers.append)
+    with trio.move_on_after(0):
+        await log.aclose()
+    assert answers == [None] and log.identity == IDENTITY
+    assert next(tmp_path.glob("raft/*.wal")).stat().st_size < 1024
     await directory.aclose()

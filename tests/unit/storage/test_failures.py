@@ -3,57 +3,14 @@
 from __future__ import annotations
 
 import errno
-import os
-from pathlib import Path
 
 import pytest
+from storage_crash_files import FailingFiles
 from storage_helpers import IDENTITY, Answers, Log, batch, entries, entry, snapshot
 
 from pyswarm.storage import DiskFull, DiskThread, FileStorage, StateFile, WriteFailed
-from pyswarm.storage.files import SystemFiles
 
 pytestmark = pytest.mark.real_time
-
-
-class FailingFiles(SystemFiles):
-    """Operations fail with ``code`` while it is set: those named in ``at``, or all that write.
-    A failing write leaves half of its data behind."""
-
-    def __init__(self) -> None:
-        self.code = 0
-        self.at = {"create", "allocate", "write", "sync", "rename", "sync_directory"}
-
-    def fail(self, operation: str) -> None:
-        if self.code and operation in self.at:
-            raise OSError(self.code, os.strerror(self.code))
-
-    def create(self, path: Path) -> int:
-        self.fail("create")
-        return super().create(path)
-
-    def allocate(self, fd: int, size: int) -> None:
-        self.fail("allocate")
-        super().allocate(fd, size)
-
-    def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
-        if self.code and "write" in self.at:
-            super().write(fd, data[: len(data) // 2], offset, sync=sync)
-        self.fail("write")
-        super().write(fd, data, offset, sync=sync)
-        if sync:
-            self.fail("sync")
-
-    def sync(self, fd: int) -> None:
-        self.fail("sync")
-        super().sync(fd)
-
-    def rename(self, source: Path, target: Path) -> None:
-        self.fail("rename")
-        super().rename(source, target)
-
-    def sync_directory(self, path: Path) -> None:
-        self.fail("sync_directory")
-        super().sync_directory(path)
 
 
 OPERATIONS = ["create", "allocate", "write", "sync", "rename", "sync_directory"]
@@ -202,3 +159,29 @@ def test_failed_disk_job_does_not_affect_the_next(tmp_path) -> None:
     errors = answers.wait(2)
     disk.close()
     assert isinstance(errors[0], DiskFull) and errors[1] is None
+
+
+def test_an_unexpected_exception_is_a_failed_write(tmp_path, monkeypatch, closes_its_files) -> None:
+    files = FailingFiles()
+    log = Log(tmp_path, files=files)
+    state = StateFile(tmp_path / "state", None, log.storage.disk, files=files)
+    log.put(batch(entry(1)))
+    assert state.write([{"a": b"1"}]) is None
+    monkeypatch.setattr(files, "write", lambda *_, **__: 1 / 0)
+    for error in (log.write(batch(entry(2))), *(state.write([{"a": b"2"}]) for _ in range(2))):
+        assert isinstance(error, WriteFailed) and isinstance(error.__cause__, ZeroDivisionError)
+
+
+@pytest.mark.parametrize("refused", [batch(entry(2)), batch(entry(2, 2), term=2)])
+def test_a_write_whose_sync_failed_is_not_recovered(tmp_path, refused, closes_its_files) -> None:
+    files = FailingFiles()
+    log = Log(tmp_path, files=files)
+    log.put(batch(entry(1), term=1))
+    files.code, files.at = errno.ENOSPC, {"sync"}
+    assert isinstance(log.write(refused), DiskFull)
+    assert Log(tmp_path).recovered.entries == (entry(1),)
+    files.code = 0
+    log.storage.roll()
+    log.close()
+    found = Log(tmp_path).recovered
+    assert (found.entries, found.hard_state.term, found.notes) == ((entry(1),), 1, ())

@@ -10,12 +10,11 @@ from pathlib import Path
 import attrs
 import pytest
 from storage_crash_files import CrashFiles, PowerLost, QuietFiles
-from storage_helpers import IDENTITY, Log, batch, entries, entry, snapshot
+from storage_helpers import IDENTITY, Log, Model, batch, entries, entry, snapshot
 
 from pyswarm._base.env import Rng
-from pyswarm.raft import Entry, HardState, Snapshot
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage import Batch, DiskThread, FileStorage, KeyRing, Recovered
+from pyswarm.storage import Batch, DiskThread, FileStorage, KeyRing
 from pyswarm.storage.statefile import StateFile
 
 HOWS = ["dropped", "kept", "torn"]
@@ -33,31 +32,6 @@ HISTORY: list[list[Batch]] = [
     [batch(entry(24, 4)), batch(snap=snapshot(23, 4)), batch(term=5)],
     [batch(*entries(25, 26, 5))],
 ]
-
-
-class Model:
-    """What a log should hold, naively."""
-
-    def __init__(self) -> None:
-        self.hard_state = HardState()
-        self.snapshot: Snapshot | None = None
-        self.log: dict[int, Entry] = {}
-
-    def apply(self, item: Batch) -> None:
-        if item.snapshot is not None:
-            held = self.log.get(item.snapshot.index)
-            keeps = held is not None and held.term == item.snapshot.term
-            self.log = {i: e for i, e in self.log.items() if keeps and i > item.snapshot.index}
-            self.snapshot = item.snapshot
-        if item.hard_state is not None:
-            self.hard_state = item.hard_state
-        for new in item.entries:
-            self.log = {i: e for i, e in self.log.items() if i < new.index}
-            self.log[new.index] = new
-
-    def matches(self, found: Recovered) -> bool:
-        mine = (self.hard_state, self.snapshot, tuple(self.log.values()))
-        return mine == (found.hard_state, found.snapshot, found.entries)
 
 
 def model_after(groups: int) -> Model:

@@ -9,7 +9,17 @@ import attrs
 import pytest
 from storage_helpers import Log, batch, entries, entry, snapshot
 
-from pyswarm.raft.records import HEADER_BYTES, SEGMENT, TRAILER_BYTES, decode_header
+from pyswarm.raft import HardState
+from pyswarm.raft.records import (
+    HEADER_BYTES,
+    SEGMENT,
+    TRAILER_BYTES,
+    LogState,
+    RecordCodec,
+    decode_header,
+    encode_entries,
+    encode_state,
+)
 from pyswarm.storage import (
     DamagedRecords,
     Identity,
@@ -262,3 +272,65 @@ def test_incomplete_segment_is_removed(tmp_path, sealed) -> None:
     log.put(batch(entry(10)))
     log.close()
     assert Log(tmp_path, sealed=sealed).recovered.entries == entries(1, 10)
+
+
+def state(last: int = 0):
+    return encode_state(LogState(HardState(), 0, 0, last, 1))
+
+
+def forge(root: Path, *segments) -> list[Path]:
+    """Write segments whose checksums are right, whatever their records mean."""
+    log = Log(root, sealed=False)
+    for _ in segments:
+        log.storage.roll()
+    log.close()
+    for path, records in zip(paths := sorted(root.glob("raft/*.wal")), segments, strict=True):
+        header = decode_header(path.read_bytes(), SEGMENT, "")
+        group = RecordCodec(header, None).encode_group(records, HEADER_BYTES, 1) if records else b""
+        path.write_bytes(header.encode() + group + bytes(TRAILER_BYTES))
+    return paths
+
+
+FIRST, SECOND = (encode_entries([entry(index)])[0] for index in (1, 2))
+
+
+@pytest.mark.parametrize(
+    "segments",
+    [
+        [[]],
+        [[FIRST]],
+        [[state(), state()]],
+        [[state(), SECOND]],
+        [[state(1), SECOND]],
+        [[state(), FIRST], [state(2)]],
+    ],
+    ids=["empty", "no state", "two states", "gap", "no snapshot", "gap between segments"],
+)
+def test_valid_records_that_do_not_form_a_log_are_rejected(tmp_path, segments) -> None:
+    forge(tmp_path, *segments)
+    stops(tmp_path, DamagedRecords, sealed=False)
+
+
+def test_a_copy_of_a_segment_cannot_stand_in_for_the_next(tmp_path) -> None:
+    first, second = forge(tmp_path, [state(), FIRST], [state(1), SECOND])
+    second.write_bytes(first.read_bytes())
+    stops(tmp_path, DamagedRecords, sealed=False)
+
+
+def test_the_next_segment_says_where_the_log_really_ended(tmp_path) -> None:
+    first, _ = forge(tmp_path, [state(), FIRST, SECOND], [state(1)])
+    records = first.read_bytes()[:-TRAILER_BYTES]
+    first.write_bytes(records)  # an older release wrote no trailer
+    assert Log(tmp_path, sealed=False).recovered.entries == (entry(1),)
+    for damaged in (records + bytes(99), as_crashed(records + b"torn" * 20)):
+        first.write_bytes(damaged)
+        stops(tmp_path, DamagedRecords, sealed=False)
+
+
+def test_trimming_frees_the_space_of_a_crashed_run_without_a_write(tmp_path) -> None:
+    path, ends = three_groups(tmp_path, True)
+    path.write_bytes(as_crashed(path.read_bytes()))
+    log = Log(tmp_path)
+    log.storage.trim()
+    log.close()
+    assert path.stat().st_size == ends[2] + TRAILER_BYTES

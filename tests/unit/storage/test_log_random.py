@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import random
 import tempfile
 from pathlib import Path
 
 import pytest
 from hypothesis import given, settings, strategies as st
 from storage_crash_files import QuietFiles
-from storage_helpers import Log, entry, snapshot
-from test_log_crash import Model
+from storage_helpers import Log, Model, entry, snapshot
 
 from pyswarm.raft import HardState
 from pyswarm.storage import Batch, MemoryStorage
@@ -71,6 +71,23 @@ class History:
 @given(steps=STEPS, sealed=st.booleans(), together=st.integers(1, 4))
 @settings(max_examples=60)
 def test_recovered_log_matches_the_model(steps, sealed, together) -> None:
+    check(steps, sealed, together)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_recovered_log_matches_the_model_in_dense_histories(seed) -> None:
+    rng = random.Random(seed)
+
+    def step() -> tuple:
+        append = ("append", rng.randrange(4), rng.choice([0, 9, 400]), rng.random() < 0.4)
+        received = ("received snapshot", rng.randint(1, 9), rng.randrange(2))
+        others = [("vote", 1), ("own snapshot", rng.randrange(6)), ("restart", rng.random() < 0.5)]
+        return rng.choices([append, received, *others], [8, 1, 1, 3, 3])[0]
+
+    check([step() for _ in range(50)], sealed=False, together=1 + seed % 3)
+
+
+def check(steps, sealed, together) -> None:
     with tempfile.TemporaryDirectory() as name:
         root = Path(name)
         history, memory = History(), MemoryStorage(lambda job: job())

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.errors import AlreadyExists
-from pyswarm.storage.staging import MARK, remove_stale, staged_directory
+from pyswarm.errors import AlreadyExists, WriteFailed
+from pyswarm.storage.files import SystemFiles, replace_file
+from pyswarm.storage.staging import MARK, new_path, remove_stale, staged_directory
 
 pytestmark = pytest.mark.real_time
 
@@ -80,3 +81,60 @@ def test_files_not_proven_to_be_leftovers_are_kept(tmp_path: Path) -> None:
         pass
     assert names(tmp_path) == sorted([*before, "it"])
     assert names(tmp_path / "elsewhere") == [MARK]
+
+
+def test_the_first_of_two_concurrent_creators_wins(tmp_path: Path, closes_its_files) -> None:
+    target = tmp_path / "new" / "it"
+    with pytest.raises(AlreadyExists), staged_directory(target, "it"):  # noqa: SIM117
+        with staged_directory(target, "it") as faster:
+            (faster / "file").touch()
+    assert (names(target.parent), names(target)) == (["it"], ["file"])
+
+
+def test_an_existing_target_is_never_replaced(tmp_path: Path) -> None:
+    (tmp_path / "empty").mkdir()
+    with pytest.raises(AlreadyExists), staged_directory(tmp_path / "empty", "it"):
+        pass
+    (tmp_path / "link").symlink_to("nowhere")
+    with pytest.raises(AlreadyExists):
+        new_path(tmp_path / "link", "it")
+    with pytest.raises(WriteFailed), staged_directory(tmp_path / "file", "it"):
+        (tmp_path / "file").touch()
+
+
+@pytest.mark.parametrize("error", [None, BlockingIOError])
+def test_a_part_that_was_taken_for_stale_is_created_again(
+    tmp_path, monkeypatch, error, closes_its_files
+) -> None:
+    def lose_the_race(*_):
+        monkeypatch.undo()
+        remove_stale(tmp_path / "it")
+        if error:
+            raise error
+
+    monkeypatch.setattr("fcntl.flock", lose_the_race)
+    with staged_directory(tmp_path / "it", "it"):
+        pass
+    assert names(tmp_path) == ["it"]
+
+
+def test_a_part_that_cannot_be_locked_leaves_nothing(
+    tmp_path, monkeypatch, closes_its_files
+) -> None:
+    monkeypatch.setattr("fcntl.flock", lambda *_: 1 / 0)
+    with pytest.raises(ZeroDivisionError), staged_directory(tmp_path / "it", "it"):
+        pass
+    assert names(tmp_path) == []
+
+
+def test_modes_do_not_depend_on_the_umask(tmp_path: Path) -> None:
+    before = os.umask(0o277)
+    try:
+        with staged_directory(tmp_path / "it", "it") as path:
+            replace_file(SystemFiles(), path / "file", b"")
+    finally:
+        os.umask(before)
+    assert [(tmp_path / name).stat().st_mode & 0o777 for name in ("it", "it/file")] == [
+        0o700,
+        0o600,
+    ]

@@ -167,3 +167,16 @@ async def test_a_backup_and_the_directory_restored_from_it_survive(device):
     backup = device.after_power_loss() / "backups/monday"
     await trio.to_thread.run_sync(pyswarm.restore, backup, device.root / "app/state")
     assert await secret_names(device.after_power_loss() / "app/state") == ["token"]
+
+
+def test_a_wiped_state_does_not_return(device):
+    replace_file(SystemFiles(), device.root / "state", b"data")
+    FileDirectory.wipe(device.root)
+    assert FileDirectory.is_blank(device.after_power_loss())
+
+
+def test_a_state_that_is_set_aside_is_never_lost_and_does_not_return(device):
+    replace_file(SystemFiles(), device.root / "state", b"data")
+    FileDirectory.set_aside(device.root)
+    left = device.after_power_loss()
+    assert list(left.rglob("state")) == [left / "set-aside-1/state"]

@@ -1,0 +1,39 @@
+"""Storage in memory keeps finished writes and loses the others, as a disk does."""
+
+import pytest
+from storage_helpers import batch, entry, snapshot
+
+from pyswarm.storage import MemoryDirectory, MemoryState, MemoryStorage
+
+
+@pytest.mark.parametrize(("restart", "kept"), [("load", (entry(1),)), ("start_empty", ())])
+def test_a_restart_loses_the_unfinished_writes_of_a_log(restart, kept):
+    passes, answers = [], []
+    log = MemoryStorage(passes.append)
+    log.submit(batch(entry(1)), answers.append)
+    passes.pop()()
+    log.submit(batch(entry(2)), answers.append)
+    getattr(log, restart)()
+    log.save_snapshot(snapshot(1), answers.append)
+    for count in (1, 2):  # the pass that the earlier run has asked for does nothing
+        passes.pop(0)()
+        assert answers == [None] * count
+    assert log.load().entries == kept
+
+
+async def test_closing_finishes_the_writes_and_reopening_loses_later_ones():
+    answers, log = [], MemoryStorage(lambda job: None)
+    log.submit(batch(entry(1)), answers.append)
+    await log.aclose()
+    assert log.load().entries == (entry(1),) and log.instance != MemoryStorage().instance
+
+    directory = MemoryDirectory(MemoryState(lambda job: None)).open()
+    directory.state.update({"a/1": b"1", "a/2": b"2", "b": b"3"})
+    directory.state.delete("a/2", answers.append)
+    directory.drop_log(answers.append)
+    assert directory.is_open
+    await directory.aclose()
+    assert not directory.is_open and answers == [None] * 3
+    directory.state.save("a/3", b"lost")
+    await directory.open().aclose()
+    assert directory.open().state.names("a/") == ["a/1"]
