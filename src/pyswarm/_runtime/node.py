@@ -208,7 +208,9 @@ class RunningNode:
         self.message_completers: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete an outgoing message of the machine and send it, by message
         class."""
-        self.drivers: SecretDrivers = SecretDrivers(machine, lambda done: self.driver.post(done))
+        self.drivers: SecretDrivers = SecretDrivers(
+            machine, self.plugin_faults, lambda done: self.driver.post(done)
+        )
         self.driver: Driver = driver_class()(
             machine,
             clock,

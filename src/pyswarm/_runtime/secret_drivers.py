@@ -27,6 +27,7 @@ from pyswarm._core.node.effects import FetchPayloads
 from pyswarm._core.node.inputs import PayloadsFetched
 from pyswarm._core.store import Reader
 from pyswarm._io.ioutil.user_calls import call_driver
+from pyswarm._runtime.plugin_faults import PluginFaults
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.model import TaskState
 from pyswarm.model.session import Dependency, Driven, Plain
@@ -40,6 +41,8 @@ DRIVER_SECONDS_MAX = 4.0
 CALLS_MAX = 32
 """The concurrent calls of one driver, limited so that a large service does not flood a vault. A
 call's timeout begins when it is its turn."""
+
+WATCH_EVERY_S = 2.0  # how often to check whether a failure still matters
 
 
 @exported_by("pyswarm")
@@ -100,8 +103,14 @@ def checked_secret_drivers(given: Mapping[str, DriverFunction]) -> dict[str, Dri
 class SecretDrivers:
     """The drivers of one node. ``post`` gives their answers to its machine."""
 
-    def __init__(self, machine: NodeMachine, post: Callable[[PayloadsFetched], None]) -> None:
+    def __init__(
+        self, machine: NodeMachine, faults: PluginFaults, post: Callable[[PayloadsFetched], None]
+    ) -> None:
         self._machine = machine
+        self._faults = faults
+        self._failing: dict[tuple[str, str, str], tuple[str, str]] = {}
+        """The last error and the id of its service, by plug-in and the secret's kind and id."""
+        self._is_watching = False
         self._post = post
         self._functions: dict[str, DriverFunction] = {}
         self._limits: dict[str, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CALLS_MAX))
@@ -157,7 +166,42 @@ class SecretDrivers:
                 data, error = b"", f"{placeholder.kind} {placeholder.name} not found"
             else:
                 data, error = await self._ask(driver, request)
+                self._note_outcome(driver, placeholder, request.service_id, error)
         answers[index] = attrs.evolve(placeholder, payload=Plain(data), error=error)
+
+    def _note_outcome(self, driver: str, source: Dependency, service_id: str, error: str) -> None:
+        """Record a call for ``health()``. A driver may fail for only one of its secrets."""
+        plugin = f"secret driver {driver}"
+        if not error:
+            self._clear_failure(plugin, source.kind, source.id)
+            return
+        self._faults.note_failure(plugin, error, source.id)
+        self._failing[plugin, source.kind, source.id] = error, service_id
+        if not self._is_watching:
+            assert self._nursery is not None
+            self._is_watching = True
+            self._nursery.start_soon(self._watch_failures)
+
+    def _clear_failure(self, plugin: str, kind: str, id: str) -> None:
+        self._faults.clear(plugin, id)
+        self._failing.pop((plugin, kind, id), None)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _watch_failures(self) -> None:
+        """Keep a failure reported while its service waits for a restart, which can take minutes.
+        Clear it once no success could end it, as on a former leader."""
+        machine = self._machine
+        while self._failing:
+            await trio.sleep(WATCH_EVERY_S)
+            for (plugin, kind, id), (error, service_id) in list(self._failing.items()):
+                if not machine.is_leader or machine.store.get(kind, id) is None:
+                    self._clear_failure(plugin, kind, id)
+                elif any(
+                    task.desired_state is TaskState.READY and task.err == error
+                    for task in machine.store.tasks_of_service(service_id)
+                ):
+                    self._faults.note_failure(plugin, error, id)
+        self._is_watching = False
 
     async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str]:
         """Return a driver's payload and "", or no payload and the error."""

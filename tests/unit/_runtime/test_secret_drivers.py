@@ -141,6 +141,43 @@ async def test_an_error_reaches_only_its_task_and_ends_with_its_cause():
         assert len(await web.running()) == 2
 
 
+@pytest.mark.parametrize("end", ["success", "removal", "new leader"])
+async def test_health_names_a_failing_driver_for_as_long_as_it_matters(end):
+    async def problems():
+        reports = [await manager.health() for manager in swarm.managers]
+        return [
+            one.message for health in reports for one in health.problems if one.code == "plugin"
+        ]
+
+    async with swarm_with(vault := Vault(), managers=3, workers=0) as (swarm, leader):
+        vault.is_sealed = True
+        web = await leader.services.create("web", **WEB)
+        await swarm.advance(20)
+        found = await problems()
+        assert len(found) == 3 and "s.1234" not in found[0]
+        assert "secret driver vault is failing" in found[0] and "ConnectionError" in found[0]
+        vault.is_sealed = False
+        await (web.update(force=True) if end == "success" else web.remove())
+        if end == "removal":
+            await (await leader.secrets.get("key")).remove()
+        elif end == "new leader":
+            await swarm.pause(leader, 3)
+        await swarm.advance(15)
+        assert await problems() == []
+
+
+async def test_a_long_outage_stays_visible_between_the_restarts_of_its_tasks():
+    async with swarm_with(vault := Vault(), workers=0) as (swarm, leader):
+        vault.is_sealed = True
+        web = await leader.services.create("web", **WEB)
+        for _ in range(20):
+            await swarm.advance(30)
+            assert "plugin" in [problem.code for problem in (await leader.health()).problems]
+        vault.is_sealed = False
+        await swarm.advance("11m")  # the back-off of the rejected task, and that of its successor
+        assert await web.running() and not (await leader.health()).problems
+
+
 async def test_only_text_and_bytes_are_payloads():
     """A number is the dangerous case, because ``bytes(n)`` would be a secret of n zero bytes."""
     answers = ["text", b"text", bytearray(b"text"), memoryview(b"text"), 16, None, [1, 2], True]
