@@ -677,7 +677,7 @@ class SealingKey:
         if len(data) == _KEY_WITH_ID.size and data.startswith(_BYTES_FORMAT):
             return cls(*_KEY_WITH_ID.unpack(data)[1:])
         raise InvalidArgument(
-            f"these {len(data)} bytes are not a sealing key",
+            f"a sealing key must be {SEALING_KEY_BYTES} bytes long, not {len(data)}",
             hint=f"pass {SEALING_KEY_BYTES} random bytes, or the result of SealingKey.to_bytes()",
         )
 
