@@ -355,7 +355,7 @@ class FipsRequired(FailedPrecondition):
 
 class CertificateExpired(FailedPrecondition):
     """The certificate of a swarm's only manager has expired, and no CA can sign a new
-    certificate."""
+    certificate; or the swarm's root certificate has expired."""
 
 
 class ManagerMoved(FailedPrecondition):

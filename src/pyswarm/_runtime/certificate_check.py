@@ -16,7 +16,7 @@ from cryptography import x509
 from pyswarm._base.env import Clock
 from pyswarm._core.node import NodeMachine
 from pyswarm._core.orchestrator.certificates import is_up_to_date
-from pyswarm.ca.certificate import load_bundle, to_datetime, to_seconds
+from pyswarm.ca.certificate import find_path, load_bundle, to_datetime, to_seconds
 from pyswarm.model.faults import CERTIFICATE, CERTIFICATE_EXPIRING, ROTATION_STUCK
 from pyswarm.model.strings import abridged
 
@@ -73,8 +73,9 @@ class CertificateCheck:
 
     def note_certificates(self, chain_pem: bytes, root_pem: bytes) -> None:
         """Note the chain that the node presents, and the root that it trusts."""
-        self._root = _deadline(load_bundle(root_pem)[0], ROOT_WARNING_S)
-        self._leaf, *issuers = map(_deadline, load_bundle(chain_pem))
+        roots = load_bundle(root_pem)
+        self._root = _deadline(roots[0], ROOT_WARNING_S)
+        self._leaf, *issuers = map(_deadline, find_path(load_bundle(chain_pem), roots))
         earlier = (issuer for issuer in issuers if issuer.end < self._root.end)
         self._intermediate = min(earlier, default=_Deadline())
 

@@ -219,6 +219,6 @@ async def issue_credentials(
     swarm: Swarm, identity: Identity, external: SigningFunction | None
 ) -> Credentials:
     """Return a new key, with a certificate from the swarm's certificate authority."""
-    key, csr = joining.new_key_and_csr()
+    key, csr = joining.new_key_and_csr(identity)
     chain = await issue(swarm, csr, identity, now=SystemClock().realtime(), external=external)
     return Credentials(key, chain, swarm.root_ca.cert)

@@ -22,7 +22,7 @@ from pyswarm._io.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.ca import Issuer, NodeCertificate, RootCA, create_csr, create_key
 from pyswarm.ca.certificate import find_anchor, load_bundle, signed_by
 from pyswarm.ca.keys import load_key, public_der, public_key_of
-from pyswarm.errors import FailedPrecondition, ForeignCertificate, InvalidArgument
+from pyswarm.errors import CertificateExpired, ForeignCertificate, InvalidArgument
 from pyswarm.model import Identity, TLSInfo
 from pyswarm.model.session import Trust
 
@@ -123,7 +123,7 @@ class Credentials:
 
         Any role is accepted: a node may stop between a change of its role and its next certificate.
         The validity period is ignored too: an expired certificate is replaced, and the clock may be
-        wrong. Only an expired root raises ``FailedPrecondition``, because it can sign no
+        wrong. Only an expired root raises ``CertificateExpired``, because it can sign no
         replacement.
         """
         actual = self.identity
@@ -139,9 +139,10 @@ class Credentials:
             )
         roots = load_bundle(self.root_pem + self.coming_pem)
         if all(root.not_valid_after_utc.timestamp() < now for root in roots):
-            raise FailedPrecondition(
+            raise CertificateExpired(
                 "the swarm's root certificate has expired, according to this host's clock",
-                hint="check the date of this host; a root must be rotated before it expires",
+                hint="check the date of this host; if it is right, force a new cluster on one "
+                "manager, which replaces the root and keeps all data, and join the others again",
             )
         if not self.is_anchored:
             raise ForeignCertificate(

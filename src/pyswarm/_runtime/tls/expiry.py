@@ -10,19 +10,21 @@ request gains nothing, because the certificate is for a key that only the node h
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 import attrs
 
 from pyswarm._core.node.rights import earliest_start, role_for
 from pyswarm._core.node.snapshots import replay_log as replay_log
 from pyswarm._core.store import Store
+from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.endpoint import REMOVED
 from pyswarm._runtime.tls.exchange import CertificateResponse, ExpiredCertificateRequest
-from pyswarm._runtime.tls.external import SigningFunction, issue
+from pyswarm._runtime.tls.external import SigningFunction, issue, wait_until_valid, with_csr
 from pyswarm._runtime.tls.joining import check_issued, connect_to_manager, new_key_and_csr
 from pyswarm._runtime.tls.wire import unpack_error
-from pyswarm.ca import RootCA
+from pyswarm.ca import RootCA, create_key
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import is_signature_of, public_key_of, sign_bytes
 from pyswarm.errors import NotFound, PermissionDenied, SwarmError, Unauthenticated, Unavailable
@@ -56,11 +58,12 @@ async def renew_from_store(
     node = store.node(node_id) if store.has_swarm else None
     if node is None or role_for(node) is not Role.MANAGER:
         raise Unavailable("this node's log does not list it as a manager")
-    swarm, (key, csr) = store.swarm, new_key_and_csr()
+    swarm = store.swarm
     identity, start = Identity(node_id, Role.MANAGER, swarm.id), earliest_start(swarm, node_id)
+    key, csr = new_key_and_csr(identity)
     chain = await issue(swarm, csr, identity, now=now, external=external, not_before=start)
     renewed = attrs.evolve(current, key_pem=key, chain_pem=chain)
-    renewed.check(now)
+    renewed.check(wall_time())  # the certificate may have begun after `now`
     return renewed
 
 
@@ -73,16 +76,20 @@ async def renew_from_managers(current: Credentials, addrs: Iterable[str]) -> Cre
     Raises ``NotAMember``, or the last manager's ``SwarmError``.
     """
     last_error: SwarmError = Unavailable("no manager is known")
+    key = create_key()
     for addr in addrs:
         try:
-            return await _renew_from_manager(current, addr)
+            ask = partial(_renew_from_manager, current, addr, key)
+            return await with_csr(key, current.identity, ask)
         except SwarmError as problem:
             last_error = problem
     raise last_error
 
 
-async def _renew_from_manager(current: Credentials, addr: str) -> Credentials:
-    identity, (key, csr) = current.identity, new_key_and_csr()
+async def _renew_from_manager(
+    current: Credentials, addr: str, key: bytes, csr: bytes
+) -> Credentials:
+    identity = current.identity
     proof = sign_bytes(current.key_pem, _PURPOSE + csr)
     async with connect_to_manager(
         addr, joining_context(current.root_pem + current.coming_pem)
@@ -96,6 +103,7 @@ async def _renew_from_manager(current: Credentials, addr: str) -> Credentials:
         is_final = isinstance(refusal, NotFound | PermissionDenied)
         raise NotAMember(peer, addr, refusal) if is_final else refusal
     renewed = Credentials(key, response.chain, response.root, response.coming, response.as_of)
+    await wait_until_valid(response.chain, wall_time())
     check_issued(renewed, identity.node_id, identity.swarm_id)
     return renewed
 

@@ -176,6 +176,8 @@ async def _call(external: SigningFunction, request: SigningRequest) -> bytes:
         ) from None
     except (CertificateRejected, InvalidCertificate) as error:
         raise ExternalCAFailed(f"the external CA's certificate is refused: {error}") from None
+    except Unavailable as error:
+        raise ExternalCAFailed(error.message, hint=error.hint, details=error.details) from error
     except SwarmError:
         raise
     except Exception as error:  # the embedder's function may raise anything

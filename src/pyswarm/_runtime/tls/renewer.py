@@ -10,7 +10,7 @@ could never connect to catch up. If the certificate has expired, see :mod:`.expi
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -20,7 +20,8 @@ from pyswarm._base.env import Rng, system_entropy
 from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.node import FromExecutor, FromPeer
 from pyswarm._core.node.certificate_policy import needs_new_certificate, own_node, rejection_reason
-from pyswarm._core.node.rights import earliest_start
+from pyswarm._core.node.rights import earliest_start, role_for
+from pyswarm._core.store import Store
 from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node import RunningNode
@@ -28,18 +29,19 @@ from pyswarm._runtime.tls import expiry
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
-from pyswarm._runtime.tls.joining import check_issued, new_key_and_csr
+from pyswarm._runtime.tls.external import wait_until_valid, with_csr
+from pyswarm._runtime.tls.joining import RESPONSE_TIMEOUT_S, check_issued
 from pyswarm._runtime.tls.network import NodeNetwork
 from pyswarm._runtime.tls.readmission import Readmission
 from pyswarm._runtime.tls.registrar import Registrar
 from pyswarm._runtime.tls.wire import unpack_error
-from pyswarm.ca import Issuer, Renewal
+from pyswarm.ca import Issuer, Renewal, create_key
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.renewal import FORCED_RENEWAL_DELAY_S, longest_pause
-from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model.session import OpenSession, SessionRefused
+from pyswarm.errors import ExternalCAFailed, SwarmError, Unavailable
+from pyswarm.model.session import ManagerAddress, OpenSession, SessionRefused
 
-RENEW_ANSWER_S = 5.0
+RENEW_ANSWER_S = RESPONSE_TIMEOUT_S  # long enough to learn that an external CA has timed out
 POLL_S = 0.2  # the interval between two checks of this node's own role
 REDATE_PAUSE_S = 60.0
 """The pause between two attempts to get a certificate that begins after this node's last demotion.
@@ -144,16 +146,16 @@ class Renewer:
     async def _replace_unusable(self) -> None:
         """Get a certificate without presenting the current certificate. Raises a ``SwarmError``."""
         machine, current = self._node.machine, self._endpoint.credentials
-        renewed = None
+        renewed, others = None, [manager.addr for manager in self._other_managers()]
+        own_error: SwarmError | None = None
         if machine.manager is not None:
             now, external = self._node.clock.realtime(), self._endpoint.external_ca
-            with suppress(SwarmError):  # another manager may be able to sign
+            try:
                 renewed = await expiry.renew_from_store(
                     current, machine.manager.store, now, external
                 )
-        others = [
-            manager.addr for manager in machine.managers if manager.node_id != machine.node_id
-        ]
+            except SwarmError as error:  # another manager may be able to sign
+                own_error = error
         try:
             await self._adopt(renewed or await expiry.renew_from_managers(current, others))
         except expiry.NotAMember as answer:
@@ -161,6 +163,8 @@ class Renewer:
             refused = SessionRefused("", answer.refusal.code, answer.refusal.message)
             self._node.driver.post(FromPeer(answer.peer, answer.addr, refused))
             raise answer.refusal from None
+        except Unavailable as error:
+            raise _most_telling(own_error, error) from None
         self._schedule_renewal()
 
     def _must_renew_early(self) -> bool:
@@ -194,17 +198,9 @@ class Renewer:
 
     async def renew(self) -> None:
         """Renew key and certificate. Raises a ``SwarmError``, and then keeps the old pair."""
-        key, csr = new_key_and_csr()
-        current = self._endpoint.credentials
-        # A manager may sign its own certificate only if the current one has the manager role.
-        if self._node.machine.manager is not None and self._endpoint.identity.is_manager:
-            store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
-            request = CertificateRequest(self._number, csr)
-            response = await self._registrar.issue_for_member(
-                store, self._node.machine.node_id, request
-            )
-        else:
-            response = await self._request_certificate(csr)
+        key, current = create_key(), self._endpoint.credentials
+        response = await self._request_certificate(key)
+        await wait_until_valid(response.chain, self._node.clock.realtime())
         as_of = max(current.as_of, response.as_of)
         credentials = attrs.evolve(current, key_pem=key, chain_pem=response.chain, as_of=as_of)
         trusted = current.root_pem, current.coming_pem
@@ -216,25 +212,47 @@ class Renewer:
         await self._adopt(credentials)
         self._schedule_renewal()
 
-    async def _request_certificate(self, csr: bytes) -> CertificateResponse:
-        last_error: SwarmError = Unavailable("no manager is known")
-        own_id = self._node.machine.node_id
-        for manager in self._node.machine.managers:
-            if manager.node_id == own_id:
-                continue
-            self._number += 1
-            self._response = Waiter()
-            last_error = Unavailable(f"the manager at {manager.addr} does not answer")
-            request = CertificateRequest(self._number, csr)
-            if not self._endpoint.send(manager.addr, request, manager.node_id):
-                continue
+    def _other_managers(self) -> list[ManagerAddress]:
+        machine = self._node.machine
+        return [manager for manager in machine.managers if manager.node_id != machine.node_id]
+
+    async def _request_certificate(self, key: bytes) -> CertificateResponse:
+        """Return the answer of the first manager that signs, beginning with this node."""
+        machine, identity = self._node.machine, self._endpoint.identity
+        signers = [partial(self._ask_manager, manager) for manager in self._other_managers()]
+        # A manager may sign its own certificate only if the current one has the manager role.
+        if machine.manager is not None and identity.is_manager:
+            store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
+            signers.insert(0, partial(self._ask_registrar, store))
+        if (node := own_node(machine)) is not None:
+            identity = attrs.evolve(identity, role=role_for(node))
+        failure: SwarmError = Unavailable("no manager is known")
+        for ask in signers:
+            try:
+                return await with_csr(key, identity, ask)
+            except SwarmError as error:
+                failure = _most_telling(failure, error)
+        raise failure
+
+    async def _ask_registrar(self, store: Store, csr: bytes) -> CertificateResponse:
+        request = CertificateRequest(self._number, csr)
+        return await self._registrar.issue_for_member(store, self._node.machine.node_id, request)
+
+    async def _ask_manager(self, manager: ManagerAddress, csr: bytes) -> CertificateResponse:
+        self._number += 1
+        self._response, request = Waiter(), CertificateRequest(self._number, csr)
+        if self._endpoint.send(manager.addr, request, manager.node_id):
             with trio.move_on_after(RENEW_ANSWER_S):
                 response: CertificateResponse = await self._response.wait()
-                problem = unpack_error(response.error)
-                if problem is None:
-                    return response
-                last_error = problem
-        raise last_error
+                if (refusal := unpack_error(response.error)) is not None:
+                    raise refusal
+                return response
+        raise Unavailable(f"the manager at {manager.addr} does not answer")
+
+
+def _most_telling(earlier: SwarmError | None, latest: SwarmError) -> SwarmError:
+    """Return the error to report. A manager that is down must not hide a failing CA."""
+    return earlier if isinstance(earlier, ExternalCAFailed) else latest
 
 
 def refusal_logger(
