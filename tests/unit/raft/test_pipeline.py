@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyswarm._base.env import Rng
 from pyswarm.raft import (
     Configuration,
@@ -12,8 +14,10 @@ from pyswarm.raft import (
     Ready,
     Replica,
     Role as RaftRole,
+    Snapshot,
 )
 from pyswarm.raft.pipeline import RETRY_SECONDS
+from support.lone_replica import THREE, append, entries, follower
 
 
 def pipeline() -> Pipeline:
@@ -66,3 +70,28 @@ def test_permanently_failed_disk_gets_no_more_writes() -> None:
     line.take(write(1))
     line.refused(0.0, is_final=True)
     assert line.retry_at is None and line.due(99.0) == [] and not line.take(write(2))
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        {},
+        {"hard_state": HardState(1)},
+        {"entries": entries("1")},
+        {"snapshot": Snapshot(1, 1, THREE)},
+    ],
+)
+def test_only_a_ready_without_any_write_bypasses_the_disk(write) -> None:
+    pipeline, ready = Pipeline(follower()), Ready(1, **write)
+    assert pipeline.is_clear(ready) == (not write)
+    assert pipeline.take(ready) == bool(write)
+    assert pipeline.safe() == ([] if write else [ready])
+
+
+def test_a_sync_releases_only_the_acknowledgements_that_it_covers() -> None:
+    pipeline, readies = Pipeline(member := follower("5")), []
+    for index in (1, 2):
+        member.step(append(index, 5, "5"))
+        readies.append(member.ready())
+        pipeline.take(readies[-1])
+    assert pipeline.safe(readies[0].number) == readies[:1]

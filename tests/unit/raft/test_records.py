@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
+import attrs
+import msgpack
 import pytest
 from hypothesis import given, settings, strategies as st
 
 from pyswarm.errors import DamagedRecords, NewerFormat
-from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
+from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot, Start, Starts
 from pyswarm.raft.records import (
     HEADER_BYTES,
+    JOURNAL,
+    MARKED_FORMAT,
     RECORD_BODY_BYTES_MAX,
     SEGMENT,
     SNAPSHOT,
+    TRAILER_BYTES,
     FileHeader,
     LogState,
     Record,
     RecordCodec,
     RecordType,
     SnapshotMark,
+    decode_hard_state,
     decode_header,
     decode_log_record,
     decode_snapshot,
@@ -187,3 +195,103 @@ def test_snapshot_round_trips_and_damage_is_detected() -> None:
         with pytest.raises(DamagedRecords):
             decode_snapshot(bad, "f")
     assert records[0].type == RecordType.SNAPSHOT_META
+
+
+def test_a_snapshot_with_a_record_of_another_type_is_damaged() -> None:
+    pairs = snapshot_records(Snapshot(1, 1, Configuration(), (b"one",)))
+    first, middle, last = (Record(*pair, 256, 1, False) for pair in pairs)
+    with pytest.raises(DamagedRecords):
+        decode_snapshot([first, middle._replace(type=RecordType.ENTRIES), last], "f")
+
+
+def test_a_record_of_an_unknown_type_is_not_read_as_a_known_one() -> None:
+    _, body = encode_state(LogState(HardState(), 0, 0, 0, 0))
+    with pytest.raises(DamagedRecords):
+        read_back((99, body))
+
+
+def test_a_large_first_entry_has_a_record_of_its_own() -> None:
+    log = [Entry(1, 1, EntryKind.NORMAL, bytes(RECORD_BODY_BYTES_MAX + 1))]
+    assert [read_back(pair) for pair in encode_entries(log)] == [log]
+
+
+@pytest.mark.parametrize(
+    ("starts", "stored"),
+    [
+        (Starts(), []),
+        (Starts(2, (Start(3, 4, 5),)), [[2, [[3, 4, 5]]]]),
+        (Starts(2, announced=(Start(3, 4, 5),)), [[2, [], [[3, 4, 5]], ""]]),
+        (Starts(refusal="outdated"), [[0, [], [], "outdated"]]),
+    ],
+)
+def test_restart_counters_are_stored_in_the_oldest_form_that_holds_them(starts, stored) -> None:
+    state = HardState(5, 3, 7, starts)
+    _, body = pair = encode_hard_state(state)
+    assert msgpack.unpackb(body) == [5, 3, 7, *stored]
+    assert read_back(pair) == decode_hard_state(body) == state
+
+
+@pytest.mark.parametrize(
+    ("written", "format", "read", "error"),
+    [
+        (JOURNAL, MARKED_FORMAT, JOURNAL, None),
+        (JOURNAL, MARKED_FORMAT + 1, JOURNAL, NewerFormat),
+        (SEGMENT, MARKED_FORMAT, SEGMENT, NewerFormat),
+        (JOURNAL, MARKED_FORMAT, SEGMENT, DamagedRecords),
+        (SEGMENT, 0, SEGMENT, DamagedRecords),
+    ],
+)
+def test_each_kind_of_file_has_its_own_formats(written, format, read, error) -> None:
+    header = attrs.evolve(HEADER, kind=written, format=format)
+    with pytest.raises(error) if error else nullcontext():
+        assert decode_header(header.encode(), read, "f") == header
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+def test_a_wrong_byte_is_a_torn_write_in_the_last_group_and_damage_before_it(sealed) -> None:
+    made, group = codec(sealed), [(1, b"a"), (1, b"b")]
+    data, synced = file_of(made, group, group), len(file_of(made, group))
+    for place in range(HEADER_BYTES, len(data)):
+        bad = data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
+        if place < synced:
+            with pytest.raises(DamagedRecords):
+                made.scan(bad, "f")
+        else:
+            scan = made.scan(bad, "f")
+            assert scan.end == synced and scan.torn
+
+
+@pytest.mark.parametrize("length", [None, 20], ids=["whole record", "only its header"])
+def test_a_missing_group_is_damage(length) -> None:
+    made = codec()
+    data = file_of(made, [(1, b"a")])
+    with pytest.raises(DamagedRecords):
+        made.scan(data + made.encode_group([(1, b"c")], len(data), 3)[:length], "f")
+
+
+def test_a_group_that_is_written_in_parts_counts_only_with_its_last_part() -> None:
+    made = codec()
+    data = file_of(made) + made.encode_group([(1, b"a")], HEADER_BYTES, 1, last=False)
+    scan = made.scan(data, "f")
+    assert scan.records == [] and scan.torn
+    data += made.encode_group([(1, b"b")], len(data), 1)
+    assert [record.body for record in made.scan(data, "f").records] == [b"a", b"b"]
+
+
+ENDINGS = {
+    "an open file of its full size": (bytes(100), True),
+    "a closed file": (bytes(TRAILER_BYTES), True),
+    "a closed file with other data after it": (bytes(TRAILER_BYTES) + b"?", True),
+    "a cut between two records": (b"", False),
+    "a cut within a record": (b"?" * 40, False),
+    "records that have become zeros": (bytes(TRAILER_BYTES + 1), False),
+}
+
+
+@pytest.mark.parametrize(("ending", "is_whole"), ENDINGS.values(), ids=ENDINGS)
+def test_a_short_file_must_end_as_a_closed_one_does(ending, is_whole) -> None:
+    group = [(1, b"a")]
+    made = RecordCodec(attrs.evolve(HEADER, reserved=len(file_of(codec(), group)) + 100), None)
+    data = file_of(made, group) + ending
+    with nullcontext() if is_whole else pytest.raises(DamagedRecords):
+        made.check_length(data, made.scan(data, "f"), "f")

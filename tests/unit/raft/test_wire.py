@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import attrs
 import msgpack
 import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.raft import (
+    SNAPSHOT_CHUNK_BYTES_MAX,
     Configuration,
     Entry,
     EntryKind,
@@ -43,6 +45,7 @@ from pyswarm.raft.message import (
 from pyswarm.raft.wire import CODES, MESSAGE_BYTES_MAX
 from pyswarm.testing.raft.cluster import EPOCH
 from support.local_raft import LocalRaft
+from support.lone_replica import entries
 
 CONFIGURATION = Configuration((Member(1, True, b"a"), Member(2, False)), 5, 9)
 ENTRIES = (
@@ -66,6 +69,7 @@ MESSAGES: list[Message] = [
     Removed(1, 2, 3, 9, 5),
     Started(1, 2, 0, 9, 4, 2**62),
     StartReply(1, 2, 0, 9, 2**62, True),
+    AppendEntries(1, 2, 3, 9, 0, 0, entries("113"), 0),
 ]
 
 
@@ -112,6 +116,12 @@ def test_truncated_messages_are_rejected(message: Message) -> None:
         [1, 3, 1, 2, 3, 9, 3, 2, [[4, 2, 2, b""]], 2],  # no configuration
         [1, 3, 1, 2, 3, 9, 3, 2, [[4, 2, 0, "text"]], 2],
         [1, 3, 1, 2, 3, 9, 3, 2, [4], 2],
+        [1, 3, 1, 2, 3, 9, 3, 2, [[4, 2, 0]], 2],
+        [1, 3, 1, 2, 3, 9, 3, 2, [[4.0, 2, 0, b""]], 2],
+        [1, 3, 1, 2, 3, 9, 3, 2, [[4, 2.0, 0, b""]], 2],
+        [1, 3, 1, 2, 3, 9, 3, 2, [[4, 2, True, b""]], 2],
+        [1, 3, 1, 2, 3, 9, 0, 0, [[1, 0, 0, b""]], 2],  # no entry has term 0
+        [1, 5.0, 1, 2, 3, 9, 5, 7],
         [1, 3, 1, 2, 3, 9, 3, 2, 4, 2],
         [1, 7, 1, 2, 3, 9, 6, 3, encode_configuration(CONFIGURATION), 2, 2, b"", 1, 2],
         [1, 7, 1, 2, 3, 9, 6, 3, b"", 0, 2, b"", 1, 2],
@@ -125,6 +135,13 @@ def test_malformed_messages_are_rejected(form: object) -> None:
 def test_too_long_a_message_is_refused_unread() -> None:
     with pytest.raises(InvalidArgument, match="over"):
         decode(bytes(MESSAGE_BYTES_MAX + 1))
+
+
+def test_a_chunk_may_have_the_largest_size_but_no_more() -> None:
+    full = attrs.evolve(MESSAGES[6], data=bytes(SNAPSHOT_CHUNK_BYTES_MAX))
+    assert decode(encode(full)) == full
+    with pytest.raises(InvalidArgument):
+        decode(encode(attrs.evolve(full, data=full.data + b"x")))
 
 
 def test_a_message_shows_no_data_of_a_snapshot() -> None:
