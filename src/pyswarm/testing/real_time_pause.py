@@ -16,6 +16,7 @@ import trio
 
 from pyswarm._io.ioutil import internals
 from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
+from pyswarm._io.ioutil.loops.awaited_work import Follower
 from pyswarm._io.ioutil.virtual_process import VirtualProcess
 from pyswarm.errors import Cancelled
 
@@ -28,8 +29,8 @@ class RealTimePauser:
 
     def __init__(self, process: VirtualProcess) -> None:
         self._process = process
-        self._detached: dict[asyncio.Task[Any], Callable[[], object]] = {}
-        """The function that attaches each task again. Only the asyncio loop uses this."""
+        self._detached: dict[asyncio.Task[Any], list[Callable[[], object]]] = {}
+        """The functions that attach each task again. Only the asyncio loop uses this."""
 
     async def pause(self, seconds: float, swarm: trio.Nursery) -> None:
         """Pause the process, which runs in the nursery ``swarm``. Another task ends the pause,
@@ -80,12 +81,14 @@ class RealTimePauser:
             task.get_loop().call_soon(self._detach, task)
             return
         for wake, context in internals.done_callbacks(awaited):
-            if getattr(wake, "__self__", None) is task:
+            owner = getattr(wake, "__self__", None)
+            if owner is task or (isinstance(owner, Follower) and owner.task is task):
                 awaited.remove_done_callback(wake)
-                self._detached[task] = partial(awaited.add_done_callback, wake, context=context)
+                attach = partial(awaited.add_done_callback, wake, context=context)
+                self._detached.setdefault(task, []).append(attach)
 
     def _attach(self, task: asyncio.Task[Any]) -> None:
-        if (attach := self._detached.pop(task, None)) is not None:
+        for attach in self._detached.pop(task, ()):
             attach()
 
     async def _take_next_step(self) -> None:

@@ -47,10 +47,11 @@ class Callback(SupervisedCall):
 
     While the lease is held, the function is cancelled only once, and may finish its clean-up. A
     thread cannot be cancelled. Instead, ``stop`` is set, and the cancellation waits up to a ``ttl``
-    for the thread, so that the lock is kept meanwhile.
+    for the thread, so that the lock is kept meanwhile. The same goes for the threads and tasks
+    that an asyncio function has awaited.
     """
 
-    waits_for_thread = True
+    waits_for_work = True
 
     def __init__(
         self,
@@ -85,6 +86,9 @@ class Callback(SupervisedCall):
         """Wait for the end of a function that has outlasted its cancellation."""
         if self in self._running.calls:
             await self.ended.wait()
+
+    def is_protected(self) -> bool:
+        return not self.lease._has_expired()
 
     def on_late_error(self, error: Exception) -> None:
         self.late_error = error

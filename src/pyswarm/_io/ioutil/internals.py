@@ -4,7 +4,8 @@ These libraries have no public way to do what the functions here do, and any rel
 they rely on. :data:`NEEDS` therefore lists the names for each feature, and a feature calls
 :func:`require` before it uses this module. A missing name then fails that feature alone, with an
 error that names the library's version. The check must come first, because many of these functions
-run in trio's instruments, whose exceptions are only logged.
+run in trio's instruments, whose exceptions are only logged. A safeguard that applications can do
+without asks :func:`is_available` instead, which logs that error as a warning.
 
 The table also lists the attributes of obstore's clients that the listing proxy copies.
 
@@ -16,7 +17,9 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import gc
 import inspect
+import logging
 import sys
 import threading
 import traceback
@@ -29,8 +32,8 @@ from functools import cache, partial
 from importlib import import_module
 from itertools import takewhile
 from operator import attrgetter, methodcaller
-from types import FrameType
-from typing import Any
+from types import CodeType, FrameType
+from typing import Any, TypeAlias
 
 import outcome
 import trio
@@ -52,6 +55,8 @@ PAUSES = "pausing a node"
 ASYNCIO_PAUSES = "pausing asyncio tasks in real time"
 CRASHES = "crashing a node"
 ASYNCIO_CRASHES = "crashing a node with asyncio tasks"
+AWAITED_WORK = "keeping a lease until the threads and tasks of an asyncio function have ended"
+ANYIO_SHIELDS = "keeping a lease until anyio's threads and shields have ended"
 
 _TASKS = "Task._counter Task._cancel_status CancelStatus._scope CancelStatus.parent "
 _SYSTEM_TASKS = "Task._runner Runner.system_nursery "
@@ -93,8 +98,19 @@ NEEDS: dict[str, dict[str, str]] = {
         "CancelStatus.effectively_cancelled checkpoint_if_cancelled:current_task"
     },
     ASYNCIO_CRASHES: {"asyncio": "Task._fut_waiter"},
+    AWAITED_WORK: {
+        "asyncio": "Task._fut_waiter Future._callbacks TaskGroup:_tasks TaskGroup:_parent_task "
+        "shield:_outer_done_callback shield:inner wait_for:fut",
+        "asyncio.futures": "_chain_future:_call_check_cancel _chain_future:source",
+        "asyncio.tasks": "_GatheringFuture:_children _wait:fs",
+    },
+    ANYIO_SHIELDS: {
+        _ANYIO: "_task_states TaskState:cancel_scope CancelScope:_parent_scope "
+        "CancelScope:_host_task TaskGroup:_tasks"
+    },
 }
-"""For each feature, the names that it needs in each module. ``f:g`` means ``f`` calls ``g``."""
+"""For each feature, the names that it needs in each module. ``f:g`` means that the code of the
+function or constructor ``f`` uses the name ``g``."""
 
 
 def require(feature: str, instance: object = None) -> None:
@@ -106,15 +122,28 @@ def require(feature: str, instance: object = None) -> None:
                 raise _unsupported(feature, f"{module}.{name}")
 
 
+@cache
+def is_available(feature: str) -> bool:
+    """Return whether :func:`require` passes, and log its error once if it does not."""
+    try:
+        require(feature)
+    except Unimplemented as error:
+        logging.getLogger("pyswarm").warning("%s; %s", error.message, error.hint)
+        return False
+    return True
+
+
 def _exists(module: str, name: str, instance: object) -> bool:
-    path, _, callee = name.partition(":")
+    path, _, used = name.partition(":")
     first, _, attribute = path.partition(".")
     try:
         owner = getattr(import_module(module), first)
     except (ImportError, AttributeError):
         return False
-    if callee:
-        return callee in owner.__code__.co_names
+    if used:
+        function = inspect.getattr_static(owner, "__init__") if inspect.isclass(owner) else owner
+        code = getattr(inspect.unwrap(function), "__code__", None)
+        return code is not None and used in (*code.co_names, *code.co_varnames, *code.co_cellvars)
     return not attribute or hasattr(instance if isinstance(instance, owner) else owner, attribute)
 
 
@@ -404,6 +433,91 @@ class RoundBasedLoop(asyncio.BaseEventLoop):
 
     def _write_to_self(self) -> None:
         self._wake()
+
+
+# -- asyncio and anyio: what a task awaits
+
+AnyFuture: TypeAlias = "asyncio.Future[Any] | futures.Future[Any]"
+
+_SOURCE_VARIABLES = {"_call_check_cancel": "source", "_outer_done_callback": "inner"}
+"""The callbacks of ``wrap_future`` and ``shield``, and their variables for the wrapped future."""
+
+_GROUP_NAMES = frozenset({"TaskGroup", "create_task_group", "_tasks"})
+"""Reading a frame's variables is slow, so only code with these names is searched for groups."""
+
+
+def sources_of(future: Any) -> Iterator[tuple[AnyFuture, bool]]:
+    """Yield the futures behind a pending future of ``gather``, ``run_in_executor`` or ``shield``,
+    each with whether it is shielded."""
+    for child in getattr(future, "_children", ()):
+        yield child, False
+    for callback, _ in future._callbacks or ():
+        code: CodeType | None = getattr(callback, "__code__", None)
+        if code is not None and (name := _SOURCE_VARIABLES.get(code.co_name)) in code.co_freevars:
+            yield callback.__closure__[code.co_freevars.index(name)].cell_contents, name == "inner"
+
+
+def _frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
+    """Yield the frames of a suspended task, outermost first."""
+    step: Any = task.get_coro()
+    while step is not None:
+        if (frame := getattr(step, "cr_frame", None)) is not None:
+            yield frame
+            step = step.cr_await
+        elif (frame := getattr(step, "ag_frame", None)) is not None:
+            yield frame
+            step = step.ag_await
+        elif (frame := getattr(step, "gi_frame", None)) is not None:
+            yield frame
+            step = step.gi_yieldfrom
+        elif type(step).__name__.startswith(("async_generator_", "coroutine_", "anext_")):
+            step = next(iter(gc.get_referents(step)), None)  # these wrappers have no attributes
+        else:
+            return
+
+
+def position_of(task: asyncio.Task[Any]) -> object:
+    """Return a value that is equal whenever a task is suspended at the same ``await``."""
+    return [(frame.f_code, frame.f_lasti) for frame in _frames_of(task)]
+
+
+def awaited_in_frames(
+    task: asyncio.Task[Any],
+) -> tuple[asyncio.Future[Any] | None, list[asyncio.Task[Any]], list[asyncio.Future[Any]]]:
+    """Return what only the frames of a task show: the argument of Python 3.11's ``wait_for``, the
+    tasks of its task groups, and the arguments of ``asyncio.wait``."""
+    argument = None
+    children: list[asyncio.Task[Any]] = []
+    watched: list[asyncio.Future[Any]] = []
+    for frame in _frames_of(task):
+        argument, code = None, frame.f_code
+        if frame.f_globals is vars(asyncio.tasks):
+            if code.co_name == "_wait":
+                watched += frame.f_locals["fs"]
+            elif sys.version_info < (3, 12) and code.co_name == "wait_for":
+                # Without a timeout, it is a plain `await`.
+                argument = frame.f_locals["fut"] if frame.f_locals["timeout"] else None
+        elif not _GROUP_NAMES.isdisjoint(code.co_names):
+            for value in frame.f_locals.values():
+                if issubclass(type(value), asyncio.TaskGroup):
+                    children += value._tasks if value._parent_task is task else ()
+                elif uses_anyio() and type(value) is sys.modules[_ANYIO].TaskGroup:
+                    children += value._tasks if value.cancel_scope._host_task is task else ()
+    return argument, children, watched
+
+
+def uses_anyio() -> bool:
+    """Return whether an asyncio loop has used anyio, in a version whose shields can be read."""
+    return _ANYIO in sys.modules and is_available(ANYIO_SHIELDS)
+
+
+def has_anyio_shield(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task is inside a shielded cancel scope of anyio."""
+    state = sys.modules[_ANYIO]._task_states.get(task) if uses_anyio() else None
+    scope = None if state is None else state.cancel_scope
+    while scope is not None and not scope.shield:
+        scope = scope._parent_scope
+    return scope is not None
 
 
 # -- anyio: up to 4.16, each loop has its own worker threads. Later versions share one pool.

@@ -24,6 +24,8 @@ from pyswarm._io.ioutil.determinism import report_wrong_loop
 from pyswarm._io.ioutil.errorgroups import is_cancellation, is_exit, plain_errors
 from pyswarm._io.ioutil.loops import (
     SHUTDOWN_S,
+    AsyncioLoop,
+    AwaitedWork,
     Loop,
     TaskCancelled,
     current_loop,
@@ -132,8 +134,9 @@ class SupervisedCall:
     intervals. A function that runs for ``slow`` seconds gets a warning too.
     """
 
-    waits_for_thread = False
-    """Whether a cancelled caller gives a thread the grace period, or abandons it at once."""
+    waits_for_work = False
+    """Whether the grace period also applies to a function in a thread, and to the work that an
+    asyncio function leaves behind (see :class:`AwaitedWork`). Otherwise they are abandoned."""
 
     def __init__(
         self,
@@ -150,6 +153,7 @@ class SupervisedCall:
         self._slow = slow
         self._unprotected = trio.Event() if unprotected is None else unprotected
         self._cancel_again: Callable[[], None] = nothing
+        self._insist: Callable[[], None] = nothing
         self._error: BaseException | None = None  # the function's, until it has been passed on
         # The function can outlast `run` in a thread, or in an asyncio loop that has been stopped.
         self._is_running = self._has_returned = False
@@ -186,6 +190,10 @@ class SupervisedCall:
             raise Cancelled(STOPPED)  # a shield has come between the caller and its cancellation
         return outcome.result()
 
+    def is_protected(self) -> bool:
+        """Return whether the function may take its time to stop. Any thread may call this."""
+        return not self._unprotected.is_set()
+
     def on_late_error(self, error: Exception) -> None:
         """Report an exception that the function has raised after its caller was cancelled."""
         self._log("callback.failed", "error", error=exception_text(error), exc=error)
@@ -202,9 +210,34 @@ class SupervisedCall:
     async def _call_in_loop(
         self, home: Loop, function: Callable[..., Any], args: tuple[Any, ...]
     ) -> Any:
-        self._cancel_again = current_loop().forced_canceller()
+        loop = current_loop()
+        self._cancel_again = loop.forced_canceller()
         with self._enclosing(home) as is_wanted:
-            return await resolve(function, *args) if is_wanted else None
+            if not (is_wanted and self.waits_for_work and isinstance(loop, AsyncioLoop)):
+                return await resolve(function, *args) if is_wanted else None
+            with loop.tasks.following(self.is_protected) as work:
+                self._insist = partial(loop.soon, work.insist)
+                self._cancel_again = partial(loop.soon, partial(work.force, self._cancel_again))
+                try:
+                    result = await resolve(function, *args)
+                except (Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
+                    await self._finish_work(home, work, has_raised=True)
+                    raise
+                await self._finish_work(home, work, has_raised=False)
+                return result
+
+    async def _finish_work(self, home: Loop, work: AwaitedWork, *, has_raised: bool) -> None:
+        def stop_threads() -> None:
+            self.uses_thread = True
+            home.soon(self.on_cancel_thread)
+
+        def report(error: BaseException) -> None:
+            home.soon(partial(self.on_late_error, _as_exception(error)))
+
+        if not await work.finish(
+            self._grace, has_raised=has_raised, stop_threads=stop_threads, on_error=report
+        ):
+            home.soon(self._note_overdue)
 
     def _call_in_thread(
         self, home: Loop, function: Callable[..., Any], args: tuple[Any, ...]
@@ -232,6 +265,7 @@ class SupervisedCall:
                 home.soon(self._end, self._report_error)
 
     def _end(self) -> None:
+        self._cancel_again = self._insist = nothing  # they form a reference cycle
         self._report_error()
         self.ended.set()
         self.on_end()
@@ -262,17 +296,23 @@ class SupervisedCall:
             pause = interval if self.is_overdue else min(interval, overdue_at - now)
             if await self._ends_within(max(pause, 0.0)):
                 return
-            if not self.is_overdue and trio.current_time() >= overdue_at:
-                self.is_overdue = True
-                self._log("callback.overdue", "warning", cancelled_s=self._grace)
-                self.on_overdue()
+            if trio.current_time() >= overdue_at:
+                self._note_overdue()
             if is_unprotected:
                 self._cancel_again()
+            elif self.is_overdue:
+                self._insist()
+
+    def _note_overdue(self) -> None:
+        if not self.is_overdue:
+            self.is_overdue = True
+            self._log("callback.overdue", "warning", cancelled_s=self._grace)
+            self.on_overdue()
 
     def _is_awaited(self) -> bool:
         if self.ended.is_set():
             return False
-        if self.uses_thread and self.waits_for_thread and not self.is_overdue:
+        if self.uses_thread and self.waits_for_work and not self.is_overdue:
             return True
         return not self._has_returned
 

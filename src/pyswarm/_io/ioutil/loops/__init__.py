@@ -8,6 +8,7 @@ mechanism runs an application's callbacks in the application's own loop (:mod:`.
 - ``inbox``: how a thread reaches a loop. ``handles``: how a task of another loop does.
 - ``background``: the trio loops that pyswarm starts for asyncio and for blocking code.
 - ``asyncio_tasks``: how calls start and stop in an asyncio loop.
+- ``awaited_work``: the threads and tasks that outlive a cancelled asyncio task.
 - ``interrupters``: how a failed block cancels its body.
 """
 
@@ -16,6 +17,7 @@ from pyswarm._io.ioutil.loops.asyncio_tasks import (
     SHUTDOWN_S as SHUTDOWN_S,
     TaskCancelled as TaskCancelled,
 )
+from pyswarm._io.ioutil.loops.awaited_work import AwaitedWork as AwaitedWork
 from pyswarm._io.ioutil.loops.background import (
     BackgroundLoop as BackgroundLoop,
     LoopThread as LoopThread,

@@ -8,13 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from pyswarm._io.ioutil.calls import Call
+from pyswarm._io.ioutil.loops.awaited_work import AwaitedWork
 from pyswarm.errors import Cancelled
+
+T = TypeVar("T")
 
 SHUTDOWN_S = 10.0
 """How long an application has to leave its blocks after it has cancelled a callback's task."""
@@ -42,15 +46,49 @@ class AsyncioTasks:
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
         self._sentinel: asyncio.Task[object] | None = None  # waits beside them; see `_stop_once`
+        self._followed: dict[asyncio.Task[Any], AwaitedWork] = {}
 
     def start(self, call: Call) -> None:
         """Run ``call`` in a new task."""
-        if self._sentinel is None or self._sentinel.cancelling():
-            self._sentinel = self._loop.create_task(asyncio.Event().wait(), context=Context())
-        task = self._loop.create_task(self._serve(call), context=call.context)
+        try:
+            if self._sentinel is None or self._sentinel.cancelling():
+                self._sentinel = self._create_task(asyncio.Event().wait(), Context())
+            task = self._create_task(self._serve(call), call.context)
+        except Exception as error:  # from the application's task factory
+            error.add_note("The event loop could not create a task for a callback of pyswarm.")
+            self._dismiss_sentinel()
+            call.error = error
+            call.finish()
+            return
         self._tasks.add(task)
         task.add_done_callback(partial(self._finish, call), context=call.context)
-        call.abort = _stop_once(task, self._sentinel)
+        call.abort = _stop_once(task, self._sentinel, partial(self._cancel, task))
+
+    def _create_task(self, coroutine: Coroutine[Any, Any, T], context: Context) -> asyncio.Task[T]:
+        try:
+            return self._loop.create_task(coroutine, context=context)
+        except Exception:
+            coroutine.close()
+            raise
+
+    def _dismiss_sentinel(self) -> None:
+        if not self._tasks and self._sentinel is not None:
+            self._sentinel.cancel()
+
+    @contextmanager
+    def following(self, respects_shields: Callable[[], bool]) -> Iterator[AwaitedWork]:
+        """Follow the work of the current task, which runs a call, and cancel it through that."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._followed[task] = AwaitedWork(task, respects_shields)
+        try:
+            yield self._followed[task]
+        finally:
+            self._followed.pop(task).close()
+
+    def _cancel(self, task: asyncio.Task[None]) -> bool:
+        work = self._followed.get(task)
+        return type(task).cancel(task) if work is None else work.cancel()
 
     async def _serve(self, call: Call) -> None:
         try:
@@ -63,8 +101,7 @@ class AsyncioTasks:
     def _finish(self, call: Call, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         del task.cancel
-        if not self._tasks and self._sentinel is not None:
-            self._sentinel.cancel()
+        self._dismiss_sentinel()
         if task.cancelled():
             error: Cancelled = TaskCancelled("the application's event loop cancelled the call")
             if not task.cancelling():
@@ -94,9 +131,11 @@ class AsyncioTasks:
         task.result()
 
 
-def _stop_once(task: asyncio.Task[None], sentinel: asyncio.Task[Any]) -> Callable[[], bool]:
-    """Return a function that cancels ``task``, which is one of our own, unless it has been told to
-    stop already. A second cancellation would interrupt its clean-up.
+def _stop_once(
+    task: asyncio.Task[None], sentinel: asyncio.Task[Any], deliver: Callable[[], bool]
+) -> Callable[[], bool]:
+    """Return a function that cancels our own ``task`` through ``deliver``, unless it has been told
+    to stop already. A second cancellation would interrupt its clean-up.
 
     A program that shuts down cancels all tasks, before or after we do. Only such a sweep cancels
     ``sentinel``, which tells it apart from the task's own timeouts. The sweep of ``asyncio.run``
@@ -111,9 +150,9 @@ def _stop_once(task: asyncio.Task[None], sentinel: asyncio.Task[Any]) -> Callabl
         if was_stopping or task.done():
             return not task.done()
         if sentinel.cancelled() and task.cancelling():
-            task.get_loop().call_later(AFTER_SWEEP_S, cancel)
+            task.get_loop().call_later(AFTER_SWEEP_S, deliver)
             return True
-        return cancel()
+        return deliver()
 
     def cancel_or_stop(msg: object = None) -> bool:
         is_forced = is_stopping and isinstance(sys.exception(), KeyboardInterrupt)

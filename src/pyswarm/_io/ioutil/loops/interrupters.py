@@ -7,6 +7,8 @@ from abc import ABC, abstractmethod
 
 import trio
 
+from pyswarm._io.ioutil.loops.awaited_work import AwaitedWork
+
 
 class Interrupter(ABC):
     """Cancels the code that a task runs until :meth:`close`, like a cancel scope."""
@@ -46,6 +48,7 @@ class AsyncioInterrupter(Interrupter):
         self._task = asyncio.current_task()
         self._earlier_requests = self._task.cancelling() if self._task is not None else 0
         self._has_cancelled = False
+        self._work: AwaitedWork | None = None  # makes sure that the cancellation arrives
 
     @property
     def is_unwinding(self) -> bool:
@@ -54,10 +57,13 @@ class AsyncioInterrupter(Interrupter):
 
     def interrupt(self) -> None:
         if self._task is not None and not self._has_cancelled:
-            self._has_cancelled = self._task.cancel()
+            self._work = AwaitedWork(self._task, respects_shields=lambda: False)
+            self._has_cancelled = self._work.cancel()
 
     def close(self, error: BaseException | None) -> BaseException | None:
         task, self._task = self._task, None
+        if self._work is not None:
+            self._work.close()
         if task is None or not self._has_cancelled:
             return error
         # asyncio merges several cancellation requests into one exception, so only their count shows

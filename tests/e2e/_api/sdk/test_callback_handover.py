@@ -1,0 +1,468 @@
+"""Every function that runs under a lease, with every way of writing it for asyncio or anyio.
+
+Two replicas compete for the lease. Overlaps are judged from outside, by the order in which the
+steps of their work began and ended. Threads take no virtual time, so their cases run in real time.
+``test_failing_callbacks.py`` has the table of functions that go wrong.
+"""
+
+import asyncio
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+
+import pytest
+
+from pyswarm import CallableExecutor, Cluster, LeaseLost
+from pyswarm._io.ioutil import internals
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
+
+anyio = pytest.importorskip("anyio")
+
+TTL = 30
+IN_TURN = ["old began", "old ended", "new began"]
+
+
+@dataclass(frozen=True)
+class Note:
+    text: str = ""
+
+
+class Boom(Exception):
+    pass
+
+
+def singleton(cluster, function):
+    return cluster.singleton("job", function, ttl=TTL)
+
+
+def partition(cluster, function):
+    return cluster.partitions("job", 1, function, ttl=TTL)
+
+
+def controller(cluster, function):
+    return cluster.controller(Note, function, ttl=TTL)
+
+
+def each(name, *functions):
+    return pytest.mark.parametrize(name, functions, ids=lambda function: function.__name__)
+
+
+each_place = each(
+    "place",
+    singleton,
+    *(pytest.param(place, marks=pytest.mark.long) for place in (partition, controller)),
+)
+
+
+class Replicas:
+    """An old replica that runs the function under test, and a new one that waits for its lease."""
+
+    def __init__(self, cluster, place):
+        self.cluster, self.place, self.history = cluster, place, []
+        self.thread_may_end = threading.Event()
+
+    async def step(self, seconds=5):
+        self.history.append("old began")
+        await asyncio.sleep(seconds)
+        self.history.append("old ended")
+
+    def blocking_step(self):
+        self.history.append("old began")
+        assert self.thread_may_end.wait(60)
+        self.history.append("old ended")
+
+    async def until(self, event):
+        async with asyncio.timeout(60):
+            while event not in self.history:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    async def hand_over(self, function, *, after="old began"):
+        """Stop the old replica, and return how many seconds that took."""
+        loop, calls = asyncio.get_running_loop(), []
+
+        async def old_function(*arguments):
+            calls.append(arguments)
+            self.lease = arguments[-1]
+            await (function() if len(calls) == 1 else forever())
+
+        async def new_function(*arguments):
+            self.history.append("new began")
+
+        await self.cluster.objects(Note).create("job", Note())
+        self.old = await (block := self.place(self.cluster, old_function)).start()
+        await self.until(after)
+        async with self.place(self.cluster, new_function):
+            began = loop.time()
+            loop.call_later(0.15, self.thread_may_end.set)
+            await block.aclose()
+            seconds = loop.time() - began
+            await self.until("new began")
+        return seconds
+
+
+def in_virtual_time(place, case):
+    async def main():
+        async with LocalSwarm(1, 0, heartbeat_period=5) as swarm:
+            await case(Replicas(swarm.managers[0], place))
+
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())
+
+
+def in_real_time(place, case, loop_factory=None):
+    async def main():
+        async with Cluster.init(executor=CallableExecutor({})) as cluster:
+            await case(Replicas(cluster, place))
+
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
+        runner.run(main())
+
+
+async def forever():
+    await asyncio.Event().wait()
+
+
+# -- the ways to await something
+
+
+async def directly(work):
+    await work()
+
+
+async def in_task(work):
+    await asyncio.create_task(work())
+
+
+async def in_gather(work):
+    await asyncio.gather(forever(), asyncio.gather(forever(), work()))
+
+
+async def in_wait_for(work):
+    await asyncio.wait_for(work(), 3600)
+
+
+async def in_task_group(work):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(work())
+        await forever()
+
+
+async def in_generator(work):
+    async def results():
+        yield await in_wait_for(work)
+
+    async for _ in results():
+        pass
+
+
+async def in_context_manager(work):
+    @asynccontextmanager
+    async def running():
+        async with asyncio.TaskGroup() as group:
+            yield group
+
+    async with running() as group:
+        group.create_task(work())
+
+
+async def in_wait(work):
+    task = asyncio.create_task(work())
+    try:
+        await asyncio.wait([task])
+    finally:
+        task.cancel()
+
+
+async def in_anyio_group(work):
+    async with anyio.create_task_group() as group:
+        group.start_soon(work)
+        await forever()
+
+
+NESTINGS = [directly, in_task, in_gather, in_wait_for, in_task_group, in_generator]
+
+
+# -- the ways to do a step that a cancellation does not end
+
+
+async def to_thread(replicas):
+    await asyncio.to_thread(replicas.blocking_step)
+
+
+async def own_executor(replicas):
+    pool = ThreadPoolExecutor(1)
+    step = asyncio.get_running_loop().run_in_executor(pool, replicas.blocking_step)
+    pool.shutdown(wait=False)
+    await step
+
+
+async def anyio_thread(replicas):
+    await anyio.to_thread.run_sync(replicas.blocking_step)
+    await forever()
+
+
+async def thread_after_timeout(replicas):
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as timeout:
+            began = asyncio.create_task(replicas.until("old began"))
+            began.add_done_callback(lambda _: timeout.reschedule(0))
+            await to_thread(replicas)
+
+
+async def thread_beside_failure(replicas):
+    async def fail():
+        await replicas.until("old began")
+        raise Boom
+
+    await asyncio.gather(to_thread(replicas), fail())
+
+
+async def asyncio_shield(replicas, seconds=5):
+    await asyncio.shield(replicas.step(seconds))
+
+
+async def anyio_shield(replicas, seconds=5):
+    while True:
+        with anyio.CancelScope(shield=True), anyio.move_on_after(10 * seconds):
+            await replicas.step(seconds)
+        await anyio.lowlevel.checkpoint()
+
+
+async def clean_up(replicas, seconds=5):
+    replicas.history.append("old began")
+    try:
+        await forever()
+    finally:
+        await asyncio.wait_for(asyncio.sleep(seconds), 3600)
+        replicas.history.append("old ended")
+
+
+async def clean_up_after_except(replicas, seconds=5):
+    replicas.history.append("old began")
+    with suppress(asyncio.CancelledError):
+        await forever()
+    await asyncio.sleep(seconds)
+    replicas.history.append("old ended")
+
+
+def takes_turns(nesting, step):
+    async def case(replicas):
+        seconds = await replicas.hand_over(partial(nesting, partial(step, replicas)))
+        assert replicas.history[:3] == IN_TURN and seconds < TTL
+
+    return case
+
+
+@each_place
+@each("step", to_thread, own_executor, anyio_thread, thread_after_timeout, thread_beside_failure)
+def test_the_next_holder_waits_for_a_thread(place, step):
+    in_real_time(place, takes_turns(directly, step))
+
+
+@pytest.mark.long
+@each("step", to_thread, anyio_thread)
+@each("nesting", *NESTINGS[1:], in_context_manager, in_wait, in_anyio_group)
+def test_the_next_holder_waits_for_the_thread_of_another_task(nesting, step):
+    in_real_time(singleton, takes_turns(nesting, step))
+
+
+def uvloop():
+    return pytest.importorskip("uvloop").new_event_loop()
+
+
+def eager_tasks():
+    if sys.version_info < (3, 12):
+        pytest.skip("needs Python 3.12")
+    loop = asyncio.new_event_loop()
+    loop.set_task_factory(asyncio.eager_task_factory)
+    return loop
+
+
+@pytest.mark.long
+@each("loop_factory", uvloop, eager_tasks)
+@each("step", to_thread, anyio_thread)
+def test_threads_are_awaited_in_other_loops(loop_factory, step):
+    in_real_time(singleton, takes_turns(in_gather, step), loop_factory)
+
+
+def test_a_thread_is_told_to_stop_and_its_exception_is_reported():
+    async def case(replicas):
+        def work():
+            replicas.history.append("old began")
+            while replicas.lease.is_held:
+                threading.Event().wait(0.01)
+            raise Boom
+
+        assert await replicas.hand_over(partial(asyncio.to_thread, work)) < TTL
+        assert isinstance(replicas.old.last_error, Boom)
+
+    in_real_time(singleton, case)
+
+
+@each_place
+@each("step", asyncio_shield, anyio_shield, clean_up)
+@each("nesting", *NESTINGS, in_wait)
+def test_the_next_holder_waits_for_a_step_that_outlasts_the_cancellation(place, nesting, step):
+    in_virtual_time(place, takes_turns(nesting, step))
+
+
+@each_place
+def test_the_siblings_of_a_failed_task_are_cancelled_and_awaited(place):
+    async def fail():
+        raise Boom
+
+    async def beside_failure(work):
+        await asyncio.gather(work(), fail())
+
+    in_virtual_time(place, takes_turns(beside_failure, clean_up))
+
+
+@each_place
+@each("step", asyncio_shield, anyio_shield)
+def test_a_shield_keeps_the_lease_for_only_one_ttl(place, step, caplog):
+    async def case(replicas):
+        assert TTL <= await replicas.hand_over(partial(step, replicas, 3600)) < TTL + 1
+        assert caplog.text.count("callback.overdue") == 1
+
+    in_virtual_time(place, case)
+
+
+@each("step", clean_up, clean_up_after_except)
+@each("nesting", directly, in_wait_for, in_task_group)
+def test_a_clean_up_may_take_longer_than_the_ttl(nesting, step):
+    async def case(replicas):
+        await replicas.hand_over(partial(nesting, partial(step, replicas, 2 * TTL)))
+        assert replicas.history == IN_TURN
+
+    in_virtual_time(singleton, case)
+
+
+def test_a_task_that_is_only_watched_does_not_delay_the_next_holder():
+    async def case(replicas):
+        unrelated = asyncio.create_task(replicas.step(3600))
+        assert await replicas.hand_over(partial(asyncio.wait, [unrelated])) < 1
+        assert not unrelated.cancelling()
+
+    in_virtual_time(singleton, case)
+
+
+def test_a_controller_can_poll_a_shielded_task_without_delay():
+    async def case(replicas):
+        task = asyncio.create_task(forever())
+
+        async def reconcile(note, cluster):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.shield(task), 1)
+
+        async with controller(replicas.cluster, reconcile) as running:
+            await replicas.cluster.objects(Note).create("job", Note())
+            await asyncio.sleep(2)
+            assert running.metrics.calls == 1 and not task.cancelling()
+
+    in_virtual_time(controller, case)
+
+
+def test_a_shield_of_anyio_does_not_outlast_a_lost_lease():
+    async def case(replicas):
+        async with singleton(replicas.cluster, lambda _: anyio_shield(replicas, TTL / 4 + 1)):
+            await replicas.until("old began")
+            await replicas.cluster.locks.release("job")
+            await asyncio.sleep(TTL / 4 + 2)
+            assert replicas.history == ["old began", "old began"]
+
+    in_virtual_time(singleton, case)
+
+
+# -- cancellations that get lost
+
+
+async def consume(replicas):
+    """A consumer whose message arrives together with the cancellation, and is followed by a batch.
+    In Python 3.11, each ``wait_for`` would drop a cancellation."""
+    task, message = asyncio.current_task(), asyncio.Future()
+    replicas.history.append("old began")
+
+    class Delivery(asyncio.Future):
+        def done(self):
+            return bool(task.cancelling()) or super().done()
+
+        def result(self):
+            return "message"
+
+    try:
+        await asyncio.wait_for(Delivery() if sys.version_info < (3, 12) else message, 3600)
+        for _ in range(replicas.batch):
+            await asyncio.wait_for(directly(partial(asyncio.gather)), 1)
+        await asyncio.sleep(3 * TTL)
+    finally:
+        await asyncio.sleep(5)
+        replicas.history.append("old ended")
+
+
+@each_place
+@each("nesting", directly, in_gather, in_wait_for, in_task_group)
+@pytest.mark.parametrize("batch", [0, 100])
+def test_a_cancellation_that_wait_for_drops_arrives_once(place, nesting, batch):
+    async def case(replicas):
+        replicas.batch = batch
+        await takes_turns(nesting, consume)(replicas)
+
+    in_virtual_time(place, case)
+
+
+def test_the_body_of_a_lost_lock_ends_although_wait_for_drops_its_cancellation():
+    async def case(replicas):
+        replicas.batch = 100
+        with pytest.raises(LeaseLost):
+            async with asyncio.timeout(TTL), replicas.cluster.lock("job"):
+                await replicas.cluster.locks.release("job")
+                await consume(replicas)
+        assert replicas.history == IN_TURN[:2] and not asyncio.current_task().cancelling()
+
+    in_virtual_time(None, case)
+
+
+@each_place
+def test_a_loop_that_has_swallowed_its_cancellation_is_cancelled_again_after_one_ttl(place):
+    async def case(replicas):
+        async def function():
+            swallowed = [asyncio.CancelledError]
+            for _ in range(TTL):
+                try:
+                    await replicas.step()
+                except tuple(swallowed):
+                    swallowed.clear()
+
+        assert TTL <= await replicas.hand_over(function) < TTL + 1
+
+    in_virtual_time(place, case)
+
+
+@each_place
+def test_a_function_whose_task_cannot_be_created_has_failed(place):
+    async def case(replicas):
+        loop = asyncio.get_running_loop()
+        await replicas.cluster.objects(Note).create("job", Note())
+        factory = loop.get_task_factory()
+        loop.set_task_factory(lambda loop, coroutine: asyncio.Task(coroutine, loop=loop))
+        async with place(replicas.cluster, lambda *_: forever()) as running:
+            await asyncio.sleep(1)
+        loop.set_task_factory(factory)
+        assert isinstance(running.last_error, TypeError)
+
+    in_virtual_time(place, case)
+
+
+@pytest.mark.parametrize("feature", [internals.AWAITED_WORK, internals.ANYIO_SHIELDS])
+def test_without_a_private_name_a_singleton_works_and_warns(feature, monkeypatch, caplog, request):
+    async def case(replicas):
+        assert await replicas.hand_over(partial(anyio_shield, replicas)) < 1
+
+    monkeypatch.setitem(internals.NEEDS, feature, {"asyncio": "TaskGroup:_renamed"})
+    internals.is_available.cache_clear()
+    request.addfinalizer(internals.is_available.cache_clear)
+    in_virtual_time(singleton, case)
+    assert caplog.text.count(f"{feature} does not work with Python") == 1
