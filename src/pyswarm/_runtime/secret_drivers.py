@@ -108,8 +108,7 @@ class SecretDrivers:
     ) -> None:
         self._machine = machine
         self._faults = faults
-        self._failing: dict[tuple[str, str, str], tuple[str, str]] = {}
-        """The last error and the id of its service, by plug-in and the secret's kind and id."""
+        self._failing: dict[tuple[str, str, str], None] = {}  # (plug-in, kind, id)
         self._is_watching = False
         self._post = post
         self._functions: dict[str, DriverFunction] = {}
@@ -166,17 +165,17 @@ class SecretDrivers:
                 data, error = b"", f"{placeholder.kind} {placeholder.name} not found"
             else:
                 data, error = await self._ask(driver, request)
-                self._note_outcome(driver, placeholder, request.service_id, error)
+                self._note_outcome(driver, placeholder, error)
         answers[index] = attrs.evolve(placeholder, payload=Plain(data), error=error)
 
-    def _note_outcome(self, driver: str, source: Dependency, service_id: str, error: str) -> None:
+    def _note_outcome(self, driver: str, source: Dependency, error: str) -> None:
         """Record a call for ``health()``. A driver may fail for only one of its secrets."""
         plugin = f"secret driver {driver}"
         if not error:
             self._clear_failure(plugin, source.kind, source.id)
             return
         self._faults.note_failure(plugin, error, source.id)
-        self._failing[plugin, source.kind, source.id] = error, service_id
+        self._failing[plugin, source.kind, source.id] = None
         if not self._is_watching:
             assert self._nursery is not None
             self._is_watching = True
@@ -188,24 +187,19 @@ class SecretDrivers:
 
     @trio.lowlevel.enable_ki_protection
     async def _watch_failures(self) -> None:
-        """Keep a failure reported while its service waits for a restart, which can take minutes.
-        Clear it once no success could end it, as on a former leader."""
+        """Clear the failures that no success can end: those of a former leader, and those for a
+        removed secret or config."""
         machine = self._machine
         while self._failing:
             await trio.sleep(WATCH_EVERY_S)
-            for (plugin, kind, id), (error, service_id) in list(self._failing.items()):
+            for plugin, kind, id in list(self._failing):
                 if not machine.is_leader or machine.store.get(kind, id) is None:
                     self._clear_failure(plugin, kind, id)
-                elif any(
-                    task.desired_state is TaskState.READY and task.err == error
-                    for task in machine.store.tasks_of_service(service_id)
-                ):
-                    self._faults.note_failure(plugin, error, id)
         self._is_watching = False
 
     async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str]:
         """Return a driver's payload and "", or no payload and the error."""
-        subject = f"{request.kind} {request.name}: driver {driver}"
+        subject = f"{request.kind} {request.name}: driver {driver}"  # see `backoff.DRIVER_ERROR`
         data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
         with trio.move_on_after(DRIVER_SECONDS_MAX):
             try:

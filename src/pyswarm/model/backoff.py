@@ -8,6 +8,8 @@ delay, that fixed delay applies instead.
 
 from __future__ import annotations
 
+import re
+
 from pyswarm.model.objects import Task
 from pyswarm.model.states import RestartCondition, TaskState
 
@@ -25,6 +27,13 @@ NODE_RESTARTED = "node restarted"
 
 NODE_UNFIT = "assigned node no longer meets constraints"
 """The error of a task that was rejected because its node changed."""
+
+DRIVER_ERROR = r"(secret|config) \S+: driver "
+"""Matches the error of a task that was rejected because a secret driver failed."""
+
+DRIVER_FAILURES_MAX = 2
+"""The delay stops growing after this many failures of a secret driver. Only the next task finds out
+that its outage is over."""
 
 
 def ended_by_itself(task: Task) -> bool:
@@ -61,6 +70,12 @@ def failures_in_row(task: Task) -> int:
         return 0
     is_steady = task.running_at and task.status_at - task.running_at >= STEADY_S
     return 1 if is_steady else task.failed_before + 1
+
+
+def failures_for_delay(task: Task, failures: int) -> int:
+    """Return how many of the ``failures`` that end with this task lengthen the next delay."""
+    is_by_driver = task.state is TaskState.REJECTED and re.match(DRIVER_ERROR, task.err)
+    return min(failures, DRIVER_FAILURES_MAX) if is_by_driver else failures
 
 
 def retry_note(task: Task, now: float | None = None) -> str:

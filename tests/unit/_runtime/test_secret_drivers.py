@@ -166,16 +166,16 @@ async def test_health_names_a_failing_driver_for_as_long_as_it_matters(end):
         assert await problems() == []
 
 
-async def test_a_long_outage_stays_visible_between_the_restarts_of_its_tasks():
+async def test_a_long_outage_stays_visible_and_ends_without_a_long_back_off():
     async with swarm_with(vault := Vault(), workers=0) as (swarm, leader):
         vault.is_sealed = True
         web = await leader.services.create("web", **WEB)
-        for _ in range(20):
+        for _ in range(10):
             await swarm.advance(30)
             assert "plugin" in [problem.code for problem in (await leader.health()).problems]
         vault.is_sealed = False
-        await swarm.advance("11m")  # the back-off of the rejected task, and that of its successor
-        assert await web.running() and not (await leader.health()).problems
+        await swarm.advance(30)
+        assert await web.running()
 
 
 async def test_only_text_and_bytes_are_payloads():

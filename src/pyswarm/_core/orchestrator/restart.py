@@ -58,7 +58,13 @@ from pyswarm._core.orchestrator.task import (
     tasks_of_slot,
 )
 from pyswarm._core.store import Change, Changes, Reader, Transaction
-from pyswarm.model.backoff import NODE_UNFIT, crash_counts_until, ended_by_itself, failures_in_row
+from pyswarm.model.backoff import (
+    NODE_UNFIT,
+    crash_counts_until,
+    ended_by_itself,
+    failures_for_delay,
+    failures_in_row,
+)
 from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT, Budget
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, monitor, restart_delay
 from pyswarm.model.objects import Node, Service, Task
@@ -284,7 +290,9 @@ def _successor(
     # Failures of another spec do not count.
     is_same_spec = task.spec_version == template.spec_version
     failed = failures_in_row(task) if is_same_spec else 0
-    delay = 0.0 if is_planned else restart_delay(task.spec.restart, failed)
+    delay = (
+        0.0 if is_planned else restart_delay(task.spec.restart, failures_for_delay(task, failed))
+    )
     origin = successor_origin(task, service)
     successor = new_task(
         tx,
