@@ -20,8 +20,6 @@ PLUGIN = "the executor"
 HANG_S = 20.0
 """A call that should be brief is reported after this time, but it may still finish."""
 
-_STOPS = ("shutdown", "terminate", "remove")
-
 
 class Faults(Protocol):
     """The node's :class:`~pyswarm._runtime.plugin_faults.PluginFaults`."""
@@ -64,29 +62,30 @@ class ExecutorGuard:
             return exited
 
     async def shutdown(self, task_id: str) -> None:
-        with self._watch("shutdown", inf):  # the bridge follows a late one with ``terminate``
+        with self._watch("shutdown", inf, task_id):  # the bridge limits its time
             await self._executor.shutdown(task_id)
 
     async def terminate(self, task_id: str) -> None:
-        with self._watch("terminate", HANG_S):
+        with self._watch("terminate", HANG_S, task_id):
             await self._executor.terminate(task_id)
 
     async def remove(self, task_id: str) -> None:
-        with self._watch("remove", HANG_S):
+        with self._watch("remove", HANG_S, task_id):
             await self._executor.remove(task_id)
 
     @contextmanager
-    def _watch(self, method: str, limit_s: float) -> Iterator[None]:
+    def _watch(self, method: str, limit_s: float, stopped_id: str = "") -> Iterator[None]:
+        """A stop is repeated until it works, so the stops of other tasks do not end its failure."""
         if self.faults is None:
             yield
             return
-        subject = "stop" if method in ("shutdown", "terminate") else method
+        subject = stopped_id or method
         try:
             with self.faults.watch_call(PLUGIN, method, limit_s):
                 yield
         except SwarmError as error:
             is_outage = self._reports_outages and isinstance(error, TemporaryFailure)
-            if method in _STOPS and not (is_outage or isinstance(error, TaskGone)):
+            if stopped_id and not (is_outage or isinstance(error, TaskGone)):
                 self.faults.note_failure(PLUGIN, f"{method}() failed: {error.message}", subject)
             else:
                 self.faults.clear(PLUGIN, subject)

@@ -7,7 +7,7 @@ periods, its storage is closed, and its executor cleans up.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 
 import attrs
@@ -41,7 +41,8 @@ from pyswarm._runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm._runtime.tls import TlsNetwork
 from pyswarm._runtime.tls.network import NodeNetwork
 from pyswarm._runtime.tls.renewer import start_certificates
-from pyswarm.errors import InvalidArgument, SwarmError
+from pyswarm.errors import InvalidArgument, exception_text
+from pyswarm.executors.guard import PLUGIN as EXECUTOR
 from pyswarm.model import NodeDescription
 from pyswarm.storage import MemoryDirectory
 
@@ -184,8 +185,14 @@ async def refresh_description(
         now = trio.current_time()
         if now - described_at >= DESCRIBE_EVERY_S:
             described_at = now
-            with suppress(SwarmError, OSError):
+            try:
                 latest = describe()
+                node.plugin_faults.clear(EXECUTOR, "describe")
+            except Exception as error:
+                text = f"describe() raised {type(error).__name__}"
+                if node.plugin_faults.note_failure(EXECUTOR, text, "describe"):
+                    node.observe("describe.failed", "warning", {"error": exception_text(error)})
+                described_at -= DESCRIBE_EVERY_S
         current = node.machine.agent.description
         labels = {**latest.engine_labels, **check.labels(now)}
         description = attrs.evolve(latest, engine_labels=labels, tls=current.tls)
