@@ -109,9 +109,9 @@ def check_can_finish(
     """
     rotation = running_rotation(state)
     assert rotation is not None
-    for trial in trials:
-        check_rotation(rotation, trial, now)
     nodes = [node for node in nodes if node.description and node.description.tls is not None]
+    for trial in trials:
+        check_rotation(rotation, trial, now, has_peers=len(nodes) > 1)
     (target,) = load_bundle(rotation.target.cert_pem)
     signed = [target, *(load_bundle(trial)[0] for trial in trials)]
     outdated = [node for node in nodes if format_of(node.description) < CHAINS_FORMAT]

@@ -142,7 +142,7 @@ class NodeCertificate:
     dns_names: tuple[str, ...]
 
     @classmethod
-    def parse(cls, chain_pem: bytes, root_pem: bytes = b"") -> NodeCertificate:
+    def parse(cls, chain_pem: bytes | str, root_pem: bytes | str = b"") -> NodeCertificate:
         """Parse the first certificate of the chain, without verifying it. If the trusted roots are
         given, the certificates from there on do not count for ``not_after``.
 

@@ -126,8 +126,11 @@ def is_bridged(rotation: Rotation) -> bool:
     return bool(cross_signed) and is_self_issued(load_bundle(cross_signed)[0])
 
 
-def check_rotation(rotation: Rotation, trial_pem: bytes, now: float) -> None:
+def check_rotation(
+    rotation: Rotation, trial_pem: bytes, now: float, *, has_peers: bool = True
+) -> None:
     """Check that a rotation can finish, given a trial certificate with its chain to the new root.
+    Without peers, no node has to accept that certificate while it trusts the current root.
 
     Raises:
         InvalidCertificate: some nodes would refuse such a certificate, or not count it as renewed.
@@ -136,8 +139,9 @@ def check_rotation(rotation: Rotation, trial_pem: bytes, now: float) -> None:
     both = rotation.current.cert_pem + rotation.target.cert_pem
     chain = load_bundle(chain_pem + rotation.current.intermediates_pem)
     try:
-        verify_chain(chain, load_bundle(both), now)
-        if is_bridged(rotation):
+        if has_peers:
+            verify_chain(chain, load_bundle(both), now)
+        if has_peers and is_bridged(rotation):
             # The current root may have expired: open connections can still carry its rotation.
             for link in check_path(chain, load_bundle(rotation.current.cert_pem), now)[:-1]:
                 check_dates(link, now)
@@ -163,7 +167,7 @@ def _begin(
     if to is not None:
         if cross_signed_pem:
             _check_cross_signed(current, to, cross_signed_pem)
-            return Rotation(current, to, dump_bundle(load_bundle(cross_signed_pem)))
+            return Rotation(current, to, dump_bundle(load_bundle(cross_signed_pem)[:1]))
         if signed_by(load_bundle(to.cert_pem)[0], root):
             return Rotation(current, to, to.cert_pem)
     if forbids_intermediates(root):
@@ -179,13 +183,10 @@ def _begin(
 def _check_cross_signed(current: RootCA, to: RootCA, cross_signed_pem: bytes) -> None:
     """Check that nodes which trust ``current`` accept ``to`` by this cross-signed certificate."""
     cross_signed, *rest = load_bundle(cross_signed_pem)
-    is_for_target = not rest and is_ca(cross_signed) and Issuer.of(cross_signed) == to.issuer
-    if not (
-        is_for_target
-        and any(
-            signed_by(cross_signed, certificate) for certificate in load_bundle(current.cert_pem)
-        )
-    ):
+    roots = load_bundle(current.cert_pem)
+    is_for_target = is_ca(cross_signed) and Issuer.of(cross_signed) == to.issuer
+    is_signed = any(signed_by(cross_signed, root) for root in roots)
+    if not (is_for_target and is_signed and set(rest) <= set(roots)):
         raise InvalidCertificate(
             "the cross-signed certificate is not the new root's certificate signed by the "
             "current root"

@@ -7,11 +7,12 @@ constraints.
 That verifier is made for the public web, and its list of algorithms cannot be configured. It
 refuses certificates that private CAs issue and OpenSSL accepts, such as those with Ed25519 keys or
 of X.509 version 1, and it cannot ignore dates. It is therefore given a copy of the path, which has
-the same names and constraints, but fixed keys and dates. The copy never leaves this module.
+the same extensions, but fixed subjects, keys and dates. The copy never leaves this module.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from cryptography import x509
@@ -55,6 +56,9 @@ _NOT_COPIED = (
     ExtensionOID.POLICY_MAPPINGS,
 )
 
+_OTHER_NAMES = x509.DirectoryName | x509.UniformResourceIdentifier
+"""The kinds of names for which cryptography does not implement name constraints."""
+
 
 def verify_chain(
     chain: Sequence[x509.Certificate],
@@ -91,7 +95,7 @@ def check_path(
     check_usages(path, as_server=identity_of(path[0]).is_manager)
     with parse_errors("the certificate chain"):
         _check_strength(path)
-        _check_directory_names(path)
+        _check_other_names(path)
         _check_constraints(path)
     return path
 
@@ -143,23 +147,33 @@ def _check_strength(path: Sequence[x509.Certificate]) -> None:
             )
 
 
-def _check_directory_names(path: Sequence[x509.Certificate]) -> None:
-    """Check the name constraints on subjects, which cryptography does not implement."""
+def _check_other_names(path: Sequence[x509.Certificate]) -> None:
+    """Check the name constraints on subjects and URIs."""
+    below: list[x509.GeneralName] = []
+    for depth, certificate in enumerate(path):
+        if (limits := extension(certificate, x509.NameConstraints)) is not None:
+            for name in below:
+                is_permitted = any(_matches(name, limits.permitted_subtrees) or [True])
+                if not is_permitted or any(_matches(name, limits.excluded_subtrees)):
+                    raise CertificateRejected(
+                        f"the name constraints of {label(certificate)} forbid {name.value!r}"
+                    )
+        if not (depth and is_self_issued(certificate)):
+            names = extension(certificate, x509.SubjectAlternativeName) or ()
+            below.append(x509.DirectoryName(certificate.subject))
+            below += [name for name in names if isinstance(name, _OTHER_NAMES)]
 
-    def matches(subject: x509.Name, subtrees: Iterable[x509.GeneralName] | None) -> list[bool]:
-        prefixes = [tree.value for tree in subtrees or () if isinstance(tree, x509.DirectoryName)]
-        return [_parts(subject)[: len(prefix.rdns)] == _parts(prefix) for prefix in prefixes]
 
-    for depth, authority in enumerate(path[1:], 1):
-        if (constraints := extension(authority, x509.NameConstraints)) is None:
-            continue
-        for below in [path[0], *(c for c in path[1:depth] if not is_self_issued(c))]:
-            is_permitted = any(matches(below.subject, constraints.permitted_subtrees) or [True])
-            if not is_permitted or any(matches(below.subject, constraints.excluded_subtrees)):
-                raise CertificateRejected(
-                    f"the name constraints of {label(authority)} forbid the subject "
-                    f"{below.subject.rfc4514_string()!r}"
-                )
+def _matches(name: x509.GeneralName, subtrees: Iterable[x509.GeneralName] | None) -> list[bool]:
+    """Return, for each subtree of the same kind, whether it contains the name."""
+    bases = [tree.value for tree in subtrees or () if type(tree) is type(name)]
+    if isinstance(name, x509.DirectoryName):
+        return [_parts(name.value)[: len(base.rdns)] == _parts(base) for base in bases]
+    host = re.split("[:/]", name.value.lower().partition("://")[2])[0]
+    return [
+        host.endswith(base) if base.startswith(".") else host == base
+        for base in map(str.lower, bases)
+    ]
 
 
 def _parts(name: x509.Name) -> list[str]:
@@ -174,15 +188,14 @@ def is_self_issued(certificate: x509.Certificate) -> bool:
 
 def _check_constraints(path: Sequence[x509.Certificate]) -> None:
     """Check CA flags, path lengths, name constraints and unknown critical extensions."""
-    keys = [ec.derive_private_key(depth + 1, ec.SECP256R1()) for depth in range(len(path) + 1)]
-    copies = []
-    for depth, certificate in enumerate(path):
-        public = keys[depth].public_key()
-        builder = x509.CertificateBuilder(certificate.issuer, certificate.subject, public, 1)
+    key, copies = ec.derive_private_key(1, ec.SECP256R1()), []
+    for depth in range(len(path)):
+        subject, issuer = (x509.Name.from_rfc4514_string(f"CN=depth {depth + i}") for i in (0, 1))
+        builder = x509.CertificateBuilder(issuer, subject, key.public_key(), 1)
         builder = builder.not_valid_before(to_datetime(0)).not_valid_after(to_datetime(0))
         for value, is_critical in _copied_extensions(path, depth):
             builder = builder.add_extension(value, is_critical)
-        copies.append(builder.sign(keys[depth + 1], hashes.SHA256()))
+        copies.append(builder.sign(key, hashes.SHA256()))
     anything = ExtensionPolicy.permit_all()
     of_ca = anything.require_present(x509.BasicConstraints, Criticality.AGNOSTIC, None)
     policy = PolicyBuilder().store(Store(copies[-1:])).time(to_datetime(0))
@@ -203,24 +216,26 @@ def _copied_extensions(
         value = entry.value
         if isinstance(value, x509.BasicConstraints):
             length = value.path_length
-            if length is not None:  # cryptography also counts self-issued certificates
+            if length is not None:  # no copy is self-issued, so each one counts
                 length += sum(map(is_self_issued, path[1:depth]))
             yield x509.BasicConstraints(value.ca, length), False
         elif isinstance(value, x509.NameConstraints):
-            permitted, excluded = map(
-                _subtrees, (value.permitted_subtrees, value.excluded_subtrees)
-            )
-            yield x509.NameConstraints(permitted, excluded), False
+            permitted = _subtrees(value.permitted_subtrees)
+            if x509.DNSName("") in permitted:  # it permits every DNS name
+                permitted = [tree for tree in permitted if not isinstance(tree, x509.DNSName)]
+            if (excluded := _subtrees(value.excluded_subtrees)) or permitted:
+                yield x509.NameConstraints(permitted or None, excluded or None), False
         elif isinstance(value, x509.SubjectAlternativeName):
             yield value, False
         elif entry.critical and entry.oid not in _NOT_COPIED:
             yield value, True
 
 
-def _subtrees(subtrees: Iterable[x509.GeneralName] | None) -> list[x509.GeneralName] | None:
-    """Remove the leading dot from constraints such as ``.example.com``, which are common although
-    RFC 5280 does not allow them."""
+def _subtrees(subtrees: Iterable[x509.GeneralName] | None) -> list[x509.GeneralName]:
+    """Return the constraints that cryptography checks. It refuses the leading dot in
+    ``.example.com``, which is common although RFC 5280 does not allow it."""
     return [
         x509.DNSName(tree.value.removeprefix(".")) if isinstance(tree, x509.DNSName) else tree
         for tree in subtrees or ()
-    ] or None
+        if not isinstance(tree, _OTHER_NAMES)
+    ]

@@ -59,7 +59,8 @@ class Description:
     refusal: Any = None
     """The encoded error, if the replica does not serve this client with limited rights."""
     root: bytes = b""
-    """The swarm's root certificate. Only the holder of a credential gets it."""
+    """The swarm's root certificate and the replica's intermediates, since ``ssl`` does not reveal a
+    peer's chain. Only the holder of a credential gets them."""
 
     def fields(self) -> list[Any]:
         """Return the description as plain data."""

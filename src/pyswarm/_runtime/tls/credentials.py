@@ -20,7 +20,7 @@ from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._io.ioutil.paths import as_private_file
 from pyswarm._io.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.ca import Issuer, NodeCertificate, RootCA, create_csr, create_key
-from pyswarm.ca.certificate import find_anchor, load_bundle, signed_by
+from pyswarm.ca.certificate import dump_bundle, find_anchor, find_path, load_bundle, signed_by
 from pyswarm.ca.keys import load_key, public_der, public_key_of
 from pyswarm.errors import CertificateExpired, ForeignCertificate, InvalidArgument
 from pyswarm.model import Identity, TLSInfo
@@ -85,6 +85,11 @@ class Credentials:
         """Whether the certificate chains to a trusted root, whatever their validity periods are."""
         return find_anchor(self.chain_pem, self.root_pem + self.coming_pem) is not None
 
+    @property
+    def intermediates_pem(self) -> bytes:
+        """The certificates between the node's own and the current root."""
+        return dump_bundle(find_path(load_bundle(self.chain_pem), load_bundle(self.root_pem))[1:-1])
+
     def trusting(self, trust: Trust) -> Credentials:
         """Return the same certificate with other trusted roots."""
         return attrs.evolve(self, root_pem=trust.root, coming_pem=trust.coming, as_of=trust.as_of)
@@ -115,7 +120,8 @@ class Credentials:
     def check(self, now: float) -> None:
         """Raise ``CertificateRejected`` or ``InvalidCertificate`` unless a trusted root validates
         the certificate at ``now``."""
-        RootCA.load(self.root_pem + self.coming_pem).verify(self.chain_pem, now)
+        anchor = self.anchors[-1] if self.is_anchored else self.root_pem
+        RootCA.load(anchor).verify(self.chain_pem, now)
 
     def check_own(self, identity: Identity, now: float) -> None:
         """Raise ``ForeignCertificate`` unless the certificate identifies ``identity`` to peers with

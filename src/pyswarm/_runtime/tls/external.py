@@ -125,7 +125,7 @@ async def with_csr(key_pem: bytes, identity: Identity, ask: Callable[[bytes], Aw
         if _IDENTITY_KEY not in refusal.details:
             raise
         node_id, role = refusal.details[_IDENTITY_KEY]
-    return await ask(csr_for(key_pem, Identity(node_id, Role(role), identity.swarm_id)))
+    return await ask(csr_for(key_pem, Identity(node_id, role, identity.swarm_id)))
 
 
 async def wait_until_valid(chain_pem: bytes, now: float) -> float:

@@ -158,7 +158,9 @@ class ClientServer:
             assert sealed is not None and access is not None
             keys = CredentialKeys(await self._member.open_sealed(sealed))
             if claim.is_signed_by(keys):
-                root = store.swarm.root_ca.cert
+                endpoint = self._member.node.endpoint
+                assert isinstance(endpoint, TlsEndpoint)
+                root = store.swarm.root_ca.cert + endpoint.credentials.intermediates_pem
                 description = attrs.evolve(self._admit(access, is_current), root=root)
                 await accept_credential(frames, claim, keys, description)
                 if description.refusal is not None:

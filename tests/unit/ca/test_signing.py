@@ -1,0 +1,100 @@
+"""Requests, keys and lifetimes: what the CA signs, and what it refuses to sign."""
+
+from __future__ import annotations
+
+from base64 import b64decode, encodebytes
+
+import attrs
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import AttributeOID
+
+from pyswarm.ca import InvalidCertificate, RootCA, create_csr, renewal_time
+from pyswarm.ca.certificate import load_bundle
+from pyswarm.ca.keys import dump_key, hash_for, is_signature_of, load_key, sign_bytes
+from pyswarm.ca.request import asks_only_for, csr_for, load_csr
+from pyswarm.errors import InvalidArgument
+from pyswarm.raft import Rng
+from support.pki import MANAGER, NODE_KEY, NOW, WORKER, name, path_length
+
+ROOT, KEY = RootCA.create(NOW), dump_key(NODE_KEY)
+CSR = create_csr(KEY)
+RSA_KEY = rsa.generate_private_key(65537, 2048)
+
+
+def test_a_request_has_the_subject_and_the_names_of_its_certificate():
+    request, (leaf,) = load_csr(csr_for(KEY, MANAGER)), load_bundle(ROOT.sign(CSR, MANAGER, NOW))
+    assert request.subject == leaf.subject
+    names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    assert list(request.extensions) == [names]
+
+
+def test_a_request_may_ask_for_its_identity_or_for_nothing():
+    own = load_csr(csr_for(KEY, WORKER))
+    assert asks_only_for(own, WORKER)
+    assert asks_only_for(load_csr(CSR), WORKER)
+    build, names = x509.CertificateSigningRequestBuilder, own.extensions[0].value
+    foreign = x509.SubjectAlternativeName([*names, x509.DNSName("bank.example")])
+    right = build(own.subject).add_extension(names, False)
+    for builder in (
+        build(name("CN=node1,OU=swarm-manager,O=swarm1")).add_extension(names, False),
+        build(own.subject).add_extension(foreign, False),
+        build(name("")).add_extension(foreign, False),
+        build(name("CN=bank.example")),
+        right.add_extension(path_length(None), True),
+        right.add_attribute(AttributeOID.UNSTRUCTURED_NAME, b"more"),
+    ):
+        assert not asks_only_for(builder.sign(NODE_KEY, hashes.SHA256()), WORKER)
+
+
+@pytest.mark.parametrize("seconds", [300, 3590])
+def test_a_short_lifetime_is_honoured_and_not_due_at_once(seconds):
+    signed = ROOT.verify(ROOT.sign(CSR, WORKER, NOW, seconds), NOW)
+    assert (signed.not_before, signed.not_after) == (NOW - seconds / 10, NOW + seconds)
+    assert renewal_time(signed.not_before, signed.not_after, Rng(1)) > NOW
+
+
+@pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf"), 253_402_300_800 - NOW])
+def test_an_impossible_lifetime_is_refused(seconds):
+    with pytest.raises(InvalidArgument, match="invalid expiry_s"):
+        ROOT.sign(CSR, WORKER, NOW, seconds)
+
+
+@pytest.mark.parametrize(("asked", "start"), [(-7200, -3600), (-60, -60), (60, 0)])
+def test_not_before_stays_within_the_last_hour(asked, start):
+    chain = ROOT.sign(CSR, WORKER, NOW, not_before=NOW + asked)
+    assert ROOT.verify(chain, NOW).not_before == NOW + start
+
+
+def test_a_node_id_must_fit_into_a_certificate():
+    for node_id in ("n", "n" * 64):
+        identity = attrs.evolve(WORKER, node_id=node_id)
+        assert ROOT.verify(ROOT.sign(CSR, identity, NOW), NOW).identity == identity
+    for node_id in ("", "n" * 65, "nœud"):
+        with pytest.raises(InvalidArgument, match="invalid node ID"):
+            ROOT.sign(CSR, attrs.evolve(WORKER, node_id=node_id), NOW)
+
+
+@pytest.mark.parametrize("damaged", ["n", "e", "d", "p", "q", "dmp1", "dmq1", "iqmp"])
+def test_a_damaged_rsa_key_is_refused(damaged):
+    numbers = RSA_KEY.private_numbers()
+    value = getattr(numbers.public_numbers if damaged in "ne" else numbers, damaged)
+    size = (value.bit_length() + 7) // 8
+    first, *body, last = dump_key(RSA_KEY).splitlines(keepends=True)
+    der = b64decode(b"".join(body)).replace(value.to_bytes(size), (value ^ 2).to_bytes(size))
+    with pytest.raises(InvalidCertificate, match="the private key"):
+        load_key(first + encodebytes(der) + last)
+
+
+@pytest.mark.parametrize("key", [NODE_KEY, RSA_KEY])
+def test_a_signature_covers_its_data(key):
+    signature = sign_bytes(dump_key(key), b"data")
+    assert is_signature_of(key.public_key(), signature, b"data")
+    assert not is_signature_of(key.public_key(), signature, b"other")
+
+
+def test_the_hash_is_as_wide_as_the_curve():
+    keys = map(ec.generate_private_key, (ec.SECP256R1(), ec.SECP384R1(), ec.SECP521R1()))
+    assert [hash_for(key).digest_size for key in (RSA_KEY, *keys)] == [32, 32, 48, 64]
