@@ -16,7 +16,9 @@ from cryptography import x509
 from pyswarm._base.env import Clock
 from pyswarm._core.node import NodeMachine
 from pyswarm._core.orchestrator.certificates import is_up_to_date
+from pyswarm._core.store import Store
 from pyswarm.ca.certificate import find_path, load_bundle, to_datetime, to_seconds
+from pyswarm.model import Swarm
 from pyswarm.model.faults import CERTIFICATE, CERTIFICATE_EXPIRING, ROTATION_STUCK
 from pyswarm.model.strings import abridged
 
@@ -32,6 +34,11 @@ FAILING_S = 20.0  # longer than an election, during which renewals fail too
 REWORD_S = 60.0  # how long a reported error is kept, since some errors differ in every attempt
 STUCK_S = 60.0  # a node that is asked to renew makes a dozen attempts in this time
 REMIND_S = 3600.0  # how often a lasting fault is logged
+
+UNUSED_CA = (
+    "an earlier release stored an external CA without using it, and the swarm still signs with its "
+    "own key; to switch, run `docker swarm ca --rotate` with --ca-cert and --external-ca"
+)
 
 Fault = tuple[str, str]  # a code and a message
 
@@ -69,6 +76,7 @@ class CertificateCheck:
         self._error, self._error_at = "", -inf
         self._awaited: list[str] = []  # the nodes that a rotation waits for
         self._progress_at = 0.0
+        self._has_logged_unused_ca = False
         self._logged_at: dict[Fault, float] = {}
 
     def note_certificates(self, chain_pem: bytes, root_pem: bytes) -> None:
@@ -127,7 +135,10 @@ class CertificateCheck:
         """Follow a rotation's progress, and log the faults. Call this regularly."""
         if self._root.end == inf:
             return
-        now, awaited = self._clock.monotonic(), _awaited_nodes(machine)
+        now, awaited = self._clock.monotonic(), []
+        if machine.manager is not None and (store := machine.manager.store).has_swarm:
+            awaited = _awaited_nodes(store)
+            self._log_unused_ca(store.swarm)
         if not self._awaited or len(awaited) < len(self._awaited):
             self._progress_at = now
         self._awaited = awaited
@@ -139,10 +150,14 @@ class CertificateCheck:
                 level = "error" if code == CERTIFICATE else "warning"
                 self._observe("certificate.problem", level, {"code": code, "reason": message})
 
+    def _log_unused_ca(self, swarm: Swarm) -> None:
+        signs_itself = swarm.root_ca.key and swarm.root_ca.rotation is None
+        if swarm.spec.ca.external_cas and signs_itself and not self._has_logged_unused_ca:
+            self._has_logged_unused_ca = True
+            self._observe("external-ca.unused", "warning", {"reason": UNUSED_CA})
 
-def _awaited_nodes(machine: NodeMachine) -> list[str]:
-    if machine.manager is None or not (store := machine.manager.store).has_swarm:
-        return []
+
+def _awaited_nodes(store: Store) -> list[str]:
     root = store.swarm.root_ca
     nodes = store.nodes() if root.rotation is not None else ()
     return sorted(node.hostname or node.id for node in nodes if not is_up_to_date(node, root))

@@ -19,6 +19,7 @@ from pyswarm._io.ioutil.observe import log_event
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
+from pyswarm._runtime.tls.cfssl import signing_function
 from pyswarm._runtime.tls.external import SigningFunction, issue
 from pyswarm.errors import (
     CertificateExpired,
@@ -220,5 +221,6 @@ async def issue_credentials(
 ) -> Credentials:
     """Return a new key, with a certificate from the swarm's certificate authority."""
     key, csr = joining.new_key_and_csr(identity)
+    external = signing_function(external, swarm.spec.ca, None)
     chain = await issue(swarm, csr, identity, now=SystemClock().realtime(), external=external)
     return Credentials(key, chain, swarm.root_ca.cert)

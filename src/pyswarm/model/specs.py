@@ -396,7 +396,7 @@ class ExternalCA(Spec):
     protocol: str = "cfssl"
     """The protocol of that server."""
     options: Labels = no_labels
-    """Options that are stored with the CA."""
+    """The ``profile`` and ``label`` to request from CFSSL."""
     ca_cert: bytes = b""
     """The root certificate that it signs under, in PEM format."""
 

@@ -8,6 +8,8 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster, FailedPrecondition, TlsNetwork
+from pyswarm._api.daemon import HostConfig, open_host
+from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._runtime.tls.keyfiles import CertificateFiles
 from pyswarm.errors import WriteFailed
 from support.expiring import move_clock as move_clock, root_ending_in, signed_by, with_key
@@ -134,3 +136,22 @@ async def test_replicas_form_again_around_the_recovered_one(tmp_path, move_clock
             return (await swarm.running[2].health()).is_healthy
 
         await until(is_healthy)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("autolock", [False, True])
+async def test_a_daemon_whose_node_cannot_start_is_recovered(tmp_path, move_clock, autolock):
+    founding = {"state_dir": tmp_path, "autolock": autolock, **with_key(root_ending_in(LEFT_S))}
+    async with Cluster.init(**founding, **options()) as cluster:
+        await cluster.configs.create("precious", b"1")
+        key = await cluster.unlock_key() if autolock else None
+    move_clock(LATER_S)
+    async with open_host(HostConfig(state_dir=tmp_path, executor=executor)) as host:
+        if autolock:
+            with pytest.raises(FailedPrecondition, match="root certificate has expired"):
+                await host.unlock(key)
+        else:
+            assert "root certificate has expired" in host.state().error
+        await host.init(InitSwarm(listen_addr="127.0.0.1:0", force_new_cluster=True))
+    async with reopened(tmp_path, unlock_key=key) as cluster:
+        await assert_works(cluster)

@@ -62,6 +62,7 @@ from pyswarm._runtime.location import check_addresses
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.recovery import ReopenOptions
 from pyswarm._runtime.tls import TlsNetwork
+from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.errors import (
     AlreadyExists,
@@ -247,13 +248,17 @@ class Host:
                 return await self._force_new_cluster(request)
             self._check_not_in_swarm()
             node_addresses = self._checked_addresses(request)
+            settings = self._settings(node_addresses, request.availability)
+            network = settings.network
+            signers = Signers(network.external_ca if isinstance(network, TlsNetwork) else None)
+            ca, root = await signers.first_root(request.spec.ca)
             swarm = sdk.new_swarm(
                 default_addr_pools=request.default_addr_pools,
                 subnet_size=request.subnet_size,
-                spec=request.spec,
+                spec=attrs.evolve(request.spec, ca=ca),
+                root_ca=root,
                 data_path_port=_checked_port(request.data_path_port),
             )
-            settings = self._settings(node_addresses, request.availability)
             self._address_file.save(node_addresses)
             try:
                 member = await self._start_node(

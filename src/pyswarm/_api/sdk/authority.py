@@ -214,20 +214,25 @@ async def with_root(
     """
     ca = request.spec.ca
     forced = ca.force_rotate != swarm.spec.ca.force_rotate
-    if not (forced or ca.signing_ca_cert or ca.signing_ca_key):
+    has_other_servers = ca.external_cas != swarm.spec.ca.external_cas
+    if not (forced or has_other_servers or ca.signing_ca_cert or ca.signing_ca_key):
         return request
+    signers = backend.signers
+    if not cross_signed:
+        ca, cross_signed = await signers.cross_sign(ca, swarm)
     root = core.apply_rotation_request(
         swarm.root_ca,
         cert_pem=ca.signing_ca_cert,
         key_pem=ca.signing_ca_key or None,
         force=forced,
-        external=backend.external_ca is not None,
+        external=signers.external(ca) is not None,
         cross_signed_pem=cross_signed,
         now=backend.now(),
     )
+    ca, root = await signers.apply_servers(ca, root, swarm)
     signer, trials = root.rotation or root, []
-    if not signer.key and backend.external_ca is not None:
-        trials = await core.probe(backend.external_ca, signer.cert, swarm.id, backend.now())
+    if not signer.key and (external := signers.external(ca)) is not None:
+        trials = await core.probe(external, signer.cert, swarm.id, backend.now())
     if root.rotation is not None and root.trusted != swarm.root_ca.trusted:
         nodes = await backend.read(lambda store: list(store.nodes()))
         core.check_can_finish(root, trials, nodes, backend.now())

@@ -9,9 +9,12 @@ from pyswarm._core.node.plugins import without_plugin
 from pyswarm._core.store import Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import SealingKey, Swarm, replace
+from pyswarm.model.formats import needs_newer_format
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.secretstore.sealer import KEY_BYTES
+
+CFSSL_FORMAT = 8  # earlier managers ignore ``external_cas``, so they could not sign
 
 
 def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swarm:
@@ -32,6 +35,9 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
             hint="cluster.rotate_ca()",
         )
     root = request.root_ca or swarm.root_ca
+    needs_cfssl = request.root_ca and spec.ca.external_cas and not (root.rotation or root).key
+    if needs_cfssl and swarm.format < CFSSL_FORMAT:
+        raise needs_newer_format("signing through CFSSL", swarm.format)
     if request.rotate_worker_token:
         root = replace(root, worker_token=request.rotate_worker_token)
     if request.rotate_manager_token:

@@ -115,7 +115,10 @@ class Certificates:
             issuer_subject=rotation.issuer_subject,
             issuer_public_key=rotation.issuer_public_key,
         )
-        tx.update(replace(tx.swarm, root_ca=root), because("root-rotated"))
+        spec, retired = tx.swarm.spec, tx.swarm.root_ca.cert
+        servers = tuple(server for server in spec.ca.external_cas if server.ca_cert != retired)
+        spec = replace(spec, ca=replace(spec.ca, external_cas=servers))
+        tx.update(replace(tx.swarm, spec=spec, root_ca=root), because("root-rotated"))
         self._rotation = None
 
 

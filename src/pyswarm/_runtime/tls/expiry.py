@@ -18,6 +18,7 @@ from pyswarm._core.node.rights import earliest_start, role_for
 from pyswarm._core.node.snapshots import replay_log as replay_log
 from pyswarm._core.store import Store
 from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._runtime.tls.cfssl import signing_function
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.endpoint import REMOVED
 from pyswarm._runtime.tls.exchange import CertificateResponse, ExpiredCertificateRequest
@@ -61,6 +62,7 @@ async def renew_from_store(
     swarm = store.swarm
     identity, start = Identity(node_id, Role.MANAGER, swarm.id), earliest_start(swarm, node_id)
     key, csr = new_key_and_csr(identity)
+    external = signing_function(external, swarm.spec.ca, current)
     chain = await issue(swarm, csr, identity, now=now, external=external, not_before=start)
     renewed = attrs.evolve(current, key_pem=key, chain_pem=chain)
     renewed.check(wall_time())  # the certificate may have begun after `now`

@@ -27,6 +27,7 @@ from pyswarm._core.node.nodes import role_of
 from pyswarm._core.node.rights import earliest_start, role_for
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import expiry
+from pyswarm._runtime.tls.cfssl import signing_function
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm._runtime.tls.exchange import (
     CertificateRequest,
@@ -213,7 +214,8 @@ class Registrar:
         return CertificateResponse(wanted.number, chain, root, coming=coming, as_of=store.as_of)
 
     async def _sign(self, swarm: Swarm, csr: bytes, identity: Identity) -> bytes:
-        now, external = self._node.clock.realtime(), self._endpoint.external_ca
+        now, endpoint = self._node.clock.realtime(), self._endpoint
+        external = signing_function(endpoint.external_ca, swarm.spec.ca, endpoint.credentials)
         start = earliest_start(swarm, identity.node_id)
         faults = self._node.plugin_faults
         try:

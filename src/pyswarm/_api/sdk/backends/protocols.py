@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from pyswarm._runtime.backup import Image
     from pyswarm._runtime.log_broker import LogSource
     from pyswarm._runtime.secret_drivers import SecretDrivers
-    from pyswarm._runtime.tls import ExternalCA
+    from pyswarm._runtime.tls.cfssl_settings import Signers
     from pyswarm._runtime.usage import UsageBroker
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm
     from pyswarm.model.requests import RequestScope
@@ -412,8 +412,8 @@ class NodeBackend(StoreBackend, Protocol):
         """The id of the node's swarm."""
 
     @property
-    def external_ca(self) -> ExternalCA | None:
-        """The outside CA that signs the nodes' certificates, if there is one."""
+    def signers(self) -> Signers:
+        """This node's access to external CAs."""
 
     @property
     def suspects(self) -> Suspects | None:

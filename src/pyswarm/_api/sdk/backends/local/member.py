@@ -39,7 +39,8 @@ from pyswarm._runtime.log_broker import LogBroker
 from pyswarm._runtime.node import REQUEST_TIMEOUT_S, RunningNode
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.secret_drivers import SecretDrivers
-from pyswarm._runtime.tls import ExternalCA, TlsEndpoint
+from pyswarm._runtime.tls import TlsEndpoint
+from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm._runtime.usage import UsageBroker
 from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable, UnknownSealingKey
 from pyswarm.executors.field_support import field_warnings
@@ -205,9 +206,10 @@ class Member(NodeBackend):
         return self.node.names.names
 
     @property
-    def external_ca(self) -> ExternalCA | None:
-        endpoint = self.node.endpoint
-        return endpoint.external_ca if isinstance(endpoint, TlsEndpoint) else None
+    def signers(self) -> Signers:
+        if isinstance(endpoint := self.node.endpoint, TlsEndpoint):
+            return Signers(endpoint.external_ca, endpoint.credentials)
+        return Signers()
 
     @property
     def make_scheduler(self) -> MakeScheduler:

@@ -1,0 +1,116 @@
+"""Changes of a swarm's CFSSL servers, with a stand-in that can also answer wrongly."""
+
+import json
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import attrs
+import pytest
+
+from pyswarm import Cluster, FailedPrecondition, InvalidArgument, TlsNetwork
+from pyswarm._api.sdk.swarm import replace_settings
+from pyswarm._core.node import settings
+from pyswarm.ca import RootCA
+from pyswarm.errors import ExternalCAFailed
+from pyswarm.model import CAConfig, ExternalCA, Identity, Role, SwarmSpec
+from pyswarm.model.requests import UpdateSwarm
+from support.expiring import DAY_S, with_key
+from support.swarms import executor, until
+
+ROOT = RootCA.create(time.time())
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.requests.append(body)
+        (names,) = body["subject"]["names"]
+        role = Role[names["OU"].removeprefix("swarm-").upper()]
+        identity = Identity(body["subject"]["CN"], role, names["O"])
+        pem = ROOT.sign(body["certificate_request"], identity, time.time(), 365 * DAY_S)
+        answer = json.dumps({"success": True, "result": {"certificate": pem.decode()}})
+        wrong = {"/refuses": '{"errors": [{"message": "bad policy"}]}', "/page": "<html>"}
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(wrong.get(self.path, answer).encode())
+
+
+@pytest.fixture
+def cfssl():
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.requests, server.url = [], f"http://127.0.0.1:{server.server_port}"
+        server.setting = ExternalCA(f"{server.url}/sign", options={"profile": "node"})
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def founded(**options):
+    return Cluster.init(listen_addr="127.0.0.1:0", executor=executor(), **options)
+
+
+async def change(cluster, *servers, **fields):
+    swarm = await cluster.swarm()
+    spec = attrs.evolve(swarm.spec, ca=attrs.evolve(swarm.spec.ca, external_cas=servers, **fields))
+    return await replace_settings(cluster._store_backend, swarm.version, spec)
+
+
+async def is_asked_for_a_join(cfssl, cluster):
+    token, options = await cluster.join_token("worker"), {"executor": executor()}
+    async with Cluster.join(cluster.addr, token, listen_addr="127.0.0.1:0", **options) as worker:
+        return any(body["subject"]["CN"] == worker.node_id for body in cfssl.requests)
+
+
+async def test_a_server_takes_the_place_of_the_key_until_the_key_returns(cfssl):
+    async with founded(**with_key(ROOT)) as cluster:
+        swarm = await change(cluster, cfssl.setting)
+        assert not swarm.root_ca.key and swarm.spec.ca.node_cert_expiry == 365 * DAY_S
+        assert await is_asked_for_a_join(cfssl, cluster)
+        assert {body["profile"] for body in cfssl.requests} == {"node"}
+        with pytest.raises(InvalidArgument, match="neither its root's key nor an external CA"):
+            await change(cluster)
+        await cluster.rotate_ca(cert=ROOT.cert_pem, key=ROOT.key_pem)
+        assert not (await cluster.swarm()).spec.ca.external_cas
+
+
+async def test_an_unusable_server_changes_nothing(cfssl):
+    async with founded() as cluster:
+        before, url = await cluster.swarm(), cfssl.setting.url
+        for server, error, reason in [
+            (ExternalCA("127.0.0.1"), InvalidArgument, "invalid URL"),
+            (ExternalCA(url.replace("//", "//me:hunter2@")), InvalidArgument, "invalid URL"),
+            (ExternalCA(url, options={"profil": "x"}), InvalidArgument, "unknown option 'profil'"),
+            (ExternalCA(url, ca_cert=ROOT.cert_pem), InvalidArgument, "not for the swarm's root"),
+            (ExternalCA(f"{cfssl.url}/refuses"), ExternalCAFailed, "bad policy"),
+            (ExternalCA(f"{cfssl.url}/page"), ExternalCAFailed, "200 and no certificate"),
+            (cfssl.setting, ExternalCAFailed, "not signed by this swarm's root"),
+        ]:
+            with pytest.raises(error, match=reason) as refused:
+                await change(cluster, server)
+            assert "hunter2" not in str(refused.value)
+        with pytest.raises(InvalidArgument, match="certificates for 8760h"):
+            await change(cluster, server, signing_ca_cert=ROOT.cert_pem, node_cert_expiry=DAY_S)
+        assert await cluster.swarm() == before
+
+
+async def test_a_server_is_refused_if_a_manager_would_ignore_it(cfssl, monkeypatch):
+    async with founded(network=TlsNetwork(external_ca=repr), **with_key(ROOT)) as cluster:
+        with pytest.raises(InvalidArgument, match="has a signing function"):
+            await change(cluster, cfssl.setting)
+    monkeypatch.setattr(settings, "CFSSL_FORMAT", 1000)
+    async with founded(**with_key(ROOT)) as cluster:
+        with pytest.raises(FailedPrecondition, match="not known to all managers"):
+            await change(cluster, cfssl.setting)
+
+
+@pytest.mark.long
+async def test_a_server_that_an_earlier_release_stored_is_used_only_on_request(cfssl, caplog):
+    async with founded(**with_key(ROOT)) as cluster:
+        spec = SwarmSpec(ca=CAConfig(external_cas=(cfssl.setting,)))
+        await cluster._store_backend.request(UpdateSwarm((await cluster.swarm()).version, spec))
+        await change(cluster, cfssl.setting, node_cert_expiry=400 * DAY_S)
+        assert not await is_asked_for_a_join(cfssl, cluster)
+        await until(lambda: "external-ca.unused" in caplog.text)
+        await change(cluster, cfssl.setting, signing_ca_cert=ROOT.cert_pem)
+        assert await is_asked_for_a_join(cfssl, cluster)
