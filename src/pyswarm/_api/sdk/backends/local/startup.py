@@ -41,7 +41,7 @@ from pyswarm._runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm._runtime.tls import TlsNetwork
 from pyswarm._runtime.tls.network import NodeNetwork
 from pyswarm._runtime.tls.renewer import start_certificates
-from pyswarm.errors import InvalidArgument, exception_text
+from pyswarm.errors import DeadlineExceeded, InvalidArgument, exception_text
 from pyswarm.executors.guard import PLUGIN as EXECUTOR
 from pyswarm.model import NodeDescription
 from pyswarm.storage import MemoryDirectory
@@ -74,10 +74,18 @@ async def until_founded(member: Member) -> None:
 
 async def until_joined(member: Member) -> None:
     """Wait until a joined node has a session and, as a manager, a vote."""
-    with trio.fail_after(JOIN_TIMEOUT_S):
-        while (node := member.node.machine.agent.node) is None:
+    with trio.move_on_after(JOIN_TIMEOUT_S):
+        while member.node.machine.agent.node is None:
             member.check_alive()
             await trio.sleep(POLL_S)
+    agent = member.node.machine.agent
+    if (node := agent.node) is None:
+        raise DeadlineExceeded(
+            f"the node did not become a member within {JOIN_TIMEOUT_S:g} s: "
+            f"{agent.reason or 'no manager has opened its session'}",
+            hint=f"the swarm has admitted it as {member.node.machine.node_id}; fix the cause and "
+            "restart it from its state directory, or remove that node",
+        )
     await wait_joined(member.node, node.spec.desired_role, JOIN_TIMEOUT_S)
 
 
