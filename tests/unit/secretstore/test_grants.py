@@ -6,6 +6,7 @@ import pstats
 import pytest
 
 from pyswarm.errors import InvalidArgument, PermissionDenied
+from pyswarm.model import Task, TaskSpec
 from pyswarm.secretstore import SecretStore
 
 
@@ -61,3 +62,37 @@ def test_the_calls_for_one_secret_do_not_grow_with_other_grants(store):
         store.grant(name, "web")
         store.grant(name, name)
     assert calls("b") < few + 100
+
+
+def test_a_task_without_a_container_reads_what_was_granted_to_its_service(store):
+    store.grant("a", "web")
+    assert store.open("a", Task("task", "web", TaskSpec())) == b"a"
+
+
+def test_versions_continue_after_loading(store):
+    assert SecretStore.load(store.dump(), store.sealer).create("c", "c").version == 3
+
+
+@pytest.mark.parametrize(
+    ("call", "error"),
+    [
+        (lambda store: SecretStore(bytes(32)), "sealer must be"),
+        (lambda store: store.create(1, "x"), "name must be a string"),
+        (lambda store: store.create("a/b", "x"), "invalid name"),
+        (lambda store: store.create("c", "x", labels=["ab"]), "labels must be"),
+        (lambda store: store.set_labels("a", ["ab"]), "labels must be"),
+        (lambda store: store.get(1), "id_or_name must be"),
+        (lambda store: store.grant("a", ("web",)), "grantee must be"),
+        (lambda store: store.grant("a", ""), "a grant needs"),
+        (lambda store: store.grant("a", "web", target="x/"), "invalid target"),
+        (lambda store: store.revoke("a", ["web"]), "grantee must be"),
+        (lambda store: store.open("a", None), "task must be"),
+        (lambda store: store.sealer.open(b"x"), "sealed must be"),
+        (lambda store: store.sealer.seal("x", purpose=None), "purpose must be"),
+    ],
+)
+def test_an_invalid_argument_is_named_and_changes_nothing(store, call, error):
+    before = store.list()
+    with pytest.raises(InvalidArgument, match=error):
+        call(store)
+    assert (store.list(), store.grantees("a")) == (before, ())

@@ -2,9 +2,10 @@
 
 from itertools import islice
 
+import attrs
 import pytest
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, UnknownSealingKey
 from pyswarm.secretstore import Sealed, Sealer, SealingKey, SecretStore
 
 TENANTS = ("shop", "mail")
@@ -93,3 +94,21 @@ def test_an_invalid_key_is_refused_and_not_shown(keys):
     with pytest.raises(InvalidArgument) as caught:
         Sealer(keys)
     assert KEY.hex()[:10] not in str(caught.value)
+
+
+def test_a_payload_is_compared_under_its_own_key_until_that_is_forgotten():
+    sealer = Sealer()
+    old = sealer.seal("x")
+    sealer.rotate()
+    assert sealer.holds(old, "x") and not sealer.holds(attrs.evolve(old, length=2), "x")
+    assert sealer.digest("x") == sealer.seal("x").digest != old.digest
+    sealer.forget(1)
+    with pytest.raises(UnknownSealingKey):
+        sealer.holds(old, "x")
+    with pytest.raises(UnknownSealingKey):
+        sealer.forget(1)
+
+
+def test_saved_keys_need_positive_ids():
+    with pytest.raises(InvalidArgument, match="not a saved Sealer"):
+        Sealer.load(Sealer().dump().replace(b'"1":', b'"0":'))

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pyswarm.errors import InvalidArgument, PayloadDamaged
-from pyswarm.secretstore import Sealer, SecretStore
+from pyswarm.secretstore import Sealed, Sealer, SecretStore
 from pyswarm.secretstore.store import _plain_sealed
 
 
@@ -40,3 +41,33 @@ def test_a_dump_of_format_2_loads_but_not_as_a_secret():
     assert len(SecretStore.load(json.dumps({"format": 2, "sealed": sealed}).encode(), sealer)) == 0
     with pytest.raises(InvalidArgument, match="another dump"):
         SecretStore.load(as_format_1(sealed), sealer)
+
+
+@pytest.mark.parametrize("data", [b"text", b'{"user": "a"}', b'["version", "secrets", "grants"]'])
+def test_a_dump_of_format_1_loads_unless_authentication_is_required(data):
+    sealer = Sealer()
+    saved = as_format_1(_plain_sealed(sealer.seal(data)))
+    assert sealer.open(SecretStore.load(saved, sealer).get("any").payload) == data
+    with pytest.raises(InvalidArgument, match="not authenticated"):
+        SecretStore.load(saved, sealer, require_authenticated=True)
+
+
+def test_a_dump_of_a_later_format_or_with_stray_characters_is_refused():
+    store = SecretStore()
+    form = json.loads(store.dump())
+    with pytest.raises(InvalidArgument, match="has format 4"):
+        SecretStore.load(json.dumps(form | {"format": 4}).encode(), store.sealer)
+    form["sealed"][2] += "!"
+    with pytest.raises(InvalidArgument, match="not a dump"):
+        SecretStore.load(json.dumps(form).encode(), store.sealer)
+
+
+def test_a_payload_without_a_purpose_keeps_its_released_context_and_must_have_its_length():
+    key, nonce = bytes(32), bytes(12)
+
+    def sealed(data):
+        return Sealed(1, nonce, AESGCM(key).encrypt(nonce, data, b"pyswarm payload 1 1 4"), 4, b"")
+
+    assert Sealer(key).open(sealed(b"data")) == b"data"
+    with pytest.raises(PayloadDamaged):
+        Sealer(key).open(sealed(b"longer"))

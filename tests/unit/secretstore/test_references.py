@@ -141,3 +141,9 @@ def test_payload_reader_errors_propagate() -> None:
 
     with pytest.raises(PermissionDenied):
         files_for_task(spec(S("s1", "one")), read)
+
+
+def test_a_credential_spec_is_checked_without_any_reference() -> None:
+    privileges = Privileges(credential_spec=CredentialSpec(config="c1"))
+    with pytest.raises(InvalidArgument, match="CredentialSpec references config"):
+        check_references(spec(privileges=privileges), lookup)

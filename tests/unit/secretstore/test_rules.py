@@ -12,6 +12,7 @@ from pyswarm.secretstore import (
     check_only_labels_changed,
     check_payload_size,
     in_use_error,
+    version_of,
 )
 
 
@@ -73,3 +74,9 @@ def test_only_labels_may_change() -> None:
         assert str(refused.value) == "only updates to Labels are allowed"
     with pytest.raises(InvalidArgument):
         check_only_labels_changed(ConfigSpec("c"), ConfigSpec("d"), same_data=True)
+
+
+def test_only_a_positive_number_at_the_end_of_a_name_is_a_version() -> None:
+    assert version_of("key_v2_v10") == ("key_v2", 10)
+    for name in ("key", "key_v0", "key_v2x", "_v2"):
+        assert version_of(name) == (name, 1)
