@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -34,7 +35,7 @@ from pyswarm._io.ioutil.loops import (
     user_loop,
 )
 from pyswarm._io.ioutil.observe import announce_error, log_event
-from pyswarm.errors import Cancelled, SwarmError, exception_text
+from pyswarm.errors import Cancelled, SwarmError, Unavailable, exception_text
 
 SLOW_S = 30.0
 """A call that should be brief is reported when it has run for this long."""
@@ -42,6 +43,10 @@ SLOW_S = 30.0
 CANCEL_AGAIN_FRACTION = 0.1
 """The fraction of the grace period after which an unprotected function is cancelled again. For a
 lease, the first repeat thereby comes when the next holder can begin."""
+
+HUNG_CALLS_MAX, HUNG_PROBE_S = 64, 15.0
+"""Nothing can end a thread. A driver with this many hanging calls therefore gets only one call in
+this time, until it answers again."""
 
 _ENDINGS = (trio.Cancelled, asyncio.CancelledError, SystemExit, KeyboardInterrupt, GeneratorExit)
 """The exceptions with which a cancelled function ends without having failed."""
@@ -325,19 +330,56 @@ class SupervisedCall:
         log_event(self._node, event, level, {"callback": self._name, **fields})
 
 
+class _HungCalls:
+    """The calls of one driver that have outlasted their callers since it last answered."""
+
+    def __init__(self) -> None:
+        self.calls: set[SupervisedCall] = set()
+        self.tried_at = -inf
+
+
+_hung_calls = trio.lowlevel.RunVar[defaultdict[tuple[str, str], _HungCalls]]("hung_calls")
+
+
+def _admit_call(node: str, name: str) -> _HungCalls:
+    """Raise ``Unavailable`` if another call of this driver would only pile up threads."""
+    if (drivers := _hung_calls.get(None)) is None:
+        _hung_calls.set(drivers := defaultdict(_HungCalls))
+    hung, now = drivers[node, name], trio.current_time()
+    if len(hung.calls) >= HUNG_CALLS_MAX and now - hung.tried_at < HUNG_PROBE_S:
+        raise Unavailable(
+            "its earlier calls have not returned", hint="give the plug-in's client a timeout"
+        )
+    hung.tried_at = now
+    return hung
+
+
 class _DriverCall(SupervisedCall):
+    after_end: Callable[[], None] = staticmethod(nothing)
+
+    def on_end(self) -> None:
+        self.after_end()
+
     def on_late_error(self, error: Exception) -> None:
         announce_error(self._node, error)
         withheld = without_message(error)
         self._log("callback.failed", "error", error=type(error).__name__, exc=withheld)
 
 
-async def call_driver(node: str, name: str, function: Callable[..., Any], request: object) -> Any:
+async def call_driver(
+    node: str,
+    name: str,
+    function: Callable[..., Any],
+    request: object,
+    on_late_end: Callable[[], None] = nothing,
+) -> Any:
     """Call a driver of the application, and log an unexpected exception.
 
     A cancelled caller does not wait for the driver, so its timeout holds whatever the driver does.
     The log omits the exception's message, which may contain the driver's credentials.
+    ``on_late_end`` is called in this loop when a call ends after its caller has left.
     """
+    hung = _admit_call(node, name)
     unprotected, returned = trio.Event(), trio.Event()
     unprotected.set()
     call = _DriverCall(node, name, unprotected=unprotected)
@@ -353,9 +395,19 @@ async def call_driver(node: str, name: str, function: Callable[..., Any], reques
             if not isinstance(error, SwarmError):
                 call.on_late_error(error)
 
+    def end_late() -> None:
+        hung.calls.discard(call)
+        on_late_end()
+
     cancel = trio_loop().spawn(run, on_done=returned.set)
     try:
         await returned.wait()
+        hung.calls.clear()
+    except trio.Cancelled:
+        if not call.ended.is_set():
+            hung.calls.add(call)
+            call.after_end = end_late
+        raise
     finally:
         cancel()
     return outcome.result()
