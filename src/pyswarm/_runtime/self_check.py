@@ -32,6 +32,8 @@ REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
 
+NOTICED_LATE = ("disk", "no-session")  # these follow a timeout, so they wait only half as long
+
 ROLLOUT_S = 600.0
 """A disagreement about the backup that lasts longer than a rolling change becomes an error."""
 
@@ -56,7 +58,7 @@ class SelfCheck:
         self._node.certificate_check.poll(self._node.machine)
         # A rolling upgrade waits for health after each manager, and has the leader last.
         differs_s = ROLLOUT_S if has_older_leader(self._node.machine.manager) else REPORT_AFTER_S
-        delays = {BACKUP_DIFFERS: differs_s, "disk": REPORT_AFTER_S / 2}  # a hang is noticed late
+        delays = {BACKUP_DIFFERS: differs_s, **dict.fromkeys(NOTICED_LATE, REPORT_AFTER_S / 2)}
         lasting = [
             ("backup" if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S else code, message)
             for (code, message), since in self._since.items()
@@ -101,6 +103,8 @@ class SelfCheck:
             fault = node.backup.location_fault if node.backup else missing_location(manager)
             if fault is not None:
                 yield fault
+            if manager.leader is not None and not node.machine.agent.session_id:
+                yield "no-session", "it hears the leader, but has no session with it"
             for problem in manager.checks.problems(node.clock.monotonic()):
                 yield "states-differ" if problem == NO_MAJORITY_PROBLEM else "clock", problem
 
