@@ -12,6 +12,7 @@ from contextlib import suppress
 from types import UnionType
 from typing import Any
 
+from pyswarm._base.signatures import read_signature
 from pyswarm.errors import InvalidArgument, shown
 
 
@@ -46,7 +47,7 @@ def check_function(name: str, function: object, *parameters: str, may_yield: boo
     if hasattr(function, "__wrapped__"):
         return  # a decorator may supply arguments, and still show the inner function's signature
     try:
-        signature = inspect.signature(function)
+        signature = read_signature(function)
     except (TypeError, ValueError):  # some built-in functions have no signature
         return
     try:

@@ -12,7 +12,6 @@ converter adds a tag (:mod:`pyswarm.model.type_tags`).
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import json
 import operator
 import sys
@@ -32,6 +31,7 @@ from uuid import UUID
 
 import attrs
 
+from pyswarm._base.signatures import read_annotations, read_signature
 from pyswarm.model.aliases import field_name
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.round_trip import (
@@ -520,7 +520,7 @@ class _Record:
 class _TypedDict(_Record):
     def _declared(self) -> Iterable[tuple[str, str, Any, bool]]:
         # __required_keys__ misses a NotRequired in a string annotation.
-        annotations = self._cls.__annotations__
+        annotations = read_annotations(self._cls)
         required = {
             key
             for key in self._cls.__required_keys__
@@ -552,7 +552,7 @@ class _Model:
     def __init__(self, cls: Any, format: Format) -> None:
         self._cls = cls
         self._format: Format = format
-        by_name = "by_name" in inspect.signature(cls.model_validate_json).parameters
+        by_name = "by_name" in read_signature(cls.model_validate_json).parameters
         self._options = {"by_name": True} if by_name else {}
 
     def write(self, value: Any) -> Any:

@@ -10,6 +10,7 @@ from typing import TypeAlias, TypeVar
 
 import attrs
 
+from pyswarm._base.signatures import read_signature
 from pyswarm.errors import InvalidArgument, shown
 
 C = TypeVar("C", bound=type)
@@ -94,7 +95,7 @@ def _check_function(name: str, function: Callable[..., object], version: int, *c
 
 def _accepts(function: Callable[..., object], count: int) -> bool:
     try:
-        inspect.signature(function).bind(*range(count))
+        read_signature(function).bind(*range(count))
     except TypeError:
         return False
     except ValueError:  # a built-in function without a signature

@@ -13,21 +13,13 @@ from collections.abc import Callable, Mapping
 from types import SimpleNamespace, UnionType
 from typing import Any, TypeVar, get_args, get_origin
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    # Annotations are lazy here, and evaluating them all fails for names under TYPE_CHECKING.
-    _SIGNATURE_OPTIONS = {"annotation_format": Format.FORWARDREF}
-    _ANNOTATION_OPTIONS = {"format": Format.FORWARDREF}
-else:
-    _SIGNATURE_OPTIONS: dict[str, Any] = {}
-    _ANNOTATION_OPTIONS: dict[str, Any] = {}
+from pyswarm._base.signatures import read_annotations, read_signature
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature | None:
     """Return a signature with evaluated annotations, or None for a built-in that has none."""
     try:
-        signature = inspect.signature(function, **_SIGNATURE_OPTIONS)
+        signature = read_signature(function)
     except ValueError:
         return None
     names = getattr(inspect.unwrap(function), "__globals__", {})
@@ -68,7 +60,7 @@ def _inherited_hints(hint: Any) -> dict[str, Any]:
     local |= {
         argument.__name__: argument for argument in (cls, *getattr(cls, "__type_params__", ()))
     }
-    for name, annotation in inspect.get_annotations(cls, **_ANNOTATION_OPTIONS).items():
+    for name, annotation in read_annotations(cls).items():
         hints[name] = evaluate(annotation, names, local)
     return {name: substitute(annotation, bound) for name, annotation in hints.items()}
 

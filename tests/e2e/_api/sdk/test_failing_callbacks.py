@@ -2,7 +2,7 @@
 
 A case is written once, as a coroutine, and runs in virtual time under asyncio, under trio and as
 blocking code, in which it never suspends. Commands need real time, so ``e2e/cli/test_lock_run.py``
-has their cases.
+has their cases. ``test_callback_handover.py`` has the ways to write a correct function for asyncio.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import gc
 import inspect
 import logging
+import sys
 import time
 import traceback
 import weakref
@@ -398,6 +399,18 @@ async def test_a_task_that_never_ends_is_named(app, place, caplog):
 async def test_a_function_with_the_wrong_parameters_is_refused_at_once(app, place, caplog):
     with pytest.raises(InvalidArgument, match="must be a function that takes"):
         await place(app, lambda: None)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs deferred annotations")
+@table(ALL, styles=["asyncio"])
+async def test_a_function_whose_annotations_cannot_be_evaluated_is_called(app, place, caplog):
+    function, names = app.function(raises, is_plain=place in IN_TURN), {}
+    source = "def model(*arguments: OnlyForTypeCheckers): pass"
+    exec(compile(source, "application.py", "exec", dont_inherit=True), names)
+    function.__annotate__ = names["model"].__annotate__
+    await place(app, function)
+    await app.advance(3)
+    assert "in raises" in await app.tracebacks(caplog)
 
 
 @table([function_task, health_check])
