@@ -11,15 +11,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import re
 import shlex
+import unittest
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import partial
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from pyswarm._base.arguments import as_tuple
+from pyswarm._base.signatures import read_signature
 from pyswarm.testing.virtual.history import History, collecting
 
 if TYPE_CHECKING:
@@ -31,8 +34,10 @@ SEEDS = 10
 FAULTS = ("crash", "restart", "pause", "partition", "network", "disk", "task", "join")
 
 _AsyncTest = Callable[..., Coroutine[Any, Any, object]]
+_Collected = pytest.Item | pytest.Collector
 _ASYNC_TEST = pytest.StashKey[_AsyncTest]()
 _RUN: pytest.StashKey[SeededRun] = pytest.StashKey()
+_SEEDED_NAME = re.compile(r".+\[seed(-?\d+)\]")  # the name of a TestCase's method for one seed
 _HISTORIES = pytest.StashKey[list[History]]()
 FIXTURE_SWARMS: pytest.StashKey[list[tuple[LocalSwarm, Callable[[], object]]]] = pytest.StashKey()
 """The swarms of the fixture ``blocking_swarm``, each with the function that stops it."""
@@ -74,31 +79,70 @@ def _number_of_seeds(seeds: int) -> int:
     return seeds
 
 
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Parametrize a marked test with its seeds."""
-    marker = metafunc.definition.get_closest_marker(MARKER)
-    if marker is None:
-        return
-    only_seed, count = (metafunc.config.getoption(name) for name in ("swarm_seed", "swarm_seeds"))
+def _seeds_and_loop(test: pytest.Function) -> tuple[Iterable[int], str | None]:
+    """Return the seeds and the loop of a marked test, or fail it if its marker is invalid."""
+    marker = test.get_closest_marker(MARKER)
+    assert marker is not None
+    only_seed, count = (test.config.getoption(name) for name in ("swarm_seed", "swarm_seeds"))
     try:
         default_count, loop, _ = _marker_arguments(*marker.args, **marker.kwargs)
-        if loop is not None and not inspect.iscoroutinefunction(metafunc.function):
+        if loop is not None and not inspect.iscoroutinefunction(test.function):
             raise TypeError("loop applies only to an `async def` test")
         seeds = range(default_count if count is None else _number_of_seeds(count))
     except TypeError as error:
-        pytest.fail(
-            f"{MARKER}(seeds=N, loop=…, without=…) on {metafunc.definition.name}: {error}",
-            pytrace=False,
-        )
+        pytest.fail(f"{MARKER}(seeds=N, loop=…, without=…) on {test.name}: {error}", pytrace=False)
+    return seeds if only_seed is None else [only_seed], loop
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Parametrize a marked test with its seeds."""
+    if metafunc.definition.get_closest_marker(MARKER) is None:
+        return
+    seeds, _ = _seeds_and_loop(metafunc.definition)
     if SEED not in metafunc.fixturenames:
         metafunc.fixturenames.append(SEED)
-    metafunc.parametrize(SEED, seeds if only_seed is None else [only_seed], ids="seed{}".format)
+    metafunc.parametrize(SEED, seeds, ids="seed{}".format)
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_make_collect_report")
+def pytest_make_collect_report_with_seeds(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Repeat the marked tests of a ``unittest.TestCase``, which pytest does not parametrize."""
+    report = yield
+    if isinstance(collector, pytest.Class) and issubclass(collector.obj, unittest.TestCase):
+        # A class inherits the methods that were added to its bases.
+        tests = [test for test in report.result if not _SEEDED_NAME.fullmatch(test.name)]
+        report.result = [one for test in tests for one in _for_each_seed(collector, test)]
+    return report
+
+
+def _for_each_seed(case: pytest.Class, test: _Collected) -> list[_Collected]:
+    """Give a ``TestCase`` a method for each seed of a test, since it runs its tests by name."""
+    if not isinstance(test, pytest.Function) or test.get_closest_marker(MARKER) is None:
+        return [test]
+    try:
+        seeds, loop = _seeds_and_loop(test)
+    except pytest.fail.Exception:
+        return [test]  # it fails with this error when it runs
+    method = getattr(case.obj, test.name)
+
+    @wraps(method)
+    def in_virtual_loop(self: unittest.TestCase) -> None:
+        _run_test(loop or "asyncio", partial(method, self))
+
+    names = [f"{test.name}[seed{seed}]" for seed in seeds]
+    for name in names:
+        setattr(case.obj, name, in_virtual_loop if inspect.iscoroutinefunction(method) else method)
+    return [type(test).from_parent(case, name=name) for name in names]
 
 
 def _seed_of(item: pytest.Item) -> int | None:
-    if item.get_closest_marker(MARKER) is None or not hasattr(item, "callspec"):
+    if item.get_closest_marker(MARKER) is None:
         return None
-    return int(item.callspec.params[SEED])
+    if hasattr(item, "callspec") and SEED in item.callspec.params:
+        return int(item.callspec.params[SEED])
+    return int(match[1]) if (match := _SEEDED_NAME.fullmatch(item.name)) else None
 
 
 @contextmanager
@@ -121,6 +165,13 @@ def creating_swarms(item: pytest.Item) -> Iterator[None]:
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     """Give the seed to the test's swarms, and fail a test that never met a fault."""
     is_marked = _seed_of(item) is not None
+    if not is_marked and isinstance(item, pytest.Function) and item.get_closest_marker(MARKER):
+        _seeds_and_loop(item)
+        pytest.fail(
+            f"this test is marked {MARKER} but has no seed, because the marker was added after its "
+            "collection: put the marker on the function, its class or its module",
+            pytrace=False,
+        )
     if is_marked and isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
         item.stash[_ASYNC_TEST] = item.obj  # before pytest-asyncio wraps it
     try:
@@ -187,7 +238,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if _seed_of(pyfuncitem) is None or not inspect.iscoroutinefunction(test):
         return None
     arguments = pyfuncitem.funcargs
-    names = [name for name in inspect.signature(test).parameters if name in arguments]
+    names = [name for name in read_signature(test).parameters if name in arguments]
     _run_test("trio", test, **{name: arguments[name] for name in names})
     return True
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import heapq
 import random
+import signal
 import sys
 import threading
 import time
@@ -23,6 +24,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sized
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from itertools import count
 from math import inf
+from types import FrameType
 from typing import Any
 
 import trio
@@ -52,6 +54,9 @@ SPIN_ROUNDS = 10_000
 """After this many rounds of a loop in which some task could always run, time begins to pass."""
 
 SPIN_STEP_MAX_S = 0.01
+
+TIMEOUT_GRACE_S = 5.0
+"""How long a block has to end, in real time, after a test's timeout has cancelled it."""
 
 
 def spin_step(rounds: int) -> float:
@@ -343,6 +348,10 @@ class _TaskOrder(threading.local):
     def random(self) -> float:
         return random.random()
 
+    def uniform(self, low: float, high: float) -> float:
+        """Return the offset for the clock of a new trio loop."""
+        return random.uniform(low, high)
+
     def shuffle(self, tasks: list[Any]) -> None:
         """Reorder ``tasks``, which trio has sorted by age."""
         if len(tasks) > 1:
@@ -366,6 +375,43 @@ def _seeded_order(clock: VirtualClock) -> Iterator[None]:
         _order.clock = None
 
 
+@contextmanager
+def _orderly_timeouts(clock: VirtualClock) -> Iterator[None]:
+    """Let a test's timeout cancel the block, which then raises it.
+
+    pytest-timeout raises from a SIGALRM handler. In virtual time the loop is always busy, so that
+    would often happen inside trio's scheduler, and no block would be left or undo its patches. If
+    the cancellation has no effect, a second alarm raises wherever the test is.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    handler = signal.getsignal(signal.SIGALRM) if is_main and hasattr(signal, "SIGALRM") else None
+    if not callable(handler):
+        yield
+        return
+    timeouts: list[BaseException] = []
+
+    def on_alarm(number: int, frame: FrameType | None) -> None:
+        try:
+            handler(number, frame)
+        except BaseException as error:
+            if timeouts or isinstance(error, Exception):  # the application may want to catch that
+                raise
+            timeouts.append(error)
+            clock._token.run_sync_soon(clock.fail, error)
+            signal.setitimer(signal.ITIMER_REAL, TIMEOUT_GRACE_S)
+
+    signal.signal(signal.SIGALRM, on_alarm)
+    try:
+        yield
+    finally:
+        if signal.getsignal(signal.SIGALRM) is on_alarm:
+            signal.signal(signal.SIGALRM, handler)
+            if timeouts:
+                signal.setitimer(signal.ITIMER_REAL, 0)
+    if timeouts:  # the block was already ending
+        raise timeouts[0]
+
+
 def _current_runner() -> internals.TrioRunner:
     internals.require(internals.VIRTUAL_TIME)
     runner = internals.TrioRunner()
@@ -384,7 +430,13 @@ async def open_virtual_clock(seed: int, epoch: float) -> AsyncIterator[VirtualCl
     running = trio.CancelScope(shield=True)
     # For a guest loop, the host loop already checks for real I/O.
     checked = deterministic(clock.fail) if clock._guest is None else nullcontext()
-    with plain_errors(), clock._installed(), _seeded_order(clock), checked:
+    with (
+        _orderly_timeouts(clock),
+        plain_errors(),
+        clock._installed(),
+        _seeded_order(clock),
+        checked,
+    ):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(clock._run, running)
             try:
