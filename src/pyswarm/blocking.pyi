@@ -327,7 +327,9 @@ class Locks(SyncProxy):
         """
 
 class Lease(SyncProxy):
-    """A lock that this process holds. It is renewed in the background until its block ends."""
+    """A lock that this process holds. It is renewed in the background until its block ends
+    or :meth:`release` is called.
+    """
     @property
     def name(self) -> str:
         """The lock's name."""
@@ -349,6 +351,13 @@ class Lease(SyncProxy):
     def wait_lost(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``.
+        """
+    def release(self) -> None:
+        """Release the lock. Further calls do nothing.
+
+        After ``start()``, this raises ``LeaseLost`` if the lock was lost before. In a block, the
+        body continues without the lock. The function of a singleton or a partition is cancelled
+        instead: its lock is released once it has ended, and this process then competes again.
         """
     @property
     def cluster(self) -> Cluster:

@@ -60,6 +60,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
                 "Cluster() creates nothing: use Cluster.init(), join(), open(), form() or connect()"
             )
         self._backend: Backend = member
+        self._viewed: Cluster | None = None
         self._closed = trio.Event()  # set at the end of the cluster's block
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
         self._candidates = CallsInProgress()  # the singletons and controllers
@@ -80,9 +81,15 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             )
         return self._view(self._backend.with_timeout(seconds))
 
+    @property
+    def _origin(self) -> Cluster:
+        """The cluster of which this one is a view, or else this one."""
+        return self._viewed or self
+
     def _view(self, backend: Backend) -> Cluster:
         """Return a cluster that uses a view of this one's backend, and is closed with this one."""
         view = type(self)(backend)
+        view._viewed = self._origin
         view._closed, view._controllers = self._closed, self._controllers
         view._jobs, view._candidates = self._jobs, self._candidates
         return view
@@ -562,7 +569,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         :func:`pyswarm.kind`, or else to the name of the class. See docs/how-to/objects.md."""
         require(self._backend, "objects")
         objects = pyswarm.Objects(self._backend, cls, kind)
-        objects._holds = self._holds
+        objects._holds = self._origin._holds
         return objects
 
     @cached_property
@@ -654,8 +661,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         timeout = optional_timeout(timeout)
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
-        failure, error = f"lock {name} was not acquired", pyswarm.Lease._lost_error
-        return limited_block(self._backend, "Lease", block, timeout, failure, if_closed=error)
+        failure, error = f"lock {name} was not acquired", pyswarm.Lease._closed_error
+        lock = limited_block(self._backend, "Lease", block, timeout, failure, if_closed=error)
+        lock._advice = sdk.locks.USAGE
+        return lock
 
     @checks_keywords
     def singleton(

@@ -905,6 +905,9 @@ class Lock(Serializable):
     overdue: tuple[int, ...] = attrs.field(default=(), metadata=since(7))
     """The partitions whose functions still run in this process one ``ttl`` after they were
     cancelled. For a singleton or a controller, -1 stands for any function."""
+    depends_on: tuple[tuple[str, int, int], ...] = attrs.field(default=(), metadata=since(8))
+    """For the lock of a job, the leases under which it was started and with which it ends. Each has
+    its lock's name, its token, and its partition or -1."""
 
     @property
     def is_held(self) -> bool:

@@ -94,7 +94,7 @@ def limited_block(
     timeout: float | None = None,
     failure: str = "",
     *,
-    if_closed: Callable[[T], SwarmError] | None = None,
+    if_closed: Callable[[T], SwarmError | None] | None = None,
     has_tasks: bool = True,
 ) -> Startable[T]:
     """Return a ``Startable`` in the backend's loop, which starts within :func:`limit_for`."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -23,7 +24,6 @@ from pyswarm._api.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
 from pyswarm._api.sdk.locks import RELEASE_TIMEOUT_S, RETRY_MAX_S, RETRY_S, Lease, hold_lock
 from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 from pyswarm._base.backoff import backoffs
-from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error
 from pyswarm._io.ioutil.stop_signal import StopSignal
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 class Holds:
-    """The sessions of one cluster."""
+    """The sessions of one cluster, which its views share."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -51,9 +51,10 @@ class Holds:
 
     @asynccontextmanager
     async def hold(
-        self, creation: tuple[Any, ...], ttl: float, timeout: float | None
+        self, view: Backend, creation: tuple[Any, ...], ttl: float, timeout: float | None
     ) -> AsyncIterator[Claim]:
-        """Hold the object that ``creation`` describes; see :meth:`Objects.hold`."""
+        """Hold the object that ``creation`` describes, with the timeout and the fences of
+        ``view``; see :meth:`Objects.hold`."""
         kind, name, *_ = creation
         wait = timeout is None or checked_timeout(timeout) > 0
 
@@ -63,7 +64,7 @@ class Holds:
             return DeadlineExceeded(f"{kind} {name} could not be held within {timeout:g} s")
 
         claim = await with_timeout(
-            lambda: self._acquire(creation, ttl, wait),
+            lambda: self._acquire(view, creation, ttl, wait),
             timeout if wait else TRY_TIMEOUT_S,
             timeout_error,
         )
@@ -80,29 +81,36 @@ class Holds:
         finally:
             await claim.release()
 
-    async def _acquire(self, creation: tuple[Any, ...], ttl: float, wait: bool) -> Claim:
+    async def _acquire(
+        self, view: Backend, creation: tuple[Any, ...], ttl: float, wait: bool
+    ) -> Claim:
         kind, name, *_ = creation
-        cluster, queue = self._cluster, core.objects.hold_queue(kind, name)
+        queue = core.objects.hold_queue(kind, name)
         while True:
             if (session := self._sessions.get((kind, ttl))) is None or session.is_ending:
-                session = self._sessions[kind, ttl] = _Session(cluster, kind, ttl)
-            claim = Claim(session, name)
+                session = self._sessions[kind, ttl] = _Session(self._cluster, kind, ttl)
+                session.backend.loop.spawn(session.run, on_done=partial(self._forget, session))
+            claim = Claim(session, name, view)
             try:
-                async with hold_lock(cluster, queue, ttl, None if wait else 0):
+                async with hold_lock(self._cluster._view(view), queue, ttl, None if wait else 0):
                     await session.create(claim, creation, wait)
                 if claim.is_held:
                     return claim
             except BaseException as error:
                 await claim.release(CLEAN_UP_S)
-                if not (wait and self._is_transient(error)):
+                if not (wait and self._is_transient(view, error)):
                     raise
             else:
                 await claim.release()
             await trio.sleep(RETRY_S)
 
-    def _is_transient(self, error: BaseException) -> bool:
+    def _forget(self, session: _Session) -> None:
+        if self._sessions.get((session.kind, session.ttl)) is session:
+            del self._sessions[session.kind, session.ttl]
+
+    def _is_transient(self, view: Backend, error: BaseException) -> bool:
         """Return whether an election or a partition may have caused ``error``."""
-        cluster, scope = self._cluster, self._cluster._backend.scope
+        cluster, scope = self._cluster, view.scope
         if not isinstance(error, LeaseLost | Unavailable | DeadlineExceeded):
             return False
         enclosing = [fence.name for fence in scope.fences] if scope is not None else []
@@ -117,8 +125,9 @@ class Claim:
     backend: Backend
     """The backend for the object's handle, whose writes are fenced."""
 
-    def __init__(self, session: _Session, name: str) -> None:
+    def __init__(self, session: _Session, name: str, view: Backend) -> None:
         self.name = name
+        self.view = view
         self.block: trio.CancelScope = trio.CancelScope()
         self.ended: StopSignal = StopSignal(session.backend.loop)
         self.was_removed = False
@@ -159,7 +168,7 @@ class Claim:
                 await self._session.leave(self)
 
         with suppress(DeadlineExceeded, Unavailable):
-            await run_shielded(self._session.backend, leave)
+            await run_shielded(self.view, leave)
 
 
 class _Session:
@@ -182,9 +191,9 @@ class _Session:
         self._error: Exception | None = None
         self._scope = trio.CancelScope()
         self._changed, self._ended = trio.Event(), trio.Event()
-        self.backend.loop.spawn(self._run, on_done=nothing)
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
+        """Hold the lease and follow the objects, until the session ends."""
         name = f"held/{self.kind}/{self.backend.entropy(8).hex()}"
         try:
             with self._scope:
@@ -266,11 +275,11 @@ class _Session:
     async def _try_create(self, claim: Claim, creation: tuple[Any, ...]) -> bool:
         assert self.lease is not None
         name = claim.name.lower()
-        requests = ObjectRequests(self.lease._cluster_for(self.lease._id)._backend)
+        requests = ObjectRequests(self.lease._cluster_for(self.lease._id, claim.view)._backend)
         self._creating.add(name)
         try:
             claim.resource = await requests._create(*creation)
-            claim.backend = self.lease.cluster._backend
+            claim.backend = self.lease._cluster_for(None, claim.view)._backend
             self._held[claim.resource.id] = claim
             self._check(claim.resource.id)
             return True

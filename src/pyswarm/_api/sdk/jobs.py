@@ -1,7 +1,8 @@
 """``cluster.run`` and ``cluster.call``: one job, whose caller waits for the result.
 
 Each attempt holds a lock of its own, and that lock owns the job. So the swarm removes the job when
-the caller releases the lock, and also when the caller dies and its lease expires.
+the caller releases the lock, and also when the caller dies and its lease expires. For a job that is
+started through ``lease.cluster``, the leader also removes the lock when that lease ends.
 
 A short job takes three commits. The first acquires the lock and creates the job, and the second
 records how the task ended. The third releases the lock and removes the job, after the caller has
@@ -54,7 +55,14 @@ from pyswarm.model.functions import RUNNER, function_name
 from pyswarm.model.limits import KEEP_OUTPUT, KIB, OUTPUT_BYTES_MAX, Limit
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import AcquireLock, CreateSecret, CreateService, Step, Together
+from pyswarm.model.requests import (
+    AcquireLock,
+    CreateSecret,
+    CreateService,
+    RequestScope,
+    Step,
+    Together,
+)
 from pyswarm.model.serializable import Serializable
 from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, extract_reply
 from pyswarm.runner.packing import unpack
@@ -327,6 +335,7 @@ async def wait_for_task(
         if store.version < version:
             return None
         if (job := store.by_name("service", service) or store.service(service)) is None:
+            _check_leases(store, backend)
             raise FailedPrecondition("the job's service was removed before it had finished")
         task = min(store.tasks_of_service(job.id), key=attrgetter("created_at"), default=None)
         if task is None or (not _has_finished(task) and task.err == error):
@@ -335,6 +344,14 @@ async def wait_for_task(
         return task, (node.hostname if node else "") or task.node_id
 
     return await backend.wait_until(read_task)
+
+
+def _check_leases(store: Store, backend: StoreBackend) -> None:
+    try:
+        core.locks.check_fences(store, backend.scope or RequestScope())
+    except LeaseLost as error:
+        message = f"lock {error.details['lock']} is no longer held"
+        raise LeaseLost(message, details=error.details) from None
 
 
 def _has_finished(task: Task) -> bool:

@@ -30,10 +30,11 @@ from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import lease_clock, simulated_clock
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
 from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.startable import HostedBlock
 from pyswarm._io.ioutil.stop_signal import StopSignal
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
 from pyswarm._io.ioutil.waiter import checked_timeout
-from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable
+from pyswarm.errors import Cancelled, DeadlineExceeded, LeaseLost, SwarmError, Unavailable
 from pyswarm.model import Lock
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import (
@@ -65,6 +66,12 @@ suspended."""
 GATHER_FRACTION, GATHER_MAX_S = 0.025, 0.25
 """For how long a node collects the renewals of processes that share partitions: a fraction of the
 ``ttl``, up to a limit."""
+
+USAGE = (
+    "Either form acquires the lock, and `lease.release()` releases it. `lease.is_held` shows its "
+    "state, and `cluster.lock(name, timeout=0)` does not wait"
+)
+"""The advice for a caller who expects the methods of ``threading.Lock``."""
 
 Overdue = Callable[[], tuple[int, ...]]
 """Returns the value of ``Lock.overdue`` for the renewal of a singleton's lease."""
@@ -236,7 +243,8 @@ class Locks(ApiObject, target="locks"):
 
 @exported_by("pyswarm")
 class Lease(ApiObject):
-    """A lock that this process holds. It is renewed in the background until its block ends."""
+    """A lock that this process holds. It is renewed in the background until its block ends
+    or :meth:`release` is called."""
 
     def __init__(self, cluster: Cluster, name: str, ttl: float, limit: int = 1) -> None:
         self._backend = cluster._backend
@@ -251,6 +259,7 @@ class Lease(ApiObject):
         self._fenced_backends: WeakSet[Backend] = WeakSet()
         self._is_lost = False  # whether the lease has expired or was revoked
         self._is_revoked = False  # whether an operator has released the lock
+        self._is_released = False  # whether `release` has ended it, so that it cannot be lost
         self._refuses_writes = False  # see `_refuse_writes`
         self._renews_in_step = False  # see `_renewal_at`
         self._suspend_check_s = SUSPEND_CHECK_S
@@ -259,6 +268,9 @@ class Lease(ApiObject):
         self._overdue: Overdue | None = None
         self._release_error = ""  # the failure that the release reports
         self._block = trio.CancelScope()  # the code that the loss cancels
+        self._hosted: HostedBlock[Any] | None = None  # its block, which `start()` sets
+        self._renewing = trio.CancelScope()
+        self._call: trio.CancelScope | None = None  # the function of a singleton or a partition
         self._lost = trio.Event()  # set once the loss has been noticed
         self._ended = StopSignal(self._backend.loop)  # set when the lease is lost or released
 
@@ -298,6 +310,38 @@ class Lease(ApiObject):
         self._ended.wait_blocking(timeout)
         return not self.is_held
 
+    @in_caller
+    async def release(self) -> None:
+        """Release the lock. Further calls do nothing.
+
+        After ``start()``, this raises ``LeaseLost`` if the lock was lost before. In a block, the
+        body continues without the lock. The function of a singleton or a partition is cancelled
+        instead: its lock is released once it has ended, and this process then competes again.
+        """
+        if self._hosted is not None:
+            await self._hosted.aexit()
+        else:
+            with suppress(Cancelled):  # the cluster was closed, which has ended the lease
+                await self._backend.loop.run(self._release_early)
+
+    def _blocking_release(self) -> None:
+        if self._hosted is not None:
+            self._hosted.exit()
+        else:
+            with suppress(Cancelled):
+                self._backend.loop.call(self._release_early)
+
+    async def _release_early(self) -> None:
+        if not self.is_held:
+            return
+        self._ended.set()
+        if self._call is not None:
+            self._call.cancel()
+        else:
+            self._is_released, self._block.deadline = True, inf
+            self._renewing.cancel()
+            await release(self, waits_for_retries=True)
+
     @property
     def cluster(self) -> Cluster:
         """The cluster, with fenced writes. Once the lock is released or has expired, the leader
@@ -310,21 +354,20 @@ class Lease(ApiObject):
 
     @cached_property
     def _fenced(self) -> Cluster:
-        return self._cluster_for(self._outer_scope.owner)
-
-    @property
-    def _outer_scope(self) -> RequestScope:
-        return self._backend.scope or RequestScope()
+        return self._cluster_for(None)
 
     @property
     def _fence(self) -> Fence:
         # 0 is never a valid token.
         return Fence(self._name, 0 if self._refuses_writes else self._token)
 
-    def _cluster_for(self, owner: str) -> Cluster:
-        """Return the fenced cluster, whose new objects belong to ``owner``."""
-        scope = RequestScope((*self._outer_scope.fences, self._fence), owner)
-        cluster = self._cluster._view(self._backend.scoped(scope))
+    def _cluster_for(self, owner: str | None, view: Backend | None = None) -> Cluster:
+        """Return a cluster that adds this fence to the lease's backend, or to another ``view`` of
+        it. Its new objects belong to ``owner``, if that is given."""
+        backend = self._backend if view is None else view
+        outer = backend.scope or RequestScope()
+        scope = RequestScope((*outer.fences, self._fence), outer.owner if owner is None else owner)
+        cluster = self._cluster._view(backend.scoped(scope))
         self._fenced_backends.add(cluster._backend)
         return cluster
 
@@ -372,7 +415,8 @@ class Lease(ApiObject):
                 await self._cluster._closed.wait()
 
     def _has_expired(self) -> bool:
-        if self._now() >= self._expires_at or self._cluster._closed.is_set():
+        is_over = self._now() >= self._expires_at or self._cluster._closed.is_set()
+        if is_over and not self._is_released:
             self._is_lost = True
         return self._is_lost
 
@@ -394,6 +438,9 @@ class Lease(ApiObject):
             if self._token:
                 fields = {"lock": self._name, "token": self._token}
                 log_event(self._backend.log_name, "lock.lost", "warning", fields)
+
+    def _closed_error(self) -> LeaseLost | None:
+        return None if self._is_released else self._lost_error()
 
     def _lost_error(self) -> LeaseLost:
         if self._is_revoked:
@@ -492,7 +539,7 @@ async def hold_lease(lease: Lease, *, releases_later: bool = False) -> AsyncIter
     """Renew a granted lease during this block, and release it at the end. With ``releases_later``,
     a block that ends normally does not wait for the release."""
     block, is_complete = trio.CancelScope(), False
-    async with _keep_renewed(lease, block) as renewing:
+    async with _keep_renewed(lease, block) as lease._renewing:
         try:
             with plain_errors(), block:
                 yield
@@ -505,7 +552,7 @@ async def hold_lease(lease: Lease, *, releases_later: bool = False) -> AsyncIter
                 raise lost from problem
             raise
         finally:
-            renewing.cancel()  # lets the renewal task end while the release is being committed
+            lease._renewing.cancel()  # lets that task end while the release is being committed
             is_lost = lease._has_expired()
             lease._ended.set()
             if is_lost:
@@ -514,7 +561,7 @@ async def hold_lease(lease: Lease, *, releases_later: bool = False) -> AsyncIter
                 lease._announce_loss()
             elif is_complete and releases_later:
                 lease._backend.clean_up_later(partial(release, lease))
-            else:
+            elif not lease._is_released:
                 is_interrupted = not isinstance(sys.exception(), Exception | None)
                 await release(lease, waits_for_retries=not is_interrupted)
     if is_lost or lease._is_revoked:
@@ -605,13 +652,15 @@ async def _keep_renewed(lease: Lease, block: trio.CancelScope) -> AsyncIterator[
     async def renew() -> None:
         with renewing:
             await _renew_until_lost(lease)
-            lease._announce_loss()
+            if not lease._is_released:
+                lease._announce_loss()
 
     async def end_with_node(replaced: trio.Event) -> None:
         with watching:
             await replaced.wait()
-            lease._mark_lost()
-            lease._announce_loss()
+            if not lease._is_released:
+                lease._mark_lost()
+                lease._announce_loss()
 
     lease._block, watching = block, trio.CancelScope()
     with plain_errors():
@@ -651,12 +700,13 @@ async def _renew_until_lost(lease: Lease) -> None:
             with trio.CancelScope() as attempt:
                 async with run_alongside(partial(cancel_at, attempt, attempt_deadline)):
                     await lease._locks._renew(lease._id, _overdue_of(lease))
-                    if not lease._has_expired():
+                    if not (lease._has_expired() or lease._is_released):
                         lease._renewed_at = sent_at
                         lease._block.deadline = lease._deadline
                         lease._on_renewal()
         except LeaseLost:
-            lease._mark_lost()
+            if not lease._is_released:
+                lease._mark_lost()
             return
         except SwarmError:
             if lease._backend.has_stopped:

@@ -457,7 +457,7 @@ class Objects(ApiObject, Generic[S]):
     async def _hold(
         self, creation: tuple[Any, ...], ttl: float, timeout: float | None
     ) -> AsyncIterator[HeldObject[S]]:
-        async with self._holds.hold(creation, ttl, timeout) as claim:
+        async with self._holds.hold(self._backend, creation, ttl, timeout) as claim:
             handle = HeldObject(claim.backend, self._codec, claim.resource)
             handle._claim = claim
             yield handle
@@ -489,7 +489,7 @@ class Objects(ApiObject, Generic[S]):
             change = handle._change(spec, labels, seconds)
             is_equal = change == handle._change(None, None, seconds)
             is_permanent = not resource.ttl and seconds in (0.0, PERMANENT)
-            if not (is_equal and is_permanent) or resource.pending_delete:
+            if not (is_equal and is_permanent) or resource.pending_delete or self._is_fenced:
                 handle = self._wrap(await self._requests._update(*change, **condition))
             warn_about_spelling(self._backend, resource, name)
             return handle

@@ -70,6 +70,11 @@ class ApiObject:
         assert not self._backend.forwards, "code that runs in a client must use _backend"
         return cast("StoreBackend", self._backend)
 
+    @property
+    def _is_fenced(self) -> bool:
+        """Whether this object's writes depend on a lease."""
+        return self._backend.scope is not None and bool(self._backend.scope.fences)
+
     def __init_subclass__(cls, target: str = "", **options: Any) -> None:
         super().__init_subclass__(**options)
         if target:
@@ -280,11 +285,21 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
         stays = operation.in_any_loop and (backend.forwards or "node" not in backend.unsupported)
         run = backend.loop.run_in_place if stays else backend.loop.run
         if is_write:
-            with TrackedWrites():
-                return await run(functools.partial(function, self, *args, **kwargs))
+            tracked = TrackedWrites()
+            with tracked:
+                result = await run(functools.partial(function, self, *args, **kwargs))
+            if is_public and not tracked.has_written and self._is_fenced:
+                await run(functools.partial(_check_fences, self._store_backend))
+            return result
         return await run(functools.partial(function, self, *args, **kwargs))
 
     return _declared(method, operation)
+
+
+async def _check_fences(backend: StoreBackend) -> None:
+    """Raise ``LeaseLost`` as the leader would, for a write that had nothing to send to it."""
+    if (scope := backend.scope) is not None and backend.is_manager and not backend.has_stopped:
+        await backend.read(lambda store: core.locks.check_fences(store, scope))
 
 
 def _check(target: ApiObject, operation: Operation, keywords: dict[str, Any]) -> None:

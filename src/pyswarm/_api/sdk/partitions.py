@@ -87,7 +87,7 @@ class _PartitionLease(Lease):
     def __init__(self, parent: Lease, partition: int, token: int) -> None:
         super().__init__(parent._cluster, parent.name, parent.ttl)
         self._parent, self._partition, self._token = parent, partition, token
-        self._call = trio.CancelScope()
+        self._call: trio.CancelScope = trio.CancelScope()
 
     @property
     def _fence(self) -> Fence:

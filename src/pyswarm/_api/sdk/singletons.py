@@ -237,8 +237,9 @@ def singleton(cluster: Cluster, name: str, work: Work, ttl: float) -> Singleton:
     """Return a singleton whose holder does ``work``; see :meth:`Cluster.singleton`."""
 
     async def run(lease: Lease) -> None:
-        await work(candidate, lease)
-        await trio.sleep_forever()  # the work is done, and no other node repeats it
+        with trio.CancelScope() as lease._call:
+            await work(candidate, lease)
+            await trio.sleep_forever()  # the work is done, and no other node repeats it
 
     candidate = Singleton(cluster, name, run, ttl)
     return candidate

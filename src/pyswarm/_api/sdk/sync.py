@@ -19,7 +19,7 @@ from pyswarm._api.sdk.cached_specs import CachedSpecs
 from pyswarm._api.sdk.operations import ApiObject, operation_of
 from pyswarm._io.ioutil import startable
 from pyswarm._io.ioutil.loops import STOPPED, TrioLoop
-from pyswarm._io.ioutil.startable import Closeable, HostedBlock
+from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Started
 from pyswarm._io.ioutil.user_calls import resolve
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
 
@@ -191,10 +191,13 @@ class Startable(SyncProxy, Generic[T]):
 
     _block: AbstractAsyncContextManager[Any] | None = None
     _hosted: HostedBlock[Any] | None = None
+    _noun = _advice = ""  # those of an asynchronous `Startable`
 
     def __init__(self, portal: TrioLoop | None, block: AbstractAsyncContextManager[Any]) -> None:
         super().__init__(cast("TrioLoop", portal), None)  # without a loop, entering creates one
         self._block = block
+        if isinstance(block, startable.Startable):
+            self._noun, self._advice = block._noun, block._advice
 
     def start(self) -> T:
         """Start without a ``with`` block, as in a WSGI application or a notebook.
@@ -204,6 +207,8 @@ class Startable(SyncProxy, Generic[T]):
         started = self.__enter__()
         assert self._hosted is not None
         self._hosted.exit_with_interpreter()
+        if isinstance(self._wrapped, Started):
+            self._wrapped._hosted = self._hosted
         return started
 
     def close(self) -> None:
@@ -213,7 +218,8 @@ class Startable(SyncProxy, Generic[T]):
     def __enter__(self) -> T:
         block, self._block = self._block, None
         if block is None:
-            raise RuntimeError(f"this {type(self).__name__} was started already: create another")
+            noun = self._noun or type(self).__name__
+            raise RuntimeError(f"this {noun} was started already: create another for each use")
         if isinstance(block, startable.Startable):
             hosted = block._host(None, self._loop)
         elif hasattr(block, "_host_for_blocking_code"):  # a LocalSwarm, which may be virtual
@@ -249,16 +255,16 @@ class Startable(SyncProxy, Generic[T]):
 
     def _require_wrapped(self, name: str) -> Any:
         if self._wrapped is None:
-            noun = type(self).__name__
+            noun, advice = self._noun or type(self).__name__, self._advice and f". {self._advice}"
             raise NotStarted(
-                f"this {noun} was not started, so it has no `{name}` yet: "
-                f"use `with … as {noun.lower()}:` or `{noun.lower()} = ….start()`"
+                f"this {noun} was not started, so it has no `{name}` attribute: "
+                f"use `with … as {noun.lower()}:` or `{noun.lower()} = ….start()`{advice}"
             )
         return self._wrapped
 
     def __repr__(self) -> str:
         if self._wrapped is None:
-            return f"<{type(self).__name__}, not started: use `with` or `start()`>"
+            return f"<{self._noun or type(self).__name__}, not started: use `with` or `start()`>"
         return super().__repr__()
 
 

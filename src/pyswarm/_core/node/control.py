@@ -59,7 +59,7 @@ def run_batch(
     check_expected(tx, request.expect)
     lock = None
     if request.lock is not None:
-        lock = locks.acquire_lock(tx, request.lock, context)
+        lock = locks.acquire_lock(tx, request.lock, context, is_for_job=True)
         context = attrs.evolve(context, scope=requests.RequestScope(owner=lock.id))
     mark = tx.mark()
     deferred_port_checks: dict[str, None] = {}

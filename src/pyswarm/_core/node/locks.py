@@ -58,6 +58,7 @@ ERROR_CHARACTERS_MAX = 1024
 """The maximum length of a singleton's error message in an event."""
 
 TOKEN_FLOOR_FORMAT = 5  # the format that introduced `Swarm.token_floor`
+DEPENDENTS_FORMAT = 8  # the format that introduced `Lock.depends_on`
 
 RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease or an object's ``ttl``. Events and watches do not
@@ -89,8 +90,11 @@ def queue_of(view: Reader, name: str) -> list[Lock]:
     return view.select("lock", "queue", name)
 
 
-def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Lock:
-    """Grant a lock if it is free, and otherwise add the caller to its queue."""
+def acquire_lock(
+    tx: Transaction, request: AcquireLock, context: Context, *, is_for_job: bool = False
+) -> Lock:
+    """Grant a lock if it is free, and otherwise add the caller to its queue. The lock that owns a
+    job ends as soon as one of the request's fences does."""
     name = request.name
     check_lock(name, request.ttl, request.limit)
     if request.partitions:
@@ -102,6 +106,12 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     )
     if request.is_singleton:
         lock = replace(lock, is_singleton=True)
+    if is_for_job and context.scope is not None and tx.format >= DEPENDENTS_FORMAT:
+        depends_on = tuple(
+            (fence.name, fence.token, WHOLE if fence.partition is None else fence.partition)
+            for fence in context.scope.fences
+        )
+        lock = replace(lock, depends_on=depends_on)
     must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
     if must_wait and not request.wait:
         raise DeadlineExceeded(
@@ -159,6 +169,7 @@ def release_partitions(tx: Transaction, request: ReleasePartitions, context: Con
         reason = _reason(tx, lock, "partitions-assigned")
     if (owned, declined) != (lock.owned, lock.declined):
         tx.update(replace(lock, owned=owned, declined=declined), reason)
+        _remove_dependents(tx, lock.name)
         _share_out(tx, lock.name)
     reported = request.failures[: work_records.FAILURES_MAX]
     failures = [failure for failure in reported if 0 <= failure[0] < lock.partitions]
@@ -227,6 +238,20 @@ def _remove(tx: Transaction, lock: Lock, reason: Reason) -> None:
     if highest >= _token_of_turn(tx) and tx.format >= TOKEN_FLOOR_FORMAT:
         floor = (highest - tx.version + 2) / 1_000_000  # one microsecond may be lost in rounding
         tx.update(replace(tx.swarm, token_floor=floor), because("tokens-advanced"))
+    _remove_dependents(tx, lock.name)
+
+
+def _remove_dependents(tx: Transaction, name: str) -> None:
+    """Remove the locks of the jobs whose lease on the lock ``name`` has just ended. The same commit
+    then stops those jobs and grants the lock to its next holder."""
+    for dependent in tx.select("lock", "depends_on", name):
+        fences = (
+            Fence(lock, token, None if partition == WHOLE else partition)
+            for lock, token, partition in dependent.depends_on
+        )
+        if not all(_is_valid(tx, fence) for fence in fences):
+            _remove(tx, dependent, because("lock-orphaned", name))
+            _grant_next(tx, dependent)
 
 
 def _grant_next(tx: Transaction, removed: Lock) -> None:
@@ -267,10 +292,14 @@ def _satisfies(lock: Lock, fence: Fence) -> bool:
     return (fence.partition, fence.token) in lock.owned
 
 
+def _is_valid(view: Reader, fence: Fence) -> bool:
+    return any(_satisfies(lock, fence) for lock in queue_of(view, fence.name))
+
+
 def check_fences(view: Reader, scope: RequestScope) -> None:
     """Raise ``LeaseLost`` unless the caller still holds every lock that its request depends on."""
     for fence in scope.fences:
-        if not any(_satisfies(lock, fence) for lock in queue_of(view, fence.name)):
+        if not _is_valid(view, fence):
             raise LeaseLost(
                 f"the write was refused, because lock {fence.name} is no longer held",
                 hint="acquire the lock again, and read the current state before writing",

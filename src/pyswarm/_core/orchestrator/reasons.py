@@ -96,6 +96,7 @@ CODES: dict[str, str] = {
     "lock-renewed": "the lease was renewed",
     "lock-released": "the holder released the lock",
     "lock-revoked": "an operator released the lock",
+    "lock-orphaned": "the lease of lock {0}, under which the job was started, has ended",
     "lock-abandoned": "the caller stopped waiting for the lock",
     "lock-expired": "the lease was not renewed for {0} s",
     "tokens-advanced": "further fencing tokens were made greater than those of a released lock",

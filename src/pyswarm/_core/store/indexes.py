@@ -305,6 +305,7 @@ LAZY_INDEXES: dict[tuple[str, str], Keys] = {
     ("secret", "rotated"): _rotated,
     ("config", "rotated"): _rotated,
     ("lock", "queue"): lambda lock: (lock.name,),
+    ("lock", "depends_on"): lambda lock: tuple({name: None for name, *_ in lock.depends_on}),
     ("lock", "credential"): lambda lock: (lock.credential,) if lock.credential else (),
     ("resource", "writer"): _limited_writer,
 }

@@ -18,7 +18,7 @@ import warnings
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, runtime_checkable
 
 import trio
 
@@ -65,7 +65,7 @@ class HostedBlock(Generic[T_co]):
         block: AbstractAsyncContextManager[T_co],
         loop: TrioLoop | None = None,
         owner: Loop | None = None,
-        if_closed: Callable[[T_co], SwarmError] | None = None,
+        if_closed: Callable[[T_co], SwarmError | None] | None = None,
     ) -> None:
         self._block = block
         self._owner = owner
@@ -285,6 +285,13 @@ def _application_line() -> tuple[str, int]:
     return frame.f_code.co_filename, frame.f_lineno
 
 
+@runtime_checkable
+class Started(Protocol):
+    """An object that knows its block if :meth:`Startable.start` has returned it."""
+
+    _hosted: HostedBlock[Any] | None
+
+
 class Closeable:
     """An object that :meth:`Startable.start` returns, and that can stop itself."""
 
@@ -319,7 +326,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         loop: TrioLoop | None = None,
         *,
         own_thread: bool = False,
-        if_closed: Callable[[T_co], SwarmError] | None = None,
+        if_closed: Callable[[T_co], SwarmError | None] | None = None,
         cancels_body: bool = True,
     ) -> None:
         """``block`` runs in ``loop``. Without one, it runs in the caller's trio loop, or in a new
@@ -329,6 +336,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         caller's body, unless ``cancels_body`` is false.
         """
         self._noun = noun
+        self._advice = ""  # added to the error for an attribute that this object lacks
         self._block = block
         self._loop = loop
         self._own_thread = own_thread
@@ -347,7 +355,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         hosted = self._host(current_loop())
         value = await hosted.aenter()
         hosted.exit_with_interpreter()
-        if isinstance(value, Closeable):
+        if isinstance(value, Started):
             value._hosted = hosted
         return value
 
@@ -412,7 +420,9 @@ class Startable(AbstractAsyncContextManager[T_co]):
 
     def _claim(self) -> None:
         if self._is_used:
-            raise RuntimeError(f"this {self._noun} was started once already: create another")
+            raise RuntimeError(
+                f"this {self._noun} was started once already: create another for each use"
+            )
         self._is_used = True
 
     @property
@@ -434,13 +444,15 @@ class Startable(AbstractAsyncContextManager[T_co]):
         def __getattr__(self, name: str) -> NoReturn:
             if name.startswith("_"):
                 raise AttributeError(name)
+            advice = self._advice and f". {self._advice}"
             if self._is_used:
                 raise NotStarted(
                     f"`{name}` belongs to the started {self._noun}, not to the object that "
-                    f"started it: use the result of {self._usage}"
+                    f"started it: use the result of {self._usage}{advice}"
                 )
             raise NotStarted(
-                f"this {self._noun} was not started, so it has no `{name}` yet: use {self._usage}"
+                f"this {self._noun} was not started, so it has no `{name}` attribute: "
+                f"use {self._usage}{advice}"
             )
 
         def __await__(self) -> NoReturn:

@@ -417,3 +417,50 @@ async def test_a_worker_says_that_locks_need_a_manager():
         for call in (worker.locks.list, worker.locks.release, lambda _: hold(worker, 0)):
             with pytest.raises(FailedPrecondition, match="locks need a manager"):
                 await call("door")
+
+
+# -- releasing early
+
+
+async def test_a_body_continues_after_an_early_release_and_nothing_more_is_sent(link):
+    async with link.cluster() as cluster:
+        async with cluster.lock("door") as lease:
+            await lease.release()
+            assert not lease.is_held and await tokens(cluster) == []
+            await lease.release()
+            await trio.sleep(20)
+        assert link.now == about(20)
+        assert len(link.sent[ReleaseLock]) == 1 and not link.sent[RenewLock]
+
+
+async def test_an_early_release_waits_for_a_leader(link):
+    link.plan(ReleaseLock, no_leader, no_leader)
+    async with link.cluster() as cluster, cluster.lock("door") as lease:
+        await lease.release()
+        assert await tokens(cluster) == []
+
+
+@pytest.mark.parametrize("answer", [None, "the lock"])
+async def test_the_answer_to_a_renewal_does_not_affect_a_released_lease(link, answer):
+    async def late(send):
+        with trio.CancelScope(shield=True):
+            await trio.sleep(1)
+        return answer
+
+    link.plan(RenewLock, late)
+    async with link.cluster() as cluster:
+        async with cluster.lock("door") as lease:
+            await trio.sleep(3)
+            await lease.release()
+            await trio.sleep(20)
+        assert link.now == about(23)
+
+
+async def test_a_released_lease_is_not_lost_with_its_node(link):
+    async with link.cluster() as cluster:
+        cluster._backend.replaced = replaced = trio.Event()
+        async with cluster.lock("door") as lease:
+            await lease.release()
+            replaced.set()
+            await trio.sleep(1)
+        assert link.now == about(1)

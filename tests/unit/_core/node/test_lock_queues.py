@@ -321,3 +321,43 @@ def test_failed_and_abandoned_work_is_recorded(steps, errors, is_vacant):
 def test_an_operator_cannot_release_a_lock_that_nobody_holds():
     with pytest.raises(NotFound):
         Door(revoke())
+
+
+# -- jobs that are started under a lease
+
+
+def job(id, *fences, is_for_job=True):
+    context = Context(Rng(1), Leases(), scope=RequestScope(fences) if fences else None)
+    request = AcquireLock(id, f"run-{id}", 30.0)
+    return lambda tx: locks.acquire_lock(tx, request, context, is_for_job=is_for_job)
+
+
+@pytest.mark.parametrize("end", [release("a"), expire("a"), revoke()])
+def test_a_job_ends_in_the_commit_that_grants_its_lock_to_the_next_holder(end):
+    door = Door(*callers(1, 1), acquire("o", name="outer"))
+    outer, fence = Fence("outer", door["o"].token), Fence("door", door["a"].token)
+    door.turn(job("j", outer, fence), job("k", outer), job("l"), job("m", fence, is_for_job=False))
+    door.turn(acquire("w", name="run-j"))
+    door.turn(end)
+    assert door.queue == "B" and door.reasons["j"] == "lock-orphaned" and door["w"].is_held
+    assert [id for id in "jklm" if door[id]] == ["k", "l", "m"]
+
+
+def test_a_job_outlives_the_other_holders_of_its_lock():
+    door = Door(*callers(2, 2))
+    door.turn(job("j", Fence("door", door["a"].token)))
+    door.turn(release("b"))
+    assert door["j"]
+
+
+def test_a_job_ends_with_its_own_partition():
+    door = Door(share("a"))
+    grants = door["a"].owned
+    door.turn(*(job(f"j{number}", Fence("door", token, number)) for number, token in grants))
+    door.turn(give_up("a", grants[:1]))
+    assert not door["j0"] and door["j1"]
+
+
+def test_the_leases_of_a_job_are_not_stored_while_an_upgrade_can_be_undone():
+    door = Door(acquire("a"), format=7)
+    assert door.turn(job("j", Fence("door", door["a"].token))).depends_on == ()

@@ -21,6 +21,7 @@ from pyswarm._io.ioutil.loops import Loop
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError
 from pyswarm.model import Service, Task, TaskState
+from pyswarm.model.requests import RenewLock
 
 FOLLOW_TIMEOUT_S = 600.0  # the span of a task that has not started by then is ended anyway
 TASKS_MAX = 1000  # tasks of one request that get spans
@@ -36,6 +37,8 @@ async def request(
     loop: Loop, node: RunningNode, body: Any, send: Callable[[], Awaitable[Any]]
 ) -> Any:
     """Have ``send`` send a request, within a span of its own."""
+    if isinstance(body, RenewLock):  # the application has not asked for it, and it never stops
+        return await send()
     from opentelemetry import trace
 
     tracer = trace.get_tracer("pyswarm")
