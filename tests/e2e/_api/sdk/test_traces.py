@@ -9,6 +9,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from pyswarm import Cluster
+from pyswarm.testing import LocalSwarm
 
 
 async def test_service_creation_is_traced_until_its_tasks_run() -> None:
@@ -35,3 +36,15 @@ async def test_service_creation_is_traced_until_its_tasks_run() -> None:
     assert task.parent.span_id == request.context.span_id
     assert [event.name for event in task.events][-1] == "running"
     assert task.attributes["swarm.node"] == cluster.node_id
+
+
+async def test_the_renewals_of_a_lease_add_no_spans(monkeypatch) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        with provider.get_tracer("program").start_as_current_span("migrate"):
+            async with swarm.managers[0].lock("migrate"):
+                await trio.sleep(6)
+    requests = [span.name for span in exporter.get_finished_spans() if "Lock" in span.name]
+    assert requests == ["swarm AcquireLock", "swarm ReleaseLock"]
