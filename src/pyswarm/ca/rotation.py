@@ -189,7 +189,9 @@ def _check_cross_signed(current: RootCA, to: RootCA, cross_signed_pem: bytes) ->
     if not (is_for_target and is_signed and set(rest) <= set(roots)):
         raise InvalidCertificate(
             "the cross-signed certificate is not the new root's certificate signed by the "
-            "current root"
+            "current root",
+            hint="it needs the new root's key, and its subject byte for byte; some CAs re-encode a "
+            "subject that they take from a CSR, so have the certificate itself signed",
         )
 
 

@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
+import ssl
 import threading
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
-from pyswarm import Cluster, TlsNetwork
-from pyswarm._api.sdk.backends.local import startup
-from pyswarm._runtime.tls import Credentials, external, joining
-from pyswarm.ca import RootCA
-from pyswarm.errors import DeadlineExceeded, ExternalCAFailed, InvalidCertificate, PermissionDenied
+from pyswarm import Cluster, Grants, TlsNetwork
+from pyswarm._api.control.authentication import is_manager_of
+from pyswarm._api.sdk.backends.local import clients, startup
+from pyswarm._core.node.messages import JoinRequest
+from pyswarm._runtime.tls import Credentials, expiry, external, joining
+from pyswarm.ca import RootCA, create_key
+from pyswarm.errors import (
+    DeadlineExceeded,
+    ExternalCAFailed,
+    InvalidCertificate,
+    PermissionDenied,
+    Unavailable,
+)
+from pyswarm.model import NodeDescription
+from support.credentials import limited_to
 from support.pki import CLIENT, Authority, path_length, purposes
 from support.swarms import WAIT_S, executor, until
 
@@ -152,6 +164,37 @@ async def test_the_swarms_own_key_signs_outside_the_loop(monkeypatch):
     async with Cluster.init(**options()) as manager, await joined(manager):
         assert len(threads) == 2
         assert threading.current_thread() not in threads
+
+
+async def test_a_client_recognises_a_manager_below_an_intermediate(monkeypatch):
+    """Only a manager can tell a client that its credential was removed while it was away."""
+    accept = AsyncMock(wraps=clients.accept_credential)
+    monkeypatch.setattr(clients, "accept_credential", accept)
+    async with (
+        Cluster.init(root_cert=ROOT.pem, **options(ISSUING.sign_verbatim)) as manager,
+        limited_to(manager, Grants()),
+    ):
+        own = manager._backend.node.endpoint.credentials
+        leaf = ssl.PEM_cert_to_DER_cert(ISSUING.leaf(identity=own.identity).decode())
+        assert is_manager_of(accept.call_args.args[-1], leaf)
+
+
+@pytest.mark.parametrize("event", ["refusal", "removal"])
+async def test_only_the_swarm_decides_whether_a_renewing_node_is_a_member(event):
+    async def sign(request):
+        if request.identity.node_id == node_id:
+            if event == "refusal":
+                raise PermissionDenied("the CA's token has expired")
+            await (await manager.nodes.get(node_id)).remove(force=True)
+        return ISSUING.sign_verbatim(request)
+
+    node_id = None
+    async with Cluster.init(root_cert=ROOT.pem, **options(sign)) as manager:
+        request = JoinRequest("r", await manager.join_token(), "", NodeDescription("worker"))
+        reply, credentials = await joining.join([manager.addr], ROOT.pem, request, create_key())
+        node_id = reply.node_id
+        with pytest.raises(Unavailable, match="token" if event == "refusal" else "changed while"):
+            await expiry.renew_from_managers(credentials, [manager.addr])
 
 
 @pytest.mark.long

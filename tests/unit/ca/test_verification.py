@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
+import time
+from contextlib import nullcontext
 from functools import cache
 from ipaddress import ip_address, ip_network
 from random import Random
@@ -22,6 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from pyswarm.ca import CertificateRejected, RootCA, create_csr
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import dump_key
+from pyswarm.ca.request import csr_for
 from support.pki import (
     CLIENT,
     DAY,
@@ -182,6 +187,18 @@ def test_a_worker_that_can_only_be_a_client_stays_valid():
 def test_an_intermediate_can_have_any_strong_key(reason, make_key):
     issuing = ROOT.child(key=make_key())
     expect(reason, issuing.leaf(pss=True) + issuing.chain)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="cryptography does not sign with SHA-1")
+@pytest.mark.parametrize("digest", ["sha256", "sha1"])
+def test_a_plain_certificate_from_the_openssl_command_needs_a_strong_hash(digest, tmp_path):
+    (tmp_path / "ca.pem").write_bytes(ROOT.pem + ROOT.key_pem)
+    command = ["openssl", "x509", "-req", "-CA", "ca.pem", "-set_serial", "2", f"-{digest}"]
+    request = csr_for(dump_key(NODE_KEY), MANAGER)
+    leaf = subprocess.check_output(command, input=request, cwd=tmp_path)
+    assert tls_accepts(leaf, ROOT.pem) == (digest == "sha256")
+    with pytest.raises(CertificateRejected) if digest == "sha1" else nullcontext():
+        ROOT.load().verify(leaf, time.time())
 
 
 def test_only_a_ca_can_be_an_issuer():

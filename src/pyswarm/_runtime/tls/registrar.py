@@ -207,7 +207,10 @@ class Registrar:
             raise NotFound(f"node {node_id} not found when attempting to renew certificate")
         identity = Identity(node_id, role_for(node), store.swarm.id)
         trusted = store.swarm.root_ca.trusted
-        chain = await self._sign(store.swarm, wanted.csr, identity)
+        try:
+            chain = await self._sign(store.swarm, wanted.csr, identity)
+        except (NotFound, PermissionDenied) as refusal:  # the node would take these for its removal
+            raise ExternalCAFailed(f"the external CA refused: {refusal}") from None
         node, (root, coming) = store.node(node_id), store.swarm.root_ca.trusted
         if node is None or role_for(node) is not identity.role or (root, coming) != trusted:
             raise Unavailable("the node or the swarm's root changed while its CA was signing")
