@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import time
 
 import pytest
@@ -25,10 +24,8 @@ from pyswarm._api.sdk import core
 from pyswarm._core.node.messages import LeaveNotice
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, IPAMConfig, IPAMOptions
-from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
-from pyswarm.raft.storedlog import StoredLog
-from pyswarm.storage import Batch, DamagedRecords, Identity as Owner, MemoryDirectory, Recovered
-from pyswarm.storage.keyvalue import KeyValueDirectory
+from pyswarm.storage import DamagedRecords, MemoryDirectory
+from support.storages import DictStorage
 from support.swarms import executor, one_node, until
 
 REGISTER = IPAMOptions(driver="register", options={"site": "a"})
@@ -136,19 +133,6 @@ async def test_a_failed_allocation_says_so_if_its_network_remains():
         assert await cluster.networks.list(name="back")
 
 
-class DictStorage:
-    def __init__(self):
-        self.data, self.error = {}, None
-
-    def load(self):
-        return self.data
-
-    def write(self, changes):
-        if self.error:
-            raise self.error
-        self.data = {key: one for key, one in (self.data | changes).items() if one is not None}
-
-
 async def test_a_locked_node_restarts_from_its_storage(tmp_path):
     storage = DictStorage()
     options = {"storage": storage, "listen_addr": "127.0.0.1:0", "executor": executor()}
@@ -178,26 +162,6 @@ async def test_a_failed_write_is_never_acknowledged():
         with trio.move_on_after(0.3) as waiting:
             await cluster.configs.create("lost", b"data")
         assert waiting.cancelled_caught
-
-
-async def test_the_stored_log_follows_the_rules_of_raft():
-    rng, storage, model, owner = random.Random(3), DictStorage(), StoredLog(), Owner("s", "n")
-    for term in range(1, 120, 4):
-        directory = KeyValueDirectory(storage)
-        log = directory.log(owner)
-        assert log.load() == Recovered(model.hard_state, model.snapshot, tuple(model.entries))
-        for step in range(term, term + 4):
-            base = model.snapshot.index if model.snapshot else 0
-            index = rng.randint(base + 1, model.last_index + 1)
-            entries = [Entry(index + n, step, EntryKind.NORMAL, b"x") for n in range(4)]
-            batch = Batch(HardState(step), entries)
-            if rng.random() < 0.3:
-                terms = [step, *(one.term for one in model.entries if one.index == index)]
-                configuration = Configuration((Member(1),), 2)
-                batch = Batch(snapshot=Snapshot(index, rng.choice(terms), configuration, (b"s",)))
-            model.write(batch.snapshot, batch.hard_state, batch.entries)
-            log.submit(batch, lambda error: None)
-        await directory.aclose()
 
 
 @pytest.mark.parametrize(
