@@ -13,6 +13,7 @@ from pyswarm._base.exports import on_first_use
 if TYPE_CHECKING:
     from pyswarm.testing.behaviours import Behaviours
     from pyswarm.testing.external_ca import check_external_ca
+    from pyswarm.testing.disk_machines import check_disk_machine
     from pyswarm.testing.local import LocalSwarm, LocalSwarmOptions, RestartOptions
     from pyswarm.testing.parts import (
         check_ipam_driver,
@@ -25,8 +26,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Behaviours", "LocalSwarm", "LocalSwarmOptions", "RestartOptions", "VirtualEventLoop",
-    "check_external_ca", "check_ipam_driver", "check_releases", "check_secret_driver",
-    "check_storage", "check_transport",
+    "check_disk_machine", "check_external_ca", "check_ipam_driver", "check_releases",
+    "check_secret_driver", "check_storage", "check_transport",
 ]  # fmt: skip
 
 # If type checkers saw `__getattr__`, they would accept every misspelt name.
@@ -36,6 +37,7 @@ if not TYPE_CHECKING:
         {
             "pyswarm.testing.behaviours": "Behaviours",
             "pyswarm.testing.external_ca": "check_external_ca",
+            "pyswarm.testing.disk_machines": "check_disk_machine",
             "pyswarm.testing.local": "LocalSwarm LocalSwarmOptions RestartOptions",
             "pyswarm.testing.parts": """
                 check_ipam_driver check_secret_driver check_storage check_transport
