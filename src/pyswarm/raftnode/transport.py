@@ -9,12 +9,18 @@ Frames are sent at ``flush``: all frames of one round for a peer share one TLS w
 call, in the caller's task. This matters because committing a single proposal takes four network
 hops, and a hop that passed through other tasks and trio's own TLS stream would cost more than a
 disk sync.
+
+A NAT gateway that forgets a connection drops its packets without an error. The receiver therefore
+acknowledges incoming data with a single byte, and the sender replaces a connection on which these
+stop. That rule applies only after a connection's first acknowledgement, so a paused peer causes one
+new connection at most, and a peer of release 1.0, which sends none, keeps its connection.
 """
 
 from __future__ import annotations
 
 import contextlib
 import select
+import socket
 import ssl
 from collections.abc import Callable, Sequence
 from struct import Struct
@@ -27,6 +33,7 @@ from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.errorgroups import cause_of
 from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.resolver import Resolver, connect_any
+from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
 from pyswarm.raftnode.addresses import is_wildcard
@@ -41,6 +48,12 @@ _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
 RECONNECT_SECONDS = 0.1
 CONNECT_TIMEOUT_SECONDS = 2.0
+ACKNOWLEDGE_SECONDS = 0.5  # the shortest interval between two acknowledgements
+SILENT_INTERVALS = 3
+"""A connection is replaced after this many of those intervals without an acknowledgement. They are
+counted one by one, so that a pause of the sender's own process counts only once."""
+SILENT_INTERVALS_MAX = 48  # the number doubles up to this while new connections fall silent too
+STABLE_SECONDS = 30.0  # a connection that works for this long resets that number
 LINKS_MAX = 256
 """The maximum number of peers to send to. Peers report their own addresses, so the number must be
 bounded."""
@@ -125,13 +138,15 @@ class MemoryTransport:
 class PeerQueue:
     """The frames that wait for one peer, and the connection to it, if any."""
 
-    __slots__ = ("channel", "frames", "stuck", "waiting_bytes")
+    __slots__ = ("channel", "frames", "has_sent", "patience", "stuck", "waiting_bytes")
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []  # length prefixes and frames, alternating
         self.waiting_bytes: int = 0
         self.channel: Channel | None = None
         """None while there is no connection, or while it cannot accept more data."""
+        self.has_sent: bool = False  # since the last acknowledgement
+        self.patience: int = SILENT_INTERVALS
         self.stuck: trio.Event = trio.Event()
         """Wakes the connection's task when the peer stops reading or the connection fails."""
 
@@ -147,6 +162,7 @@ class PeerQueue:
             return False
         self.channel.queue(b"".join(self.frames))
         self.frames, self.waiting_bytes = [], 0
+        self.has_sent = True
         return True
 
     def push(self) -> None:
@@ -175,6 +191,22 @@ class PeerQueue:
         finally:
             self.channel = None
             self.stuck = trio.Event()
+
+    async def watch(self, channel: Channel, scope: trio.CancelScope) -> None:
+        """Cancel ``scope`` when the peer closes the connection or stops acknowledging data."""
+        with contextlib.suppress(OSError):
+            is_open, silent = bool(await channel.receive()), 0
+            self.has_sent, stable_at = False, trio.current_time() + STABLE_SECONDS
+            while is_open and silent < self.patience:
+                silent += self.has_sent or bool(channel.pending)
+                with trio.move_on_after(ACKNOWLEDGE_SECONDS):
+                    is_open, silent = bool(await channel.receive()), 0
+                    self.has_sent = False
+                if not silent and trio.current_time() > stable_at:
+                    self.patience = SILENT_INTERVALS
+            if is_open:
+                self.patience = min(2 * self.patience, SILENT_INTERVALS_MAX)
+        scope.cancel()
 
 
 class TcpTransport:
@@ -306,9 +338,10 @@ class TcpTransport:
 
     async def _serve(self, stream: trio.SocketStream, receive: Receive) -> None:
         """Serve one incoming connection, until it ends or sends something that is not a frame."""
-        buffer = bytearray()
+        buffer, arrived = bytearray(), RepeatingEvent()
 
         def take(chunk: bytes) -> None:
+            arrived.set()
             size = len(chunk) - _LENGTH_BYTES
             if not buffer and size > 0 and _LENGTH.unpack_from(chunk)[0] == size:
                 receive((chunk[_LENGTH_BYTES:],))  # one whole frame, as most chunks are
@@ -319,10 +352,15 @@ class TcpTransport:
 
         with contextlib.suppress(OSError, trio.TooSlowError, InvalidArgument):
             self._learn_address(stream)
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # ends a forgotten one
             with Channel(stream, self._server_tls, server=True) as channel:
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                     await channel.handshake()
-                await self._listen(channel, take)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(acknowledge, channel, arrived)
+                    with contextlib.suppress(OSError, InvalidArgument):
+                        await self._listen(channel, take)
+                    nursery.cancel_scope.cancel()
 
     async def _deliver(self, address: str, host_and_port: tuple[str, int], link: PeerQueue) -> None:
         """Connect, and reconnect while frames wait; frames of a failed connection are lost. The end
@@ -347,7 +385,7 @@ class TcpTransport:
             opened_at = trio.current_time()
             with channel:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(wait_closed, channel, nursery.cancel_scope)
+                    nursery.start_soon(link.watch, channel, nursery.cancel_scope)
                     with contextlib.suppress(OSError):
                         await link.feed(channel)
                     nursery.cancel_scope.cancel()
@@ -358,12 +396,12 @@ class TcpTransport:
             del self._links[address]
 
 
-async def wait_closed(channel: Channel, scope: trio.CancelScope) -> None:
-    """Wait until the peer closes the connection; it sends nothing else on it."""
-    with contextlib.suppress(OSError):
-        while await channel.receive():
-            pass
-    scope.cancel()
+async def acknowledge(channel: Channel, arrived: RepeatingEvent) -> None:
+    """Send a byte when data has arrived, at most once in an interval."""
+    await arrived.wait()
+    while channel.send(b"\0"):
+        await trio.sleep(ACKNOWLEDGE_SECONDS)
+        await arrived.wait()
 
 
 def split_address(address: str) -> tuple[str, int]:
