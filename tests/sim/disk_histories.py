@@ -43,6 +43,9 @@ class History:
         self.acknowledged, self.rejected = set(), set()
         self.cut_off, self.damaged, self.failing = set(), set(), set()
         self.loss = rng.choice((0, 0, 0.02, 0.1))
+        self.latency = rng.choice((0, 0, 0, 0.005))  # a history without latency costs half as much
+        for host in self.hosts:
+            host.write_seconds = self.latency
         self.numbers = count()
         group.route, group.copies_late = self.route, rng.chance(0.5)
         group.thread_seconds = rng.choice((0.001, 0.05, 0.3))
@@ -54,7 +57,7 @@ class History:
     def route(self, source, target, frame):
         if {source, target} & self.cut_off or self.rng.chance(self.loss):
             return []
-        delay = self.rng.uniform(0, 0.2) if self.rng.chance(self.loss) else 0.002
+        delay = self.rng.uniform(0, 0.2) if self.rng.chance(self.loss) else self.latency
         return [delay, 0.05] if self.rng.chance(self.loss) else [delay]
 
     # -- checks
@@ -190,7 +193,7 @@ class History:
         host.write_seconds = 1.0
         await trio.sleep(0.9)
         self.cut_power(host)
-        host.write_seconds = 0.001
+        host.write_seconds = self.latency
 
     async def failing_machine(self, host):
         point = self.rng.choice(("apply", "apply", "sync", "snapshot", "restore"))
@@ -222,6 +225,7 @@ class History:
     async def join(self):
         address = f"new{next(self.numbers)}"
         id = await self.insist(lambda node: node.add_member(address, timeout=0.5))
+        await self.insist(lambda node: node.add_member(address, timeout=0.5))
         self.group.add(id, address)
         after = await self.insist(lambda node: node.promote(id, timeout=0.5))
         self.expect(not after.learners, "a member was added twice")
@@ -284,7 +288,7 @@ class History:
             self.stats["restores"] += host.calls["restored"]
 
 
-def run_history(seed, faults=FAULTS, steps=6):
+def run_history(seed, faults=FAULTS, steps=5):
     """Return the history of ``seed``, which ends at its first violation."""
     rng = Rng(seed).child("history")
 

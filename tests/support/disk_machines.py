@@ -69,7 +69,7 @@ class Host:
         self.group, self.id, self.address = group, id, address
         self.rows = self.synced = ()
         self.log = MemoryStorage(deliver=self._write_later)
-        self.write_seconds = 0.001
+        self.write_seconds = 0
         self.node = self.error = None
         self.is_up = self.is_running = False
         self.calls = Counter()
@@ -142,7 +142,7 @@ class Group:
         self.hosts = {id: Host(self, id, address) for id, address in self.founders.items()}
         self.thread_seconds = 0.001
         self.copies_late = False
-        self.route = lambda source, target, frame: [0.001]  # the delay of each copy of a frame
+        self.route = lambda source, target, frame: [0]  # the delay of each copy of a frame
         self._due = {}
         self._written = 0
 
@@ -150,9 +150,11 @@ class Group:
         """Call ``action`` after a delay. Actions for the same moment keep their order."""
 
         async def wait(moment):
-            await trio.sleep_until(moment)
-            for due in self._due.pop(moment):
-                due()
+            if seconds:
+                await trio.sleep_until(moment)
+            while self._due[moment]:
+                self._due[moment].popleft()()
+            del self._due[moment]
 
         moment = trio.current_time() + seconds
         if moment not in self._due:
@@ -164,7 +166,7 @@ class Group:
         """Drop the frames for which ``is_dropped(source, target, kind)`` is true."""
 
         def route(source, target, frame):
-            return [] if is_dropped(source, target, msgpack.unpackb(frame)[1]) else [0.001]
+            return [] if is_dropped(source, target, msgpack.unpackb(frame)[1]) else [0]
 
         self.route = route
 
@@ -192,22 +194,23 @@ class Group:
 
 @asynccontextmanager
 async def disk_group(size=3, *, seed=0, machine=Rows, **options):
-    with patch.multiple(copies, sync_data=lambda fd: None, sync_directory=lambda path: None):
-        # The patch is for the class, because members create their workspaces themselves.
-        with patch.object(copies.Workspace, "run_blocking", lambda _, *a: group.run_blocking(*a)):
-            async with trio.open_nursery() as nursery:
-                group = Group(nursery, size, seed, machine, options)
-                try:
-                    for host in group.hosts.values():
-                        await host.start()
-                    yield group
-                finally:
-                    for host in group.hosts.values():
-                        host.is_up = False
-                    nursery.cancel_scope.cancel()
+    with (
+        patch.multiple(copies, sync_data=lambda fd: None, sync_directory=lambda path: None),
+        patch.object(copies.Workspace, "run_blocking", lambda _, *call: group.run_blocking(*call)),
+    ):
+        async with trio.open_nursery() as nursery:
+            group = Group(nursery, size, seed, machine, options)
+            try:
+                for host in group.hosts.values():
+                    await host.start()
+                yield group
+            finally:
+                for host in group.hosts.values():
+                    host.is_up = False
+                nursery.cancel_scope.cancel()
 
 
 async def until(condition, seconds=60):
     with trio.fail_after(seconds):
-        while not condition():
+        while not condition():  # noqa: ASYNC110
             await trio.sleep(0.02)

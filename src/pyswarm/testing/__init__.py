@@ -12,8 +12,8 @@ from pyswarm._base.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.testing.behaviours import Behaviours
-    from pyswarm.testing.external_ca import check_external_ca
     from pyswarm.testing.disk_machines import check_disk_machine
+    from pyswarm.testing.external_ca import check_external_ca
     from pyswarm.testing.local import LocalSwarm, LocalSwarmOptions, RestartOptions
     from pyswarm.testing.parts import (
         check_ipam_driver,
