@@ -167,5 +167,5 @@ def on_vote_reply(s: State, m: VoteReply) -> None:
 
 def on_timeout_now(s: State, m: TimeoutNow) -> None:
     """Start an election at once, without a pre-vote: the leader transfers leadership (3.10)."""
-    if s.role is Role.FOLLOWER and m.term == s.term and can_campaign(s):
+    if can_campaign(s):
         become_candidate(s, transfer=True)

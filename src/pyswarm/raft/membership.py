@@ -156,8 +156,6 @@ def refresh_progress(s: State) -> None:
     """Begin to replicate to new members, and stop replicating to removed members."""
     for id in [id for id in s.progress if id not in s.configuration]:
         del s.progress[id]
-        if s.transferee == id:
-            s.transferee = None
     for id in s.configuration.ids:
         if id != s.id and id not in s.progress:
             s.progress[id] = Progress(id, s.log.last_index, s.now)

@@ -107,7 +107,7 @@ def resolve(s: State, read: PendingRead) -> None:
 def on_read_request(s: State, m: ReadRequest) -> None:
     """Begin a read for a follower, even if the request is a duplicate. The request is dropped if
     too many reads are waiting."""
-    if s.role is LEADER and len(s.unproved_reads) < s.config.max_pending_reads:
+    if len(s.unproved_reads) < s.config.max_pending_reads:
         s.expedite(m.from_)
         register(s, PendingRead(m.request, m.from_))
 

@@ -89,8 +89,7 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
         return True
     p.heard_tick, p.known = s.now, True
     if m.rejected:
-        if p.rejected(m.index, log.last_with_term(m.hint_index, m.hint_term)):
-            p.paused = False
+        p.rejected(m.index, log.last_with_term(m.hint_index, m.hint_term))
         return False
     advanced = p.accepted(m.index)
     if p.state is not REPLICATE:
