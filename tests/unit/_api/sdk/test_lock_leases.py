@@ -1,13 +1,14 @@
 """The holder's rules for a lease, when its requests to a real node are slow, lost or refused."""
 
 from collections import defaultdict
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from itertools import chain, repeat
 
 import pytest
 import trio
 from pytest import approx
 
+from pyswarm import Cluster, blocking
 from pyswarm._api.sdk import locks
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm.errors import (
@@ -18,8 +19,9 @@ from pyswarm.errors import (
     NotFound,
     PermissionDenied,
     Unavailable,
+    Unimplemented,
 )
-from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
+from pyswarm.model.requests import AcquireLock, ReleaseLock, ReleasePartitions, RenewLock
 from pyswarm.testing import LocalSwarm
 
 
@@ -66,7 +68,7 @@ class Link:
 
     def __init__(self):
         self.faults = defaultdict(lambda: repeat(answered))
-        self.sent = defaultdict(list)
+        self.sent, self.last = defaultdict(list), {}
         self.began = self.suspended_s = 0.0
 
     @property
@@ -91,6 +93,7 @@ def link(monkeypatch):
 
     async def with_faults(self, body, **options):
         link.sent[type(body)].append(link.now)
+        link.last[type(body)] = body
         await trio.lowlevel.checkpoint()
         return await next(link.faults[type(body)])(lambda: request(self, body, **options))
 
@@ -203,11 +206,15 @@ async def test_an_answer_that_arrives_after_the_expiry_does_not_revive_a_lease(l
         suspend(7)
         return answer
 
-    link.plan(RenewLock, suspended)
+    link.plan(RenewLock, answered, suspended)
+    told = []  # as the supervisor of a leased command is
     async with link.cluster() as cluster:
         with pytest.raises(LeaseLost):
-            await hold(cluster, 20)
-        assert link.now == about(2.5)
+            async with cluster.lock("door") as lease:
+                lease._on_renewal = lambda: told.append("renewed")
+                lease._on_loss = lambda: told.append("lost")
+                await trio.sleep(20)
+        assert link.now == about(5) and told == ["renewed", "lost"]
 
 
 @pytest.mark.parametrize(
@@ -263,6 +270,55 @@ async def test_an_inner_lease_needs_the_outer_one_for_writes_but_not_for_its_rel
         assert await tokens(cluster) == []
 
 
+def test_blocking_code_waits_for_the_loss_and_can_release(link):
+    link.plan(RenewLock, then=lost)
+    with blocking.Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
+        cluster = swarm.leader()
+        with cluster.lock("door") as lease:
+            lease.release()
+            cluster.lock("door", timeout=0).start().release()
+        with pytest.raises(LeaseLost), cluster.lock("door", timeout=0) as lease:
+            answers = [lease.wait_lost(8), lease.wait_lost(8)]
+        assert answers == [False, True]
+
+
+# -- the end of the cluster
+
+
+async def close(cluster):
+    """Do what the end of a cluster's block does first, while its node still answers."""
+    cluster._closed.set()
+
+
+async def crash(cluster):
+    await cluster._backend.crash()
+
+
+@pytest.mark.parametrize(("end", "ends_at"), [(close, 0), (crash, 2.5)])
+async def test_no_lock_is_held_or_awaited_after_its_cluster_has_stopped(link, end, ends_at):
+    async with link.cluster() as cluster:
+        cluster = Cluster(cluster._backend)  # the swarm would close its own after a crash
+        with pytest.raises(LeaseLost, match="cluster has stopped"):
+            async with cluster.lock("door"):
+                await end(cluster)
+                await trio.sleep(20)
+        with pytest.raises(Unavailable):
+            await hold(cluster, 0)
+        assert link.now == about(ends_at)
+
+
+@pytest.mark.parametrize("end", [close, crash])
+async def test_a_release_is_not_repeated_after_its_cluster_has_stopped(link, end):
+    async def ending(send):
+        await end(cluster)
+        raise Unavailable("stopped")
+
+    link.plan(ReleaseLock, ending)
+    async with link.cluster() as cluster:
+        await hold(cluster := Cluster(cluster._backend), 0)
+        assert len(link.sent[ReleaseLock]) == 1
+
+
 # -- acquiring
 
 
@@ -304,7 +360,7 @@ async def test_a_caller_without_permission_does_not_keep_trying(link):
         assert len(link.sent[AcquireLock]) == len(link.sent[ReleaseLock]) == 1
 
 
-@pytest.mark.parametrize(("renewals", "requests"), [([], 1), ([lost, lost], 2)])
+@pytest.mark.parametrize(("renewals", "requests"), [([], 1), ([lost, lost], 2), ([gone], 2)])
 async def test_a_waiter_renews_its_place_or_else_queues_again(link, caplog, renewals, requests):
     link.plan(RenewLock, *renewals)
     async with link.cluster() as cluster, trio.open_nursery() as nursery:
@@ -400,7 +456,142 @@ async def test_an_ended_lease_cannot_write_although_its_release_failed(
         link.plan(ReleaseLock)
 
 
+@pytest.mark.parametrize("fails", [False, True])
+async def test_only_a_block_that_succeeds_may_leave_its_release_to_the_next_call(link, fails):
+    link.plan(ReleaseLock, slow(1))
+    async with link.cluster() as cluster:
+        lease = locks.Lease(cluster, "door", 10)
+        await locks._join_queue(lease, 0, 0, wait=False)
+        with suppress(KeyError):
+            async with locks.hold_lease(lease, releases_later=True):
+                if fails:
+                    raise KeyError
+        assert link.now == about(1 if fails else 0) and await tokens(cluster) == []
+
+
+# -- singletons, controllers and partitions
+
+
+@pytest.mark.parametrize(("format", "rank"), [(4, 0), (5, 3), (6, 3), (7, 3)])
+@pytest.mark.parametrize("older", ["swarm", "daemon"])
+async def test_a_request_has_only_the_fields_that_its_readers_know(
+    link, monkeypatch, older, format, rank
+):
+    async with link.cluster() as cluster:
+        if older == "swarm":
+            monkeypatch.setattr(locks, "has_format", lambda _, needed: needed <= format)
+        else:
+            monkeypatch.setattr(Member, "peer_format", format)
+        async with locks.hold_lock(cluster, "door", 1, None, rank=3, overdue=lambda: (2,)) as lease:
+            await trio.sleep(0.3)
+            await cluster.locks._release_partitions(lease._id, (), (), "boom", ((0, "boom"),))
+        acquire, renew = link.last[AcquireLock], link.last[RenewLock]
+        assert acquire.rank == rank
+        assert acquire.is_singleton == renew.is_singleton == bool(renew.overdue) == (format == 7)
+        if older == "swarm":
+            assert bool(link.last[ReleasePartitions].failures) == (format == 7)
+
+
+async def test_a_plain_lock_needs_no_option_that_the_oldest_daemons_lack(link, monkeypatch):
+    acquire = locks.Locks._acquire
+    monkeypatch.setattr(locks.Locks, "_acquire", lambda *positional: acquire(*positional))
+    async with link.cluster() as cluster:
+        await hold(cluster, 0)
+        assert not link.last[AcquireLock].is_singleton
+
+
+@pytest.mark.parametrize(("rank", "is_outranked"), [(2, True), (3, False)])
+async def test_a_controller_gives_way_only_to_a_higher_rank(link, rank, is_outranked):
+    async with link.cluster() as cluster, locks.hold_lock(cluster, "door", 10, None, rank=3):
+        with trio.move_on_after(1) as waiting:
+            await cluster.locks._wait_outranked("door", rank)
+        assert waiting.cancelled_caught != is_outranked
+
+
+async def test_a_holder_of_partitions_is_woken_by_a_new_share_and_by_its_removal(link):
+    async with link.cluster() as cluster:
+        for id, count in [("holder", 2), ("waiter", 3), ("second waiter", 3)]:
+            await cluster.locks._acquire(id, "door", 10, 1, True, partitions=count)
+        known, count = await cluster.locks._wait_share("holder", None)
+        assert len(known.owned) == count == 2
+        await cluster.locks._renew("holder")
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+            await cluster.locks._wait_share("holder", known)
+        await cluster.locks.release("door")
+        assert await cluster.locks._wait_share("holder", known) == (None, 0)
+
+
+async def test_a_lagging_manager_catches_up_before_it_judges_a_lease():
+    async def reconnect():
+        await trio.sleep(0.2)
+        swarm.network.heal()
+
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm, trio.open_nursery() as nursery:
+        leader = await swarm.leader()
+        lagging = next(one for one in swarm.managers if not one.is_leader)
+
+        async def unseen(call):
+            await lagging.locks.list()
+            swarm.network.isolate(lagging.addr)
+            nursery.start_soon(reconnect)
+            return await call
+
+        lock = await unseen(leader.locks._acquire("a", "door", 10, 1, True, rank=3))
+        assert await lagging.locks._wait_granted("a", lock.version) == lock.token
+        lock = await unseen(leader.locks._acquire("b", "shards", 10, 1, True, partitions=2))
+        assert await lagging.locks._wait_share("b", None) == (lock, 2)
+        await unseen(leader.locks.release("door"))
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+            await lagging.locks._wait_outranked("door", 2)
+
+
+@pytest.mark.parametrize("ttl", [2, 20])
+async def test_the_holders_of_partitions_renew_together_four_times_per_ttl(link, ttl):
+    async def work(partition, lease):
+        await trio.sleep_forever()
+
+    async with link.cluster() as cluster:
+        await trio.sleep((-ttl / 100 - cluster._backend.cluster_time()) % (ttl / 4))
+        async with cluster.partitions("door", 2, work, ttl=ttl):  # just before a common moment
+            await trio.sleep(ttl / 10)
+            async with cluster.partitions("door", 2, work, ttl=ttl):
+                await trio.sleep(ttl)
+                holders = await cluster.locks.list()
+        assert [(len(one.owned), one.renewals) for one in holders] == [(1, 4), (1, 4)]
+        assert holders[0].updated_at == approx(holders[1].updated_at, abs=ttl / 30)
+
+
+@pytest.mark.parametrize(("ttl", "slot"), [(4, 0.1), (40, 0.25)])
+async def test_a_node_briefly_collects_the_renewals_of_partitions(link, ttl, slot):
+    async with link.cluster() as cluster:
+        await cluster.locks._acquire("a", "door", ttl, 1, True, partitions=2)
+        await trio.sleep((0.01 - cluster._backend.cluster_time()) % 1)
+        began = link.now
+        await cluster.locks._renew("a")
+        assert link.now - began == approx(slot, abs=0.02)
+
+
 # -- the collection
+
+
+@pytest.mark.parametrize(("format", "states"), [(6, []), (7, ["failed"])])
+async def test_the_table_of_a_lock_has_its_failures_if_the_daemon_knows_them(
+    link, monkeypatch, format, states
+):
+    async with link.cluster() as cluster:
+        for name in ("door", "other"):
+            await cluster.locks._acquire("a", name, 10, 1, True)
+            await cluster.locks._release("a", "boom")
+        monkeypatch.setattr(Member, "peer_format", format)
+        assert [row.state for row in await cluster.locks._rows("door", False)] == states
+
+
+async def test_a_backend_without_locks_refuses_them(link, monkeypatch):
+    async with link.cluster() as cluster:
+        monkeypatch.setattr(Member, "unsupported", {"locks": None})
+        for call in (cluster.locks.list, cluster.locks.release, lambda _: hold(cluster, 0)):
+            with pytest.raises(Unimplemented):
+                await call("door")
 
 
 async def test_locks_are_listed_by_name(link):
