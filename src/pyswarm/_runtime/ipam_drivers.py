@@ -12,6 +12,7 @@ died. The release is then repeated when that call ends, and when :data:`SETTLE_S
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from functools import partial
 from math import inf
 
@@ -67,6 +68,8 @@ class IpamDrivers:
         self._drivers = drivers
         self._busy: set[str] = set()  # the ids of the networks that have a call in progress
         self._limits = {name: trio.CapacityLimiter(CALLS_MAX) for name in drivers}
+        # Releases that hang leave room for allocations, which callers wait for.
+        self._release_limits = {name: trio.CapacityLimiter(CALLS_MAX // 2) for name in drivers}
         self._term = 0  # of this node's latest leadership
         self._all_settle_at = -inf  # when the calls of earlier leaders have settled
         self._settle_at: dict[str, float] = {}  # the same for this node's failed allocations
@@ -209,7 +212,8 @@ class IpamDrivers:
         hostname = self._node.machine.config.description.hostname
         function = getattr(self._drivers[name], method)
         failure: SwarmError = DeadlineExceeded(f"it did not answer within {CALL_SECONDS_MAX:g} s")
-        async with self._limits[name]:
+        share = self._release_limits[name] if method == "release" else nullcontext()
+        async with share, self._limits[name]:
             with trio.move_on_after(CALL_SECONDS_MAX):
                 try:
                     return await call_driver(hostname, _plugin(name), function, arg, on_late_end)
