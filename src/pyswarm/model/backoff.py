@@ -31,7 +31,7 @@ NODE_UNFIT = "assigned node no longer meets constraints"
 DRIVER_ERROR = r"(secret|config) \S+: driver "
 """Matches the error of a task that was rejected because a secret driver failed."""
 
-DRIVER_FAILURES_MAX = 2
+DRIVER_FAILURES_MAX = 3
 """The delay stops growing after this many failures of a secret driver. Only the next task finds out
 that its outage is over."""
 

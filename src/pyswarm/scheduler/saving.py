@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm.model import saved
+from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.policies import Policy
 from pyswarm.scheduler.shape import TUNNELS, PluginNeed
@@ -41,7 +42,8 @@ def restore(state: ClusterState, fields: dict[str, Any]) -> None:
         state.drivers[id] = tuple(_network_need(*item) for item in enumerate(needs))
     for text in fields["nodes"]:
         state.upsert_node(saved.from_text(Node, text))
-    state.service_labels.update(fields["labels"])
+    for id, labels in fields["labels"].items():
+        state.service_labels[id] = FrozenDict(labels)  # the answers of filters are cached by them
     state.global_jobs.update(dict.fromkeys(fields["global_jobs"]))
     for id, settings in fields["policies"].items():
         policy = Policy(**{name: _tuples(value) for name, value in settings.items()})

@@ -165,7 +165,6 @@ class SecretStore:
         secret = self.get(id_or_name)
         name = secret.spec.name
         reference = SecretReference(secret.id, name, target or name, uid, gid, mode)
-        check_files("secret", [reference])
         other = self._grants.get(grantee, {}).get(secret_path(reference.target), reference)
         if other.secret_id != secret.id:  # two spellings of a target can name the same file
             other = attrs.evolve(other, target=reference.target)

@@ -10,6 +10,8 @@ import trio
 
 from pyswarm import Cluster, InvalidArgument, TaskState
 from pyswarm._runtime.secret_drivers import CALLS_MAX
+from pyswarm.model import Task, TaskSpec
+from pyswarm.model.backoff import failures_for_delay
 from pyswarm.testing import LocalSwarm
 
 WEB = {"image": "app", "secrets": ["key"]}
@@ -117,6 +119,39 @@ async def test_a_hanging_driver_delays_no_other_task_driver_or_stop():
         await web.remove(wait=True, timeout=1)
         await swarm.advance(10)
         assert len(vault.asked) == CALLS_MAX  # the queued calls were dropped with their tasks
+
+
+async def test_a_former_leader_drops_its_queued_calls():
+    async with swarm_with(vault := Vault(delay=3600), managers=2) as (swarm, leader):
+        await leader.services.create("web", replicas=CALLS_MAX + 1, **ON_WORKER)
+        await swarm.advance(0.5)
+        tasks = await leader.tasks.list()
+        await (await leader.nodes.get(leader.node_id)).demote()
+        await swarm.advance(12)
+        first_tasks = [task.id for task in tasks]
+        assert sorted(map(vault.asked.count, first_tasks)) == [1] + [2] * CALLS_MAX
+
+
+@pytest.mark.parametrize("size", [0, 512_000])
+async def test_a_payload_of_an_invalid_size_rejects_the_task(size):
+    async with swarm_with(Vault(), workers=0) as (swarm, leader):
+        leader.secrets.register_driver("vault", lambda request: bytes(size))
+        web = await leader.services.create("web", restart_condition="none", **WEB)
+        await swarm.advance(1)
+        assert (await web.tasks())[0].err.startswith("secret key: driver vault: secret data must")
+
+
+@pytest.mark.parametrize(
+    ("state", "err", "counted"),
+    [
+        (TaskState.REJECTED, "config c: driver vault failed: OSError", [1, 3]),
+        (TaskState.FAILED, "config c: driver vault failed: OSError", [1, 9]),
+        (TaskState.REJECTED, "no such image", [1, 9]),
+    ],
+)
+def test_only_a_drivers_failures_have_a_short_back_off(state, err, counted):
+    task = Task("t", "web", TaskSpec(), state=state, err=err)
+    assert [failures_for_delay(task, failures) for failures in (1, 9)] == counted
 
 
 async def test_the_time_in_the_queue_does_not_count_towards_the_timeout():

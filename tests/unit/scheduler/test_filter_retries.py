@@ -219,3 +219,32 @@ def test_a_tasks_new_state_concerns_only_filters_that_can_have_read_it(read, is_
     assert not asked
     decide(scheduler, replace(other, state=TaskState.RUNNING))
     assert bool(asked) == is_asked_again
+
+
+@pytest.mark.parametrize("bound", [{}, {"node_id": "n0", "slot": 0}])
+@pytest.mark.parametrize("first_read", ["service_name", "cluster"])
+def test_a_loaded_scheduler_follows_the_labels_of_a_waiting_service(first_read, bound):
+    def is_approved(node, group):
+        return bool(getattr(group, first_read)) and "approved" in group.service_labels
+
+    web = placement.service("web", labels={"team": "shop"})
+    scheduler = Scheduler.load(scheduler_with(is_approved, web).dump(), filters=[is_approved])
+    assert not any(one.placed for one in decide(scheduler, task_of(web, 1, **bound)))
+    scheduler.upsert_service(placement.service("web", labels={"approved": "true"}))
+    assert [one.placed for one in decide(scheduler)] == [True]
+
+
+def test_a_global_task_follows_a_placement_and_the_labels_of_another_service():
+    def after_open_database(node, group):
+        labels = map(group.cluster.service_labels, group.cluster.tasks_of("db"))
+        return group.service_name == "db" or {} in labels
+
+    db, web = placement.service("db"), placement.service("web")
+    scheduler = scheduler_with(after_open_database, db)
+    decide(scheduler, task_of(web, 1, node_id="n1", slot=0))
+    assert [one.new.node_id for one in decide(scheduler, task_of(db, 2))] == ["n0", "n1"]
+    scheduler.remove_task("t1")
+    scheduler.upsert_service(placement.service("db", labels={"closed": "true"}))
+    assert not decide(scheduler, task_of(web, 3, node_id="n1", slot=0))[0].placed
+    scheduler.upsert_service(db)
+    assert decide(scheduler)[0].placed

@@ -18,6 +18,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.session import WAITS_FOR_DRIVER, Driven, Plain
 from pyswarm.model.specs import Driver
+from support.dispatcher_harness import MANAGERS, DispatcherHarness
 
 SECRET = Secret("s", SecretSpec("key", driver=Driver("vault", {"path": "shop"})))
 STORE = SimpleNamespace(get=lambda kind, id: SECRET)
@@ -91,3 +92,17 @@ def test_a_paused_task_that_turns_out_to_be_prepared_gets_its_desired_state():
     assert session.difference(STORE).tasks == (ready,)
     session.changed(ready, attrs.evolve(TASK, state=TaskState.RUNNING))
     assert session.difference(STORE) is None
+
+
+def test_only_the_current_session_can_ask_and_an_unexpected_answer_goes_nowhere():
+    harness = DispatcherHarness("n")
+    harness.write(SECRET, attrs.evolve(TASK, node_id="n"))
+    dispatcher, store, report = harness.dispatcher, harness.store, (("t", WAITING),)
+    assert not list(dispatcher.payloads_wanted("n", "earlier", report))
+    dispatcher.supply("t", (), store)
+    dispatcher.opened(store.node("n"), "n:1", store, MANAGERS, harness.now)
+    session_id = harness.said("n")[0].session_id
+    assert not list(dispatcher.payloads_wanted("n", "earlier", report))
+    dispatcher.supply("t", (), store)
+    assert not harness.said("n")
+    assert list(dispatcher.payloads_wanted("n", session_id, report))
