@@ -26,7 +26,8 @@ class Members:
         make_certificate(directory)
         addresses = {str(id): f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
         setup = {"addresses": addresses, "directory": str(directory), **options}
-        self.processes = [Child(function, {"id": id, **setup}) for id in (1, 2, 3)]
+        self._start = lambda id: Child(function, {"id": id, **setup})
+        self.processes = [self._start(id) for id in (1, 2, 3)]
         try:
             self.leader = self.find_leader()
         except BaseException:
@@ -39,6 +40,10 @@ class Members:
     def __exit__(self, *_: object) -> None:
         for process in self.processes:
             process.kill()
+
+    def restart(self, number: int) -> None:
+        """Start a process again that was killed."""
+        self.processes[number] = self._start(number + 1)
 
     def find_leader(self) -> int:
         """Return the index of the leader's process."""

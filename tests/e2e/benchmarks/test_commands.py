@@ -57,6 +57,16 @@ def test_raft_benchmark_prints_rows_and_cleans_up(tmp_path):
 
 
 @pytest.mark.release
+def test_database_benchmark_completes_all_steps(tmp_path):
+    options = ["--systems", "pyswarm", "--megabytes", "16", "--writes", "64", "--dir", tmp_path]
+    rows = json.loads(output_of(BENCHMARKS, "database", *options, "--json"))["rows"]
+    assert {"restart", "catching up", "peak memory"} <= {
+        row["what"] for row in rows if row["value"]
+    }
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.release
 def test_growth_compares_two_sizes():
     options = ["--subjects", "networks", "--factor", "2", "--json"]
     usual, larger = json.loads(output_of(BENCHMARKS, "growth", *options))["rows"]
