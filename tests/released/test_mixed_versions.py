@@ -183,4 +183,8 @@ async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path
         await all_agree("one is old, and a new one leads")
         await upgrade(3)
         await all_agree("all are new")
+        for id in (1, 2):
+            await lives.end(id)
+            await start_old(id)
+        await all_agree("two have gone back")
         await lives.end_all()

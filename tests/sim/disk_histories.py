@@ -95,7 +95,8 @@ class History:
 
     async def client(self):
         while True:
-            await trio.sleep(self.rng.uniform(0, 0.1))
+            if self.rng.chance(0.4):
+                await trio.sleep(self.rng.uniform(0, 0.25))
             host = self.rng.choice(self.hosts)
             if host.is_up:
                 await (self.read(host) if self.rng.chance(0.15) else self.write(host))
@@ -288,7 +289,7 @@ class History:
             self.stats["restores"] += host.calls["restored"]
 
 
-def run_history(seed, faults=FAULTS, steps=5):
+def run_history(seed, faults=FAULTS, steps=4):
     """Return the history of ``seed``, which ends at its first violation."""
     rng = Rng(seed).child("history")
 
@@ -311,6 +312,8 @@ def main(first, seeds):
         if history.violations:
             failures += 1
             print(f"seed {seed}: {history.violations[0]}", flush=True)
+        if (done := seed - first + 1) % 100 == 0:
+            print(f"{done} of {seeds}", file=sys.stderr)
     print(f"{seeds} seeds, {failures} violations")
     print(", ".join(f"{name} {number}" for name, number in sorted(totals.items())))
     return bool(failures)

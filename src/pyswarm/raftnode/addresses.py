@@ -59,6 +59,8 @@ def check_change(change: MembershipChange, configuration: Configuration) -> None
     check_type("change", change, MembershipChange, "a membership change from pyswarm.raft")
     if isinstance(change, AddMember):
         check_type("voter", change.voter, bool, "True or False")
+    else:
+        check_type("a member's id", change.id, int, "an integer")
     if not isinstance(change, AddMember | UpdateMember):
         return
     check_type("a member's address", change.context, bytes | bytearray, 'bytes, as in b"host:port"')

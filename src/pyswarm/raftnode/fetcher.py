@@ -162,7 +162,8 @@ class Fetcher:
         while disk.index < self._wanted:
             sources, has_failed = self._sources(), False
             for id, address in sources.items():
-                download = self.download = Download(self._peers, id, address, self._wanted)
+                wanted = max(self._wanted, disk.full_index)
+                download = self.download = Download(self._peers, id, address, wanted)
                 try:
                     if (held := await self._fetch(download)) is not None:
                         holdings[id] = held
@@ -215,7 +216,8 @@ class Fetcher:
                 raise ValueError("the copy is incomplete")
             await workspace.run_blocking(sync_tree, directory)
             async with workspace.machine_files():
-                if disk.index < content:  # another leader's log may have taken it further
+                # Another leader's log or full snapshot may have taken the machine further.
+                if disk.index < content and disk.full_index <= content:
                     disk.restore_from(directory, content)
                     self._notify()
         while kind != Piece.LAST_COMMANDS:

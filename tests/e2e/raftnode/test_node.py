@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import runpy
 import signal
 import subprocess
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ import trio
 
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, PromoteMember, RaftConfig, RemoveMember
-from pyswarm.raftnode import RaftNode, run_raft
+from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.raftnode.transport import RECONNECT_SECONDS, TcpTransport
 from pyswarm.storage import FileDirectory, Identity, MemoryStorage
 from support.documented import released_marks, versions
@@ -232,6 +234,55 @@ def test_example_survives_kill_9_of_any_member(program: Path, tmp_path: Path) ->
     finally:
         for member in members.values():
             member.end()
+
+
+def test_sqlite_example_fetches_a_deleted_database(tmp_path: Path) -> None:
+    program, ports = TODAYS.with_name("replicated_sqlite.py"), free_ports(3)
+    members = {id: Process(program, id, ports, tmp_path) for id in (1, 2, 3)}
+
+    def execute(id: int, sql: str) -> str:
+        answers = (members[id].say(sql) for _ in range(10))  # an election may get in the way
+        return next(answer for answer in answers if not answer.startswith("error: raft"))
+
+    try:
+        assert execute(1, "CREATE TABLE IF NOT EXISTS t (id PRIMARY KEY, text)") == "0 changed"
+        assert execute(2, "DELETE FROM missing") == "error: no such table: missing"
+        for number in range(16):  # more than the log keeps
+            assert execute(3, f"REPLACE INTO t VALUES ({number}, '{'x' * 2**20}')") == "1 changed"
+        members[3].end(kill=True)
+        for file in tmp_path.glob("3/db*"):
+            file.unlink()
+        members[3] = Process(program, 3, ports, tmp_path)
+        assert execute(3, "SELECT count(*) FROM t") == "[(16,)]"
+        assert (tmp_path / "3/db").stat().st_mode & 0o777 == 0o600
+    finally:
+        for member in members.values():
+            member.end()
+
+
+def test_a_database_gains_a_member_under_asyncio(tmp_path: Path) -> None:
+    database = runpy.run_path(str(TODAYS.with_name("replicated_sqlite.py")))["Database"]
+    hub: dict = {}
+
+    @asynccontextmanager
+    async def member(id: int, **options):
+        (home := tmp_path / str(id)).mkdir()
+        with closing(database(home)) as machine:
+            parts = machine, MemoryStorage(), MemoryTransport(hub, str(id))
+            async with run_raft(RaftNode(*parts, id=id, keep_log_bytes=1, **options)) as node:
+                yield node
+
+    async def main() -> None:
+        async with member(1, founders={1: "1"}) as first:
+            assert (await first.leadership()).leader == 1
+            await first.propose(b"CREATE TABLE t AS SELECT 7")
+            async with member(await first.add_member("2")) as second:
+                assert (await second.promote(2, timeout=60)).voters == (1, 2)
+                await second.read(timeout=60)
+                assert second.machine.db.execute("SELECT * FROM t").fetchall() == [(7,)]
+                assert second.metrics().snapshots_installed
+
+    asyncio.run(main())
 
 
 def test_invalid_addresses_are_rejected() -> None:
