@@ -131,7 +131,7 @@ def _unlock_instructions(key: str) -> list[str]:
 @click.option(
     "--force-new-cluster",
     is_flag=True,
-    help="Recover from a lost quorum, with this node as the only manager.",
+    help="Recover from a lost quorum or an expired root, with this node as the only manager.",
 )
 @CONNECTING
 def init(**options: Any) -> None:
@@ -334,6 +334,9 @@ def update(**options: Any) -> None:
 
 
 PEM_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+CROSS_SIGNED = click.option(
+    "--cross-signed", type=PEM_FILE, help="--ca-cert as signed by the current external CA."
+)
 
 
 @swarm.command()
@@ -344,6 +347,7 @@ PEM_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     "--ca-cert", type=PEM_FILE, help="The new root certificate (default: a generated one)."
 )
 @click.option("--ca-key", type=PEM_FILE, help="The key of --ca-cert.")
+@CROSS_SIGNED
 @CERT_EXPIRY
 @WAITING
 @CONNECTING
@@ -351,6 +355,7 @@ def ca(
     rotate: bool,
     ca_cert: Path | None,
     ca_key: Path | None,
+    cross_signed: Path | None,
     node_cert_expiry: float | None,
     waiting: Waiting,
 ) -> None:
@@ -358,13 +363,14 @@ def ca(
 
     A rotation ends when every node has a new certificate. It also replaces the join tokens.
     """
-    has_options = ca_cert or ca_key or node_cert_expiry is not None
+    has_options = ca_cert or ca_key or cross_signed or node_cert_expiry is not None
     if not rotate and (has_options or waiting.detach or waiting.timeout):
         raise click.UsageError("these options apply to a rotation, so they need --rotate")
     with connected(write=rotate) as cluster:
         if rotate:
-            cert, key = (path.read_bytes() if path else None for path in (ca_cert, ca_key))
-            rotation = cluster.rotate_ca(cert=cert, key=key)
+            files = ca_cert, ca_key, cross_signed
+            cert, key, signed = (path.read_bytes() if path else None for path in files)
+            rotation = cluster.rotate_ca(cert=cert, key=key, cross_signed=signed)
             if node_cert_expiry is not None:
                 cluster.update(node_cert_expiry=node_cert_expiry)
             if not waiting.detach:
@@ -381,9 +387,7 @@ def ca(
     "--ca-cert", type=PEM_FILE, help="The new root certificate (default: a generated one)."
 )
 @click.option("--ca-key", type=PEM_FILE, help="The key of --ca-cert.")
-@click.option(
-    "--cross-signed", type=PEM_FILE, help="--ca-cert as signed by the current external CA."
-)
+@CROSS_SIGNED
 @WAITING
 @CONNECTING
 def rotate_keys(
