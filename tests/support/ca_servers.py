@@ -64,14 +64,14 @@ class Vault:
 
     def replace_intermediate(self):
         csr = self.write("pki_int/intermediate/generate/internal", common_name="Issuing")["csr"]
-        pem = self.sign_ca(csr)
+        signed = self.write("pki/root/sign-intermediate", csr=csr, use_csr_values=True, ttl="8760h")
+        pem = signed["certificate"]
         imported = self.write("pki_int/intermediate/set-signed", certificate=f"{pem}\n{self.root}")
         self.write("pki_int/config/issuers", default=imported["imported_issuers"][0])
         return pem
 
-    def sign_ca(self, csr):
-        signed = self.write("pki/root/sign-intermediate", csr=csr, use_csr_values=True, ttl="8760h")
-        return signed["certificate"]
+    def cross_sign(self, pem):
+        return self.write("pki/root/sign-self-issued", certificate=pem.decode())["certificate"]
 
     def token_for(self, policy):
         self.write("sys/policies/acl/swarm", policy=policy)

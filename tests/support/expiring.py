@@ -1,15 +1,16 @@
 """Certificates that end soon, and a wall clock that tests move."""
 
 import time
-from datetime import UTC, datetime
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 
 from pyswarm._io.ioutil import clock
-from pyswarm.ca import RootCA, create_key, rotation
-from pyswarm.ca.root import ROOT_EXPIRY_S, _usage
+from pyswarm.ca import RootCA, rotation
+from pyswarm.ca.certificate import load_bundle
+from pyswarm.ca.keys import load_key
+from pyswarm.ca.root import ROOT_EXPIRY_S
+from support.pki import Authority
 
 DAY_S = 86_400.0
 
@@ -38,21 +39,10 @@ def with_key(root):
 
 def intermediate_ending_in(seconds, root):
     """Return a signer with an intermediate certificate that began a year ago."""
-    key_pem = create_key()
-    key, root_key = (serialization.load_pem_private_key(k, None) for k in (key_pem, root.key_pem))
-    pem = (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name.from_rfc4514_string("CN=Issuing CA"))
-        .issuer_name(x509.load_pem_x509_certificate(root.cert_pem).subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.fromtimestamp(time.time() - 365 * DAY_S, UTC))
-        .not_valid_after(datetime.fromtimestamp(time.time() + seconds, UTC))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(_usage(leaf=False), critical=True)
-        .sign(root_key, hashes.SHA256())
-        .public_bytes(serialization.Encoding.PEM)
-    )
+    parent = Authority(load_bundle(root.cert_pem)[0].subject, load_key(root.key_pem))
+    dates = {"begin": time.time() - 365 * DAY_S, "days": seconds / DAY_S}
+    issuing = parent.child(without=[x509.AuthorityKeyIdentifier], **dates)
+    pem, key_pem = issuing.pem, issuing.key_pem
     return RootCA.load(root.cert_pem, key_pem, signing_cert_pem=pem, intermediates_pem=pem)
 
 

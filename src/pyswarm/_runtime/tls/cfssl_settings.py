@@ -129,8 +129,10 @@ class Signers:
             try:
                 trial, _ = await probe(sign, root_pem, swarm_id, now)
             except ExternalCAFailed as error:
-                error.hint = error.hint or f"check its URL and profile; {OTHER_ROOT}"
-                raise
+                if ca.signing_ca_cert or self._credentials is None:
+                    raise
+                # This is `swarm update`, and the docker CLI shows no hints.
+                raise ExternalCAFailed(f"{error.message}; {OTHER_ROOT}") from error
             lifetime_s = max(lifetime_s, NodeCertificate.parse(trial).not_after - now)
         # A removed node is refused only for `node_cert_expiry`, so that must cover the lifetime.
         expiry = max(ca.node_cert_expiry, round(lifetime_s / HOUR_S) * HOUR_S)
