@@ -137,7 +137,14 @@ class GuardedFilter:
         self._errors.setdefault(("filter", self.name, type(error)), error)
 
     def _answer(self, node: NodeInfo, group: TaskGroup) -> bool:
-        answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
+        # A search for victims asks about a copy of the node without them. The cluster must show
+        # that copy too, or a task would preempt the very task that its filter requires.
+        actual = group.cluster._substitute(node)
+        try:
+            answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
+        finally:
+            if actual is not node:
+                group.cluster._substitute(actual)
         if answer is not True and answer is not False:
             _check_answer(answer, "True or False")
             if mistake := mistake_in_verdict(answer, node):

@@ -279,7 +279,9 @@ class Preemption:
                 trial.add(task)
         for _, task in self._taken.get(info.index, ()):
             trial.add(self.reservations[task.id])
-        if not state.has_room(trial, group):
+        if not state.has_room(trial, group) and not (
+            state.filters and self._spare_required(trial, group, lower)
+        ):
             return None
         candidates = [(self._victim(tasks[0]), tasks) for tasks in lower.values()]
         candidates.sort(key=lambda candidate: _sparing_order(candidate[0]))
@@ -296,6 +298,21 @@ class Preemption:
         loss = (len(stopped), *size_of(stopped))
         score = state.guarded_strategy.score(trial, group) if self._packs else (trial.active_tasks,)
         return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
+
+    def _spare_required(
+        self, trial: NodeInfo, group: TaskGroup, lower: dict[str, list[Task]]
+    ) -> bool:
+        """Move one candidate from ``lower`` back to ``trial`` if a custom filter accepts the node
+        only with it. Return whether there is such a candidate."""
+        for key, tasks in lower.items() if self._state.filters_read_tasks else ():
+            for task in tasks:
+                trial.add(task)
+            if self._state.has_room(trial, group):
+                del lower[key]
+                return True
+            for task in tasks:
+                trial.remove(task)
+        return False
 
     def _with_protection(self, victims: Iterable[Victim]) -> tuple[Victim, ...]:
         """Return the victims with the priorities that they have if they stop in this order."""

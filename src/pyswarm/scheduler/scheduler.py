@@ -186,6 +186,7 @@ class Scheduler(Contention):
             if self.filters and self.filters_read_tasks and (self.pending or self.preassigned):
                 # A filter may accept a waiting task now that it sees the new ones.
                 self._needs_another_pass |= any(one.placed for one in decisions[start:])
+                self._lowest_placed = None
             if not (self._has_freed_room or self._needs_another_pass):
                 self.ended_jobs.clear()
                 # Tentative placements and renewals free no room overall.

@@ -15,9 +15,7 @@ class ClusterView:
 
     __slots__ = ("_nodes", "_labels", "demand")
 
-    def __init__(
-        self, nodes: Mapping[str, NodeInfo], labels: Mapping[str, Mapping[str, str]]
-    ) -> None:
+    def __init__(self, nodes: dict[str, NodeInfo], labels: Mapping[str, Mapping[str, str]]) -> None:
         self._nodes = nodes
         self._labels = labels
         self.demand: Demand = Demand(nodes)
@@ -31,6 +29,13 @@ class ClusterView:
     def node(self, node_id: str) -> NodeInfo:
         """Return the node with this id, such as a task's ``node_id``. Raises ``KeyError``."""
         return self._nodes[node_id]
+
+    def _substitute(self, info: NodeInfo) -> NodeInfo:
+        """Show a copy of a node in its place, and return the version that was shown before."""
+        shown = self._nodes.get(info.id, info)
+        if shown is not info:
+            self._nodes[info.id] = info
+        return shown
 
     def tasks_of(self, service_name: str) -> list[Task]:
         """Return the tasks of a service that have a node and are not being stopped."""

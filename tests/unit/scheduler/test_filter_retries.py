@@ -248,3 +248,20 @@ def test_a_global_task_follows_a_placement_and_the_labels_of_another_service():
     assert not decide(scheduler, task_of(web, 3, node_id="n1", slot=0))[0].placed
     scheduler.upsert_service(db)
     assert decide(scheduler)[0].placed
+
+
+@pytest.mark.parametrize(("needed", "evicted"), [("db", []), ("api", ["t2"])])
+def test_a_task_preempts_what_was_just_placed_unless_its_filter_needs_that(needed, evicted):
+    def after_dependency(node, group):
+        return group.service_name != "web" or bool(group.cluster.tasks_of(needed))
+
+    fills_n0 = {"reserve_cpu": 1, "constraints": ["node.id==n0"]}
+    web, db = placement.service("web", priority=5, **fills_n0), placement.service("db", **fills_n0)
+    scheduler = scheduler_with(after_dependency, web, db)
+    tasks = task_of(web, 1), task_of(db, 2), task_of(placement.service("api"), 3)
+    assert [one.new.id for one in decide(scheduler, *tasks) if one.evicted] == evicted
+    scheduler.reschedule()
+    assert not any(one.evicted for one in decide(scheduler))
+    fleet = placement.fleet([placement.node("n0", cpus=1)], [web], filters=[after_dependency])
+    missing = fleet.settled().deploy(db, placement.service("api")).missing
+    assert missing == {"db" if evicted else "web": 1}
