@@ -24,7 +24,7 @@ from mutation.children import ChildDied, LimitExceeded, Limits, in_child
 from mutation.mutants import Mutant
 from mutation.patching import Patcher
 
-SLACK = Limits(cpu_s=4.0, idle_s=10.0)
+SLACK = Limits(cpu_s=2.0, idle_s=3.0)
 """What a test may use beyond :data:`SLOWDOWN_MAX` times its cost, for instance to fill caches."""
 SLOWDOWN_MAX = 3
 BASELINE_LIMITS = Limits(cpu_s=300.0, idle_s=300.0)

@@ -19,6 +19,7 @@ from typing import NamedTuple, NoReturn
 import psutil
 
 POLL_S = 0.1
+WAITING = (psutil.STATUS_SLEEPING, psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE)
 MEMORY_BYTES_MAX = 2 << 30  # several times the need of any quick test
 
 
@@ -72,12 +73,13 @@ def _serve(work: Callable[[], Iterator[object]], writer: Connection) -> NoReturn
 
 
 def _receive(reader: Connection, child: psutil.Process, limits: Limits) -> object:
-    cpu_before, idle_s = _cpu_seconds(child), 0.0
+    cpu_before, cpu_s, idle_s = _cpu_seconds(child), 0.0, 0.0
     while not reader.poll(POLL_S):
-        if child.status() in (psutil.STATUS_SLEEPING, psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE):
+        last_cpu_s, cpu_s = cpu_s, _cpu_seconds(child) - cpu_before
+        if child.status() in WAITING and cpu_s == last_cpu_s:  # the status omits other threads
             idle_s += POLL_S
         if (
-            _cpu_seconds(child) - cpu_before > limits.cpu_s
+            cpu_s > limits.cpu_s
             or idle_s > limits.idle_s
             or child.memory_info().rss > MEMORY_BYTES_MAX
         ):
