@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
+from pyswarm.model import TaskState
 from pyswarm.scheduler.explain import Rejected, together
+from support.scheduler_harness import SchedulerHarness
 
 
 def test_nodes_that_lack_the_same_are_named_together() -> None:
@@ -20,4 +24,46 @@ def test_nodes_that_lack_the_same_are_named_together() -> None:
         "node-2 is down",
         f"{needs}, node-3 has 'node-3'",
         "needs node.labels.disk==ssd, node-4 has none",
+    ]
+
+
+def test_a_task_waits_behind_only_earlier_tasks_whose_room_it_could_use():
+    swarm = SchedulerHarness(a=4, b=4)
+    swarm.job("batch", 1, on="ab")
+    swarm.add("first", 4)
+    swarm.add("second", 4)
+    swarm.add("small", 1)
+    swarm.add("picky", 1, constraints=["node.id==b"])
+    behind = [swarm.explain(f"{name}.1").behind for name in ("first", "second", "small", "picky")]
+    assert behind == [(), (), ("first", "second"), ("second",)]
+    assert "reserved" not in str(swarm.explain("first.1").rejections)
+
+
+def test_a_global_task_is_explained_by_its_own_node_alone():
+    swarm = SchedulerHarness(a=1, b=1)
+    for name in ("x", "y"):
+        swarm.add(name, 1)
+        swarm.write(f"{name}.1", state=TaskState.FAILED, desired_state=TaskState.READY)
+    swarm.service("agent", 1)
+    swarm.task("agent", slot=0, node_id="b")
+    found = swarm.explain("agent.1")
+    assert (found.behind, [one.node for one in found.rejections["resources"]]) == (("y",), ["b"])
+    assert "reserved for y" in found._repr_html_()
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"desired_state": TaskState.COMPLETE},
+        {"desired_state": TaskState.SHUTDOWN},
+        {"state": TaskState.FAILED},
+    ],
+)
+def test_the_explained_task_never_counts_in_its_own_ranking(fields):
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", on="ab")
+    swarm.write("web.2", **fields)
+    assert [(one.node, one.tasks, one.place) for one in swarm.explain("web.2").ranking] == [
+        ("b", 0, 1),
+        ("a", 1, 2),
     ]

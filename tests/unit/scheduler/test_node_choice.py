@@ -5,6 +5,7 @@ import pytest
 from pyswarm import InvalidArgument, plan
 from pyswarm.model import Network, NetworkSpec, TaskState, replace
 from pyswarm.model.objects import NetworkAttachment
+from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import Scheduler, pending_task
 from pyswarm.scheduler.failures import failures_to_record
 from pyswarm.testing.placement import node, service
@@ -242,3 +243,66 @@ def test_a_removed_service_loses_its_policies():
 def test_an_argument_of_the_wrong_type_is_rejected(method):
     with pytest.raises(InvalidArgument):
         getattr(Scheduler(), method)(None)
+
+
+@pytest.mark.parametrize(
+    ("keys", "origin", "expected"),
+    [
+        ({"graceful": True}, TaskOrigin.RESTARTED, "a"),
+        ({"graceful": True}, TaskOrigin.CREATED, "-"),
+        ({}, TaskOrigin.RESTARTED, "-"),
+    ],
+)
+def test_only_the_restart_of_a_global_task_enters_a_gracefully_drained_node(keys, origin, expected):
+    swarm = SchedulerHarness(a={"availability": "drain"} | keys)
+    swarm.service("web")
+    for fields in ({"slot": 0}, {"slot": 0, "job_iteration": 0}, {"slot": 1}):
+        swarm.task("web", node_id="a", origin=origin, **fields)
+    assert swarm.where("web") == f"{expected}--"
+
+
+def test_a_task_that_is_wanted_again_counts_again():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", max_replicas_per_node=1, constraints=["node.id==a"])
+    swarm.stop("web.1")
+    assert swarm.scheduler.cluster.tasks_of("web") == []
+    swarm.write("web.1", desired_state=TaskState.COMPLETE)
+    swarm.task("web")
+    swarm.add("other")
+    assert (swarm.where("web"), swarm.where("other")) == ("a-", "b")
+    assert swarm.scheduler.cluster.tasks_of("web") == [swarm.tasks["web.1"]]
+
+
+def test_a_removed_policy_no_longer_applies():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1, 2, gang=True)
+    swarm.service("web", 1, 2)
+    assert swarm.where("web") == "a-"
+
+
+@pytest.mark.parametrize("version", [None, 7])
+def test_an_assignment_carries_its_time_and_version(version):
+    scheduler = Scheduler()
+    scheduler.upsert_node(node("a"))
+    scheduler.upsert_task(pending_task(service("web")))
+    ((old, new),) = scheduler.schedule(5, version=version)
+    assert (new.status_at, new.version, new.updated_at) == ((5, 7, 5) if version else (5, 0, 0))
+    assert new.message != old.message
+
+
+@pytest.mark.parametrize("fields", [{}, {"slot": 0, "node_id": "a"}], ids=["replicated", "global"])
+@pytest.mark.parametrize("change", ["outside data", "service labels"])
+def test_a_custom_filter_is_asked_again_on_request_or_for_new_labels(fields, change):
+    is_open = []
+    swarm = SchedulerHarness(
+        filters=[lambda node, group: bool(is_open or group.service_labels)], a=1
+    )
+    swarm.service("web")
+    swarm.task("web", **fields)
+    with swarm.batch():
+        if change == "outside data":
+            is_open.append(True)
+            swarm.scheduler.reschedule()
+        else:
+            swarm.service("web", labels={"open": "yes"})
+    assert swarm.where("web") == "a"

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
+
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler import BinPack, Scheduler, parse_plan
 from pyswarm.scheduler.rebalance import Move, rebalance
+from support.scheduler_harness import SchedulerHarness
 
 
 def moves(
@@ -100,3 +103,23 @@ def test_rebalance_follows_the_chosen_strategy() -> None:
     services = named("web", reserve_cpu=1)
     (move,) = moves(nodes, services, {"web": ["a", "a", "b"]}, Scheduler(strategy=BinPack()))
     assert (move.node, move.target) == ("b", "a") and "binpack" in move.reason
+
+
+@pytest.mark.parametrize(
+    ("first", "keys", "cause"),
+    [
+        ({}, {}, "tasks of the service"),
+        ({}, {"preferences": ["spread=node.labels.zone"]}, "b has 0"),
+        ({}, {"affinities": {"node.id==b": 1}}, "affinity"),
+        ({"availability": "pause"}, {}, ""),
+        ({"taints": ["gpu"]}, {}, ""),
+        ({}, {"cpus": 1, "priority": 1}, ""),
+    ],
+)
+def test_a_move_needs_a_better_node_and_never_preempts(first, keys, cause) -> None:
+    swarm = SchedulerHarness(a=first, b=1)
+    swarm.add("other", 1, on="b", constraints=["node.id==b"])
+    swarm.add("web", on="aa", **keys)
+    reasons = " ".join(move.reason for move in rebalance(swarm.scheduler, swarm.tasks.values(), 0))
+    assert cause in reasons and bool(reasons) == bool(cause)
+    assert swarm.scheduler.tasks["other.1"] == swarm.tasks["other.1"]

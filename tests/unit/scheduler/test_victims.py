@@ -2,7 +2,10 @@
 
 import pytest
 
+from pyswarm.model import TaskState, replace
 from pyswarm.model.states import TaskOrigin
+from pyswarm.scheduler import Scheduler, pending_task
+from pyswarm.testing.placement import node, service
 from support.scheduler_harness import SchedulerHarness
 
 
@@ -174,3 +177,51 @@ def test_a_preempted_gang_loses_its_kept_room_too():
     swarm.update("web.1")
     swarm.add("urgent", 1, priority=1, constraints=["node.id==a"])
     assert (swarm.where("gang"), swarm.where("web")) == ("-", "[c]")
+
+
+@pytest.mark.parametrize("may_evict", [True, False])
+def test_neither_a_global_job_nor_a_scheduler_that_may_not_evict_has_victims(may_evict):
+    scheduler = Scheduler()
+    scheduler.may_evict = may_evict
+    scheduler.upsert_node(node("a", cpus=2))
+    low = service("low", mode="global-job" if may_evict else "replicated-job", reserve_cpu=1)
+    scheduler.upsert_service(low)
+    for slot, desired in [(1, TaskState.COMPLETE), (2, TaskState.SHUTDOWN)]:
+        scheduler.upsert_task(
+            replace(
+                pending_task(low, slot),
+                node_id="a",
+                state=TaskState.RUNNING,
+                desired_state=desired,
+                job_iteration=0,
+            )
+        )
+    scheduler.upsert_task(pending_task(service("urgent", reserve_cpu=2, priority=1)))
+    assert [one.evicted for one in Scheduler.load(scheduler.dump()).schedule(0)] == [False]
+
+
+def test_a_task_that_takes_no_traffic_is_not_protected():
+    swarm = SchedulerHarness(a=2)
+    swarm.add("db", 1, on="aa", max_unavailable=0)
+    swarm.write("db.1", state=TaskState.STARTING)
+    swarm.service("urgent", 1, priority=1)
+    swarm.task("urgent", replaces="old")
+    assert swarm.evicted == ["db.1"]
+
+
+def test_each_service_has_its_own_budget():
+    swarm = SchedulerHarness(a=2, b=1)
+    swarm.add("x", 1, on="ab", max_unavailable=1)
+    swarm.add("y", 1, on="ba", max_unavailable=1)
+    swarm.service("urgent", 2, priority=1)
+    swarm.task("urgent", replaces="old")
+    assert swarm.evicted == ["x.1", "y.2"]
+
+
+def test_a_reservation_passes_on_when_its_owner_loses_priority():
+    swarm = SchedulerHarness(a=1)
+    swarm.job("batch", 1, priority=9)
+    swarm.add("first", 1)
+    swarm.add("second", 1)
+    swarm.service("first", 1, priority=-1)
+    assert (swarm.where("first"), swarm.where("second")) == ("-", "(a)")

@@ -109,7 +109,7 @@ class Model:
         self.log: dict[int, Entry] = {}
 
     def apply(self, item: Batch) -> None:
-        if item.snapshot is not None:
+        if item.snapshot not in (None, self.snapshot):
             held = self.log.get(item.snapshot.index)
             keeps = held is not None and held.term == item.snapshot.term
             self.log = {i: e for i, e in self.log.items() if keeps and i > item.snapshot.index}

@@ -94,3 +94,30 @@ def test_a_slow_inline_write_hands_the_next_to_the_thread(
         disk.estimate.expected = 0.0
     waited = pause
     assert disk.write_here(groups, "b", Answers()) == stays_inline
+
+
+def test_a_stuck_write_is_visible_and_can_be_abandoned(disk):
+    assert disk.pending_write is None
+    with blocked(disk):
+        thread = disk._thread
+        assert disk.pending_write == 0 and not disk.is_closed
+        disk.abandon()
+        assert disk.is_closed
+    thread.join(60)
+    assert not thread.is_alive() and disk.pending_write is None
+
+
+def test_quick_writes_on_the_thread_are_measured_and_enable_inline_writes(disk, monkeypatch):
+    monkeypatch.setattr(writer, "perf_counter", lambda: 0.0)
+    for _ in range(9):
+        disk.submit(Recorder(), "a")  # each writer has a group of its own
+    disk.close()
+    assert disk.is_closed and disk.estimate.is_quick(0.0) and sum(disk.times.buckets) == 9
+
+
+def test_the_wait_for_a_core_is_read_from_the_kernel(tmp_path, monkeypatch):
+    (tmp_path / "schedstat").write_text("1 2000000000 3")
+    monkeypatch.setattr(writer, "SCHEDSTAT", tmp_path / "schedstat")
+    waits = writer.RunQueueWait()
+    assert waits.seconds() == 2
+    waits.close()

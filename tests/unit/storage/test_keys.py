@@ -15,7 +15,7 @@ from pyswarm.storage import (
     StorageLocked,
     WrongUnlockKey,
 )
-from pyswarm.storage.files import SystemFiles
+from pyswarm.storage.files import SystemFiles, encode_small_file
 
 FILES = SystemFiles()
 ONE, TWO = UnlockKey(b"1" * 32), UnlockKey(b"2" * 32)
@@ -128,3 +128,29 @@ def test_missing_damaged_or_newer_key_file_is_rejected(tmp_path) -> None:
 def test_no_key_in_a_repr(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE)
     assert repr(made) == "<KeyRing [1] locked>"
+
+
+KEY = UnlockKey(b"u" * 32)
+
+
+@pytest.mark.parametrize(
+    ("stored", "offered", "expected"),
+    [
+        ((KEY, 5), (KEY, 5), (KEY, 5)),
+        ((KEY, 5), (KEY, 0), (KEY, 5)),
+        ((KEY, 0), (None, 0), (None, 0)),
+        ((None, 5), (None, 0), (None, 0)),
+    ],
+)
+def test_only_a_demotion_resets_the_wrapping_and_its_version(tmp_path, stored, offered, expected):
+    ring = KeyRing.create(tmp_path / "keys", SystemFiles(), kek=stored[0], kek_version=stored[1])
+    assert not ring.rewrap(*offered)
+    found = KeyRing.load(tmp_path / "keys", SystemFiles(), kek=KEY)
+    assert (found.kek, found.kek_version) == expected
+
+
+@pytest.mark.parametrize("format", [1, 99])
+def test_a_file_of_another_kind_is_not_read_as_a_key_ring(tmp_path, format) -> None:
+    (tmp_path / "keys").write_bytes(encode_small_file(b"PYSWMMAN", format, (0, 0, b"", b"\x90")))
+    with pytest.raises(DamagedRecords):
+        KeyRing.load(tmp_path / "keys", SystemFiles())

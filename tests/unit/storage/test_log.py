@@ -233,3 +233,21 @@ def test_a_segment_is_kept_while_one_entry_of_it_is_needed(tmp_path, sealed) -> 
         assert log.recovered.snapshot == snapshot(index)
         assert [e.index for e in log.recovered.entries] == list(range(index + 1, 13))
     log.close()
+
+
+def test_entries_before_the_oldest_segment_can_be_replaced(tmp_path) -> None:
+    log = Log(tmp_path)
+    log.put(batch(*entries(1, 5)))
+    log.storage.roll()
+    log.put(batch(*entries(3, 7, 2)), batch(snap=snapshot(5, 2)))
+    log.close()
+    assert Log(tmp_path).recovered.entries == entries(6, 7, 2)
+
+
+def test_the_snapshot_is_known_after_the_segment_with_its_record_is_gone(tmp_path) -> None:
+    log = Log(tmp_path)
+    assert log.storage.write([batch(snap=snapshot(5))]) is None
+    log.storage.roll()
+    log.storage.tidy()
+    log.close()
+    assert Log(tmp_path).recovered.snapshot == snapshot(5)

@@ -28,6 +28,8 @@ from pyswarm.storage import (
     OtherNode,
     WrongDataKey,
 )
+from pyswarm.storage.files import encode_small_file
+from pyswarm.storage.wal import MANIFEST_MAGIC
 
 
 @pytest.fixture(params=[True, False], ids=["sealed", "unsealed"])
@@ -334,3 +336,11 @@ def test_trimming_frees_the_space_of_a_crashed_run_without_a_write(tmp_path) -> 
     log.storage.trim()
     log.close()
     assert path.stat().st_size == ends[2] + TRAILER_BYTES
+
+
+def test_the_manifest_of_another_node_is_rejected(tmp_path) -> None:
+    forge(tmp_path, [state(), FIRST])
+    (tmp_path / "raft/manifest").write_bytes(
+        encode_small_file(MANIFEST_MAGIC, 1, ("swarm1", "other", 1, 0))
+    )
+    stops(tmp_path, OtherNode, sealed=False)

@@ -108,3 +108,13 @@ def test_a_manifest_that_cannot_be_renamed_is_removed_last(tmp_path):
     directory.drop_log(answers)
     directory.close()
     assert isinstance(answers.errors[0], WriteFailed) and directory.has_log()
+
+
+def test_the_marker_of_a_dropped_log_is_durable_first_and_is_removed_last(tmp_path):
+    manager(tmp_path, files := CrashFiles()).close()
+    directory = opened(tmp_path, files)
+    files.log.clear()
+    directory.drop_log()
+    directory.close()
+    assert files.log[:2] == ["rename dropped", "sync directory"]
+    assert files.log[-2:] == ["sync directory", "unlink dropped"]

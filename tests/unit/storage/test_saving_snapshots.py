@@ -111,3 +111,14 @@ def test_another_file_in_place_of_the_snapshot_is_rejected(tmp_path, options, in
     own.write_bytes(other.read_bytes() + tail)
     with pytest.raises(error):
         Log(tmp_path / "own", sealed=False)
+
+
+def test_the_log_needs_the_data_key_of_its_current_snapshot(tmp_path):
+    log = Log(tmp_path)
+    log.put(batch(snap=snapshot(2)))
+    log.ring.add_key()
+    log.storage.roll()
+    for index, keys in [(2, {1, 2}), (3, {2})]:
+        log.put(batch(snap=snapshot(index)))
+        assert log.storage.data_keys_in_use() == keys
+    log.close()

@@ -2,12 +2,29 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
-from storage_helpers import Answers
+from storage_helpers import Answers, blocked
 
 from pyswarm._base.env import Rng
+from pyswarm.raft.records import (
+    HEADER_BYTES,
+    JOURNAL,
+    FileHeader,
+    RecordCodec,
+    RecordType,
+    decode_header,
+)
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage import DamagedRecords, DiskThread, KeyRing, StateFile, statefile as module
+from pyswarm.storage import (
+    DamagedRecords,
+    DiskThread,
+    KeyRing,
+    StateFile,
+    WrongDataKey,
+    statefile as module,
+)
 from pyswarm.storage.files import SystemFiles
 from pyswarm.storage.memory import MemoryState
 
@@ -136,3 +153,47 @@ def test_each_file_gets_a_fresh_salt(tmp_path) -> None:
     assert len(first) == len(second)
     same = sum(a == b for a, b in zip(first[280:], second[280:], strict=True))
     assert same < len(first[280:]) // 8
+
+
+@pytest.mark.parametrize(("name", "is_first"), [("node", True), ("task/1", False)])
+@pytest.mark.parametrize("method", ["save", "delete"])
+def test_only_a_fact_about_the_node_comes_before_later_writes(tmp_path, method, name, is_first):
+    state, answers = opened(tmp_path, sealed=False), []
+    log = SimpleNamespace(write=lambda items: None)
+    with blocked(state.disk):
+        state.disk.submit(log, "earlier")
+        getattr(state, method)(name, *[b""] * (method == "save"), lambda _: answers.append(name))
+        state.disk.submit(log, "later", lambda _: answers.append("later"))
+    state.disk.close()
+    state.close_blocking()
+    assert (answers[0] == name) == is_first and state.names("a") == []
+
+
+@pytest.mark.parametrize("records", [[], [(RecordType.ENTRIES, b"\x90")]])
+def test_a_journal_without_its_values_is_not_taken_for_an_empty_one(tmp_path, records) -> None:
+    header = FileHeader(JOURNAL, 1, 0, b"", b"")
+    group = RecordCodec(header, None).encode_group(records, HEADER_BYTES, 1) if records else b""
+    (tmp_path / "state").write_bytes(header.encode() + group)
+    with pytest.raises(DamagedRecords):
+        opened(tmp_path, sealed=False)
+
+
+def test_a_rewrite_splits_the_values_into_records_of_limited_size(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(module, "REWRITE_RECORD_BYTES", 150)
+    state = opened(tmp_path, sealed=False)
+    assert state.write([dict.fromkeys("abcde", bytes(100))]) is None
+    state.close_blocking()
+    data = (tmp_path / "state").read_bytes()
+    assert len(RecordCodec(decode_header(data, JOURNAL, ""), None).scan(data, "").records) == 3
+
+
+def test_a_journal_names_the_data_key_that_it_needs(tmp_path) -> None:
+    state = opened(tmp_path)
+    assert state.key_id == 0
+    state.write([{"a": b"1"}])
+    state.close_blocking()
+    assert opened(tmp_path).key_id == 1
+    state.ring.add_key()
+    state.ring.forget(())
+    with pytest.raises(WrongDataKey):
+        opened(tmp_path)

@@ -72,3 +72,15 @@ def test_non_numeric_rule_result_is_rejected(answer: Any) -> None:
 def test_invalid_limits_are_rejected(low: Any, high: Any) -> None:
     with pytest.raises(InvalidArgument):
         ScalingLimits(low, high, 60.0)
+
+
+@pytest.mark.parametrize("target", [0, 70, "0.7"])
+def test_the_target_must_be_a_fraction(target) -> None:
+    with pytest.raises(InvalidArgument):
+        by_cpu(target)
+
+
+def test_a_service_without_measurements_is_only_brought_within_its_limits() -> None:
+    load = load_of(Service("web", service_spec("web", image="app")), {}, {}, 1)
+    assert (load.cpu, load.cpu_share, load.memory, by_cpu(1)(load)) == (None,) * 4
+    assert ScalingLimits(0, 0, 0).choose(load, None, 0)[0] == 0

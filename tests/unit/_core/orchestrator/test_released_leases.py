@@ -4,8 +4,8 @@ import pytest
 
 from pyswarm import service_spec
 from pyswarm._core.orchestrator.allocate import Allocator
-from pyswarm._core.orchestrator.leases import Leases
-from pyswarm.errors import AddressesExhausted, NotFound, PortInUse
+from pyswarm._core.orchestrator.leases import VXLAN_OPTION, Leases
+from pyswarm.errors import AddressesExhausted, InvalidArgument, NotFound, PortInUse
 from pyswarm.model import IPAMConfig, Network, NetworkSpec, TaskState, replace
 from pyswarm.model.specs import IPAMOptions
 from support.reconciler_harness import WHY, ReconcilerHarness
@@ -145,3 +145,44 @@ def test_a_service_has_one_address_on_each_of_its_current_networks():
     assert used(swarm) == {"net-a": 1, "net-b": 1}
     swarm.update(web, spec(networks=["net-b", "net-b"]))
     assert used(swarm) == {"net-a": 0, "net-b": 2}
+
+
+def test_a_vxlan_id_stays_leased_while_any_network_has_it():
+    swarm = ReconcilerHarness(0, ingress=False)
+    options = {VXLAN_OPTION: "4096"}
+
+    def create(tx, name):
+        spec = NetworkSpec(name, driver_options=options)
+        tx.create(
+            Network(name, spec, ipam=(IPAMConfig(f"172.20.{name}.0/24"),), driver_state=options),
+            WHY,
+        )
+
+    swarm.turn(lambda tx: [create(tx, name) for name in "12"])
+    leases = Leases.rebuild(swarm.store)
+    for added, removed, expected in [
+        ("3", "12", "4097"),
+        ("", "1", "4097"),
+        ("", "12", "4096"),
+    ] * 2:
+        tx = swarm.store.begin(swarm.store.version + 1, swarm.now)  # each of these is dropped
+        for name in added:
+            create(tx, name)
+        for name in removed:
+            tx.delete("network", name, WHY)
+        assert (
+            leases.allocate(tx, Network("new", NetworkSpec("new"))).driver_state[VXLAN_OPTION]
+            == expected
+        )
+    with pytest.raises(InvalidArgument):
+        swarm.network("bad", driver_options={VXLAN_OPTION: "x"})
+
+
+def test_the_address_that_was_kept_for_a_removed_node_goes_to_a_task():
+    swarm = ReconcilerHarness(0, ingress=False)
+    swarm.node("n1", engine={"pyswarm.overlay": "kernel"})
+    swarm.network("net", ipam=subnets("172.20.0.0/29"))
+    web = swarm.create(spec(networks=["net-net"], replicas=4, reserve_cpu=1))
+    assert len(swarm.live(web, TaskState.NEW)) == 1
+    swarm.forget_node("n1")
+    assert not swarm.live(web, TaskState.NEW)
