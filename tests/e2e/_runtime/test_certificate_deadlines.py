@@ -127,3 +127,16 @@ async def test_a_stuck_rotation_names_the_node_that_it_waits_for(monkeypatch, ca
         await until_reported(cluster, caplog, "rotation-stuck", "warning", "waits for w;")
         await (await cluster.nodes.get("w")).remove(force=True)
         await until(partial(is_quiet, cluster))
+
+
+@pytest.mark.long
+async def test_a_manager_that_cannot_sign_renews_through_another():
+    root = root_ending_in(1000 * DAY_S)
+    network = TlsNetwork(external_ca=partial(signed_by, root))
+    async with (
+        Cluster.init(**options("a"), network=network) as cluster,
+        Cluster.join(cluster.addr, await cluster.join_token("manager"), **options("b")) as other,
+    ):
+        await other.wait_ready(timeout=WAIT_S)
+        rotation = await cluster.rotate_ca(cert=root.cert_pem)
+        assert (await rotation.wait(timeout=WAIT_S)).renewed == 2

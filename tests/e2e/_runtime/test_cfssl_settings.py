@@ -7,28 +7,42 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import attrs
 import pytest
+from cryptography import x509
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, TlsNetwork
 from pyswarm._api.sdk.swarm import replace_settings
 from pyswarm._core.node import settings
+from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm.ca import RootCA
+from pyswarm.ca.keys import load_key
 from pyswarm.errors import ExternalCAFailed
 from pyswarm.model import CAConfig, ExternalCA, Identity, Role, SwarmSpec
 from pyswarm.model.requests import UpdateSwarm
+from support import pki
 from support.expiring import DAY_S, with_key
-from support.swarms import executor, until
+from support.swarms import WAIT_S, executor, until
 
 ROOT = RootCA.create(time.time())
+
+
+def sign(body):
+    if body.get("profile") == "CA":  # like CFSSL, this does not keep the bytes of the name
+        public = x509.load_pem_x509_csr(body["certificate_request"].encode()).public_key()
+        issuer = pki.Authority(pki.name("CN=swarm-ca"), load_key(ROOT.key_pem))
+        extensions = [pki.path_length(None), pki.usages("key_cert_sign")]
+        without = [x509.AuthorityKeyIdentifier, x509.SubjectKeyIdentifier]
+        return issuer.issue(pki.name("CN=renamed"), public, extensions, without=without)
+    (names,) = body["subject"]["names"]
+    role = Role[names["OU"].removeprefix("swarm-").upper()]
+    identity = Identity(body["subject"]["CN"], role, names["O"])
+    return ROOT.sign(body["certificate_request"], identity, time.time(), 365 * DAY_S)
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.requests.append(body)
-        (names,) = body["subject"]["names"]
-        role = Role[names["OU"].removeprefix("swarm-").upper()]
-        identity = Identity(body["subject"]["CN"], role, names["O"])
-        pem = ROOT.sign(body["certificate_request"], identity, time.time(), 365 * DAY_S)
+        pem = ROOT.cert_pem if self.path == "/info" else sign(body)
         answer = json.dumps({"success": True, "result": {"certificate": pem.decode()}})
         wrong = {"/refuses": '{"errors": [{"message": "bad policy"}]}', "/page": "<html>"}
         self.send_response(200)
@@ -84,7 +98,7 @@ async def test_an_unusable_server_changes_nothing(cfssl):
             (ExternalCA(url, ca_cert=ROOT.cert_pem), InvalidArgument, "not for the swarm's root"),
             (ExternalCA(f"{cfssl.url}/refuses"), ExternalCAFailed, "bad policy"),
             (ExternalCA(f"{cfssl.url}/page"), ExternalCAFailed, "200 and no certificate"),
-            (cfssl.setting, ExternalCAFailed, "not signed by this swarm's root"),
+            (cfssl.setting, ExternalCAFailed, "not signed by this swarm's root.*--rotate"),
         ]:
             with pytest.raises(error, match=reason) as refused:
                 await change(cluster, server)
@@ -114,3 +128,27 @@ async def test_a_server_that_an_earlier_release_stored_is_used_only_on_request(c
         await until(lambda: "external-ca.unused" in caplog.text)
         await change(cluster, cfssl.setting, signing_ca_cert=ROOT.cert_pem)
         assert await is_asked_for_a_join(cfssl, cluster)
+
+
+async def test_a_new_swarm_gets_its_root_from_the_server(cfssl):
+    wanted = CAConfig(node_cert_expiry=400 * DAY_S, external_cas=(cfssl.setting,))
+    ca, root = await Signers().first_root(wanted)
+    assert (root.cert_pem, root.key_pem) == (ROOT.cert_pem, None)
+    assert (ca.external_cas[0].ca_cert, ca.node_cert_expiry) == (ROOT.cert_pem, 400 * DAY_S)
+    with pytest.raises(InvalidArgument, match="has a signing function"):
+        await Signers(repr).first_root(wanted)
+    own = CAConfig(signing_ca_cert=ROOT.cert_pem, signing_ca_key=ROOT.key_pem)
+    assert await Signers(repr).first_root(own) == (CAConfig(), ROOT)
+
+
+async def test_the_server_cross_signs_the_way_back_and_is_then_forgotten(cfssl):
+    async with founded(**with_key(ROOT)) as cluster:
+        spare = ExternalCA(f"{cfssl.url}/spare")
+        first, _ = (await change(cluster, cfssl.setting, spare)).spec.ca.external_cas
+        assert (await change(cluster, first)).spec.ca.external_cas == (first,)
+        own = RootCA.create(time.time())
+        with pytest.raises(InvalidArgument, match="rotate to a generated root first"):
+            await cluster.rotate_ca(cert=own.cert_pem, key=own.key_pem)
+        await (await cluster.rotate_ca()).wait(timeout=WAIT_S)
+        swarm = await cluster.swarm()
+        assert swarm.root_ca.cert != ROOT.cert_pem and not swarm.spec.ca.external_cas

@@ -10,6 +10,7 @@ import pytest
 import pyswarm.ca
 from pyswarm._base.env import Rng
 from pyswarm.ca import Renewal, check_expiry, renewal_time, retry_delay
+from pyswarm.ca.renewal import longest_pause
 from pyswarm.errors import InvalidArgument
 
 DAYS_90 = 90 * 86_400.0
@@ -87,3 +88,10 @@ def test_an_earlier_pause_does_not_delay_a_forced_renewal() -> None:
     assert not renewal.is_due(now + 5, forced=False)
     assert not renewal.is_due(now + 4, forced=True)
     assert renewal.is_due(now + 5, forced=True)
+
+
+def test_a_pause_begins_at_once_and_lasts_at_most_an_hour() -> None:
+    renewal = Renewal(Rng(1))
+    renewal.failed(0.0, forced=False)
+    assert not renewal.is_due(0.0, forced=False)
+    assert longest_pause(DAYS_90) == 3600

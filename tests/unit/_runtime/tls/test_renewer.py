@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm._runtime.tls.keyfiles import CertificateRecord
 from pyswarm._runtime.tls.renewer import Renewer
@@ -34,7 +35,7 @@ class Member(Peer):
         self.store.put(self.door.credentials)
         managers = (ManagerAddress(signer.node_id, signer.door.addr),)
         self.agent = SimpleNamespace(
-            trust=Trust(), description=NodeDescription(tls=self.door.credentials.tls)
+            node=None, trust=Trust(), description=NodeDescription(tls=self.door.credentials.tls)
         )
         self.machine = SimpleNamespace(
             node_id=node_id, manager=None, managers=managers, agent=self.agent
@@ -44,6 +45,7 @@ class Member(Peer):
             machine=self.machine, message_handlers=self.message_handlers, clock=SystemClock()
         )
         node.disk = SimpleNamespace(certificates=self.store)
+        node.certificate_check = CertificateCheck(node.clock, lambda *_: None)
         none: Any = None  # a node outside Raft signs nothing
         self.renewer = Renewer(node, self.door, none)
 
