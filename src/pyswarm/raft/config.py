@@ -94,7 +94,7 @@ class RaftConfig:
     def lease_ticks(self) -> int:
         """The duration of a leader's lease: the shortest time after which a majority could elect
         another leader, minus an eighth for clock drift and one tick for rounding."""
-        return max(0, self.election_timeout_ticks - self.election_timeout_ticks // 8 - 2)
+        return self.election_timeout_ticks - self.election_timeout_ticks // 8 - 2
 
 
 def invalid_command_error(data: object) -> InvalidArgument:

@@ -103,7 +103,7 @@ class Configuration:
         """Return True if a majority of the voters other than ``id`` is ``reachable``."""
         rest = [voter for voter in self.voters if voter != id]
         present = frozenset(reachable)
-        return bool(rest) and sum(voter in present for voter in rest) > len(rest) // 2
+        return sum(voter in present for voter in rest) > len(rest) // 2
 
 
 @attrs.frozen

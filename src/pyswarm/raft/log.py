@@ -292,8 +292,7 @@ class RaftLog:
 
     def note_uncommitted(self) -> None:
         """Recompute the size of the commands after ``commit_index``."""
-        committed = self.commit_index - self.base_index
-        self.uncommitted_bytes = self.sums[-1] - self.sums[committed if committed > 0 else 0]
+        self.uncommitted_bytes = self.sums[-1] - self.sums[self.commit_index - self.base_index]
 
     def take_entries(self) -> tuple[Entry, ...]:
         """Return the entries not yet handed out to be written, and count them as handed out."""

@@ -111,8 +111,13 @@ def test_a_snapshot_counts_as_synced_only_once_it_is_written():
     assert member.stable_index == 1 and not ready.messages and ready.must_sync
     member.advance(ready)
     assert member.stable_index == 9 and member.status().uncommitted_bytes == 0
-    member.receive(append(9, 5, "55555555"))
-    assert member.so_far("entries") == list(entries("55555555", 10))
+
+
+def test_entries_that_follow_a_snapshot_are_written_although_the_old_log_was_longer():
+    member = follower("13333")
+    member.step(chunk(index=3))
+    member.step(append(3, 5, "55"))
+    assert member.ready().entries == entries("55", 4)
 
 
 def test_a_configuration_lasts_as_long_as_its_entry_and_is_committed_with_it():

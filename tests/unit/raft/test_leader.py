@@ -279,6 +279,11 @@ def test_a_stalled_snapshot_resumes_after_a_timeout_and_speeds_up_gradually(firs
     assert chunks(member.receive(wants(first + 1))) == [first + 1, first + 2]
 
 
+def test_a_hint_before_the_compacted_log_starts_the_snapshot_without_further_probes():
+    member = leader("11111", acks=[3], compacted=3)
+    assert chunks(member.receive(reject(5, 1))) == [0]
+
+
 def test_a_follower_that_falls_behind_a_compaction_gets_the_snapshot_once():
     member = leader(max_inflight_appends=1)
     member.write(3)
@@ -307,7 +312,7 @@ def test_leadership_goes_only_to_a_voter_that_has_answered_recently():
     with pytest.raises(FailedPrecondition):
         member.transfer_leadership()
     member.receive(ack(2))
-    member.wait(TIMEOUT + 1, alive(3))
+    member.wait(TIMEOUT + 1, alive(3), alive(4))
     member.transfer_leadership()
     assert member.transferee == 3
 

@@ -104,6 +104,23 @@ def test_the_answer_to_one_forwarded_read_does_not_prove_a_later_one():
     assert answered(member) == ["first"]
 
 
+@pytest.mark.parametrize(("next_leader", "aborted"), [(2, []), (3, ["read"])])
+def test_a_forwarded_read_is_aborted_only_if_another_member_takes_over(next_leader, aborted):
+    member = follower()
+    member.receive(by(2, Heartbeat, 0))
+    read(member)
+    member.receive(by(next_leader, Heartbeat, 0, term=TERM + 1))
+    assert member.so_far("aborted_reads") == aborted
+
+
+def test_a_forwarded_read_does_not_let_the_driver_sleep_through_an_election():
+    member = follower()
+    member.receive(by(2, Heartbeat, 0))
+    read(member)
+    member.suspect_leader()
+    assert member.quiet_ticks() == 0
+
+
 def test_a_new_term_aborts_only_the_reads_whose_index_is_not_committed():
     member = follower(commit=1)
     member.receive(by(2, Heartbeat, 1))
@@ -141,5 +158,5 @@ def test_neither_a_lease_nor_a_transfer_carries_over_to_the_next_term():
     member.step_down()
     member.win_election()
     assert member.transferee is None and not has_lease(member)
-    member.receive(answer(2, member.so_far("messages")[-1].round, TERM + 1))
+    member.receive(answer(2, 1, TERM + 1))
     assert has_lease(member)
