@@ -319,6 +319,13 @@ async def test_a_release_is_not_repeated_after_its_cluster_has_stopped(link, end
         assert len(link.sent[ReleaseLock]) == 1
 
 
+def test_a_block_that_outlives_its_cluster_reports_the_loss():
+    with blocking.Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
+        lease = swarm.leader().lock("door").start()
+    with pytest.raises(LeaseLost, match="cluster has stopped"):
+        lease.release()
+
+
 # -- acquiring
 
 
@@ -545,6 +552,23 @@ async def test_a_lagging_manager_catches_up_before_it_judges_a_lease():
             await lagging.locks._wait_outranked("door", 2)
 
 
+async def test_a_manager_without_a_leader_reports_problems_and_keeps_a_controllers_rank():
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+        follower = next(one for one in swarm.managers if not one.is_leader)
+        swarm.network.isolate(follower.addr)
+        assert await follower.locks._problems() == []
+        swarm.network.heal()
+        starting = await swarm.restart(await swarm.crash(follower), wait=False)
+        assert (await starting.locks._acquire("a", "door", 10, 1, True, rank=3)).rank == 3
+
+
+async def test_a_lock_within_a_controller_keeps_the_owner_of_new_objects(link):
+    async with link.cluster() as cluster, cluster.lock("controller") as lease:
+        controlled = lease._cluster_for("parent")
+        async with controlled.lock("door") as inner:
+            assert inner.cluster._backend.scope.owner == "parent"
+
+
 @pytest.mark.parametrize("ttl", [2, 20])
 async def test_the_holders_of_partitions_renew_together_four_times_per_ttl(link, ttl):
     async def work(partition, lease):
@@ -574,7 +598,7 @@ async def test_a_node_briefly_collects_the_renewals_of_partitions(link, ttl, slo
 # -- the collection
 
 
-@pytest.mark.parametrize(("format", "states"), [(6, []), (7, ["failed"])])
+@pytest.mark.parametrize(("format", "states"), [(6, {}), (7, {"door": "failed"})])
 async def test_the_table_of_a_lock_has_its_failures_if_the_daemon_knows_them(
     link, monkeypatch, format, states
 ):
@@ -583,7 +607,8 @@ async def test_the_table_of_a_lock_has_its_failures_if_the_daemon_knows_them(
             await cluster.locks._acquire("a", name, 10, 1, True)
             await cluster.locks._release("a", "boom")
         monkeypatch.setattr(Member, "peer_format", format)
-        assert [row.state for row in await cluster.locks._rows("door", False)] == states
+        rows = await cluster.locks._rows("door", False)
+        assert {row.lock.name: row.state for row in rows} == states
 
 
 async def test_a_backend_without_locks_refuses_them(link, monkeypatch):

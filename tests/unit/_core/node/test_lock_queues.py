@@ -199,6 +199,15 @@ def test_a_fence_admits_only_the_token_of_a_current_holder():
     assert door.admits(second) and not door.admits(first) and not door.admits(second, first)
 
 
+def test_the_fences_of_a_job_are_stored_as_numbers():
+    door = Door(share("a"))
+    token = door["a"].token
+    scope = RequestScope((Fence("door", token), Fence("door", token, 1)))
+    request, context = AcquireLock("j", "job", 10.0), Context(Rng(1), Leases(), scope=scope)
+    job = door.turn(lambda tx: locks.acquire_lock(tx, request, context, is_for_job=True))
+    assert job.depends_on == (("door", token, WHOLE), ("door", token, 1))
+
+
 def test_a_waiter_does_not_satisfy_the_fence_of_an_ended_lease():
     door = Door(*callers(1, 1))
     assert door["b"].token == 0 and not door.admits(Fence("door", 0))
@@ -230,6 +239,12 @@ def test_a_token_is_not_reused_after_a_release_in_the_turn_of_its_grant(format):
     door, granted = Door(format=format), []
     door.turn(lambda tx: granted.append(acquire("a")(tx)), release("a"), acquire("b"))
     assert door["b"].token > granted[0].token
+
+
+def test_a_token_is_not_reused_when_its_time_is_rounded():
+    door, tokens = Door(token_floor=2.2e9), []  # from 2038 on, a float can lose a microsecond
+    door.turn(*[lambda tx: tokens.append(acquire("a")(tx).token), release("a")] * 20)
+    assert tokens == sorted(set(tokens))
 
 
 def test_an_ordinary_release_does_not_write_the_swarm_object():
