@@ -103,7 +103,7 @@ def store_of(one: Simulation) -> Store:
 
 def test_a_root_that_is_dropped_too_early_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug waits for no node, so renewed and unrenewed nodes distrust each other."""
-    monkeypatch.setattr(orchestrated, "_is_up_to_date", lambda node, root: True)
+    monkeypatch.setattr(orchestrated, "is_up_to_date", lambda node, root: True)
     one, workload = simulated_swarm(A_ROTATION, faults=Faults.none())
     assert one.form()
     one._check_store()
