@@ -90,7 +90,7 @@ class LoopThread(BackgroundLoop):
                 closer.finish()
 
         try:
-            await current_loop()._wait(closer, self, send)
+            await current_loop()._await_call(closer, self, send)
         finally:
             if self._has_ended:
                 self._thread.join()  # the thread is about to exit, so this barely blocks

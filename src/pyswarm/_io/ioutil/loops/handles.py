@@ -1,8 +1,8 @@
 """Handles on trio and asyncio loops, with which a task of one loop awaits a call in another.
 
 Two handles take part in a call. The target's ``_start`` runs the coroutine, and the caller's
-``_wait`` suspends the calling task and passes on its cancellation. A caller that only needs an
-answer from a driver uses :meth:`TrioLoop.await_answer`, which starts no task.
+``_await_call`` suspends the calling task and passes on its cancellation. A caller that only needs
+an answer from a driver uses :meth:`TrioLoop.await_answer`, which starts no task.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Loop(Inbox):
         """Whether the loop still runs its tasks."""
 
     @abstractmethod
-    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _await_call(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         """Call ``send``, wake ``target``, and wait in this loop until ``target`` has finished
         ``call``."""
 
@@ -75,7 +75,7 @@ class Loop(Inbox):
         if caller is self:
             return await function(*args)
         call = Call(function, args)
-        await caller._wait(call, self, partial(self._enqueue, call))
+        await caller._await_call(call, self, partial(self._enqueue, call))
         return cast("T", call.result())
 
     def call_in_place(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
@@ -98,7 +98,7 @@ class _BlockingCaller(threading.local):
 
     is_active = False
 
-    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _await_call(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         self.is_active = False  # signal handlers and other greenlets may run during the wait
         try:
             target._block(call, send)
@@ -181,7 +181,7 @@ class TrioLoop(Loop):
         check_not_forked(self._pid)
         call = DirectCall(begin, then, self._answered)
         send = partial(self._queue.append, (call.start, call.refuse))
-        await _current_caller()._wait(call, self, send)
+        await _current_caller()._await_call(call, self, send)
         return call.result()
 
     async def evaluate(self, function: Callable[[], T]) -> T:
@@ -224,7 +224,7 @@ class TrioLoop(Loop):
     def _start(self, call: Call) -> None:
         self._workers.start(call)
 
-    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _await_call(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         done = trio.Event()
         self._expect(call, done.set)
         send()
@@ -298,7 +298,7 @@ class AsyncioLoop(Loop):
     def _start(self, call: Call) -> None:
         self.tasks.start(call)
 
-    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _await_call(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         future, is_done = self._loop.create_future(), False
 
         def wake() -> None:
