@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from pyswarm._io.ioutil import virtual_clock
+from pyswarm.blocking import Block
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 pytestmark = pytest.mark.computes
@@ -145,3 +146,14 @@ async def test_another_thread_can_start_trio_during_virtual_time():
 
     async with virtual_clock.open_virtual_clock(seed=1, epoch=0):
         assert await trio.to_thread.run_sync(trio.run, answer) == 42
+
+
+def test_a_timeout_that_arrives_with_the_turn_of_a_blocking_test_is_raised(timeout_handler):
+    async def alarm():
+        # A signal for the node's thread does not interrupt the test's wait for its turn.
+        signal.raise_signal(signal.SIGALRM)
+
+    with Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
+        with pytest.raises(pytest.fail.Exception, match="Timeout"):
+            swarm._loop.call(alarm)
+        swarm.advance(1)

@@ -117,13 +117,17 @@ class VirtualThread:
         """Let the loop run until ``await function(*args)`` has ended, and return its result."""
         if self.final_error is None:
             call = self._latest = Call(function, args)
-            self._requests.put(call)
+            turn: list[None] = []
             try:
-                self._turns.get()
+                self._requests.put(call)
+                # This is one call into C, so no signal handler can raise between taking the turn
+                # and recording that.
+                turn.extend(map(SimpleQueue.get, [self._turns]))
             except BaseException as error:  # Ctrl-C; the thread may go on only when it has its turn
-                interrupt = partial(self.interrupt, error)
-                self._loop.soon(lambda: self._latest is call and interrupt())
-                self._turns.get()
+                if not turn:
+                    interrupt = partial(self.interrupt, error)
+                    self._loop.soon(lambda: self._latest is call and interrupt())
+                    self._turns.get()
                 raise
             if self.final_error is None:
                 return cast("T", call.result())
