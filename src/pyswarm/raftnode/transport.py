@@ -43,6 +43,8 @@ Receive = Callable[[Sequence[bytes]], None]  # takes the frames that arrived tog
 QUEUE_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 """The maximum number of bytes that wait for one peer: a window of appends. Further frames are
 dropped."""
+SEAL_BYTES = 1024 * 1024
+"""A longer queue is sent in portions, because a channel copies its unsent data at every write."""
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + 4096
 _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
@@ -160,15 +162,21 @@ class PeerQueue:
         """Encrypt the waiting frames for :meth:`push`. Return False if nothing can be sent now."""
         if self.channel is None or not self.frames:
             return False
-        self.channel.queue(b"".join(self.frames))
-        self.frames, self.waiting_bytes = [], 0
+        frames, end, size = self.frames, len(self.frames), self.waiting_bytes
+        if size > SEAL_BYTES:
+            end = size = 0
+            while size < SEAL_BYTES:
+                end, size = end + 2, size + len(frames[end + 1])
+        self.channel.queue(b"".join(frames[:end]))
+        del frames[:end]
+        self.waiting_bytes -= size
         self.has_sent = True
         return True
 
     def push(self) -> None:
         """Send the encrypted frames. The link's task sends whatever the kernel does not accept at
         once."""
-        if self.channel is not None and not self.channel.push():
+        if self.channel is not None and (not self.channel.push() or self.frames):
             self.channel = None
             self.stuck.set()
 
