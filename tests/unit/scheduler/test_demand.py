@@ -50,6 +50,7 @@ def test_units_are_scarce_while_constraints_ask_for_them_more_than_for_others():
         (gpus(4), gpus(4, memory="32g"), {"reserve_memory": "8g", "generic": {"gpu": 1}}),
         (gpus(4), gpus(4, cpus=32), {"cpus": 8, "generic": {"gpu": 1}}),
         (gpus(4), gpus(2), {"generic": {"gpu": 1}}),
+        (gpus(4, cpus=64), gpus(2), {"cpus": 4, "generic": {"gpu": 1}}),
         ({"cpus": 8}, {"cpus": 4}, {"cpus": 1}),
         ({"memory": "8g"}, {"memory": "4g"}, {"reserve_memory": "1g"}),
     ],

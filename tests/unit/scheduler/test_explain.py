@@ -67,3 +67,12 @@ def test_the_explained_task_never_counts_in_its_own_ranking(fields):
         ("b", 0, 1),
         ("a", 1, 2),
     ]
+
+
+def test_stored_reservations_are_explained_before_the_first_decision():
+    swarm = SchedulerHarness(a=4)
+    swarm.job("batch", 1)
+    swarm.add("large", 4)
+    swarm.add("small", 1)
+    swarm.scheduler = swarm.rebuilt()
+    assert swarm.explain("small.1").behind == ("large",)

@@ -56,6 +56,10 @@ def test_a_waiting_task_follows_its_neighbour_and_obeys_a_later_exclusion():
     swarm.node("a", cpus=2)
     assert swarm.where("web") == "-"
     assert "a has db" in str(swarm.explain("web.1"))
+    assert "constraints" in swarm.tasks["web.1"].err
+    swarm.end("db.1")
+    swarm.node("b", cpus=2)
+    assert swarm.where("web") == "a"
 
 
 def test_an_exclusion_outlasts_the_constraints_of_many_other_services():
@@ -306,3 +310,10 @@ def test_a_custom_filter_is_asked_again_on_request_or_for_new_labels(fields, cha
         else:
             swarm.service("web", labels={"open": "yes"})
     assert swarm.where("web") == "a"
+
+
+def test_a_waiting_sticky_slot_follows_a_change_of_its_node():
+    swarm = SchedulerHarness(a=1, b={"state": "down"})
+    swarm.add("db", sticky=True, slot_nodes=("b",))
+    swarm.service("db", sticky=True, slot_nodes=("a",))
+    assert swarm.where("db") == "a"

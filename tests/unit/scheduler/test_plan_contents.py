@@ -5,7 +5,7 @@ import re
 import pytest
 
 from pyswarm import InvalidArgument, NotFound, plan
-from pyswarm.model import Service, TaskState, replace
+from pyswarm.model import Placement, Service, ServiceSpec, TaskSpec, TaskState, replace
 from pyswarm.scheduler import Weighted, parse_plan, pending_task, picture
 from pyswarm.testing.placement import node, service
 
@@ -123,6 +123,7 @@ def test_a_picture_shows_load_states_and_pending_tasks(monkeypatch):
         lambda: plan([], [Service(id, service("web")) for id in "12"]),
         lambda: plan([], [Service("1", service(name)) for name in "ab"]),
         lambda: plan(["a"], []),
+        lambda: plan([], [ServiceSpec("web", TaskSpec(placement=Placement(("zone=a",))))]),
         lambda: plan([], ["web"]),
         lambda: plan([], [], existing=["web.1"]),
         lambda: Weighted(),
@@ -140,3 +141,13 @@ def test_a_graceful_drain_of_existing_tasks_is_not_planned_as_an_immediate_one()
     assert parse_plan(document).run().nodes == ("a",)
     with pytest.raises(InvalidArgument, match="graceful"):
         parse_plan(document | {"existing": [{"service": "web", "node": "a"}]}).run()
+
+
+@pytest.mark.parametrize(("keys", "pending"), [({}, 1), ({"ports": ["81:81@host"]}, 0)])
+def test_an_existing_task_has_the_ports_of_its_service_unless_it_lists_others(keys, pending):
+    document = {
+        "nodes": [{"name": "a"}],
+        "services": [{"name": "web", "replicas": 2, "ports": ["80:80@host"]}],
+        "existing": [{"service": "web", "node": "a", **keys}],
+    }
+    assert len(parse_plan(document).run().pending) == pending

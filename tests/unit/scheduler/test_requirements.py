@@ -7,7 +7,7 @@ from pyswarm import plan, service_spec
 from pyswarm.model import Network, NetworkSpec, replace
 from pyswarm.model.code import CODE_ROOT, part_name
 from pyswarm.model.objects import TLSInfo
-from pyswarm.model.resources import GenericResource, Resources
+from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.specs import ConfigReference, ContainerSpec, Preference, ServiceSpec, TaskSpec
 from pyswarm.scheduler import NodeInfo, pending_task
 from pyswarm.scheduler.shape import (
@@ -39,6 +39,14 @@ UNDESCRIBED, PLUGINS = (
     node("a", plugins=["Volume/nfs:latest"]),
 )
 CODE = with_container(configs=(ConfigReference("id", part_name(b""), f"{CODE_ROOT}/0"),))
+BY_NAME = ServiceSpec(
+    "web",
+    TaskSpec(
+        resources=ResourceRequirements(
+            reservations=Resources(generic=(GenericResource("gpu", names=("0",)),))
+        )
+    ),
+)
 SIZED = node("a", cpus=2, memory="2g", generic={"gpu": 1})
 
 
@@ -69,6 +77,8 @@ SIZED = node("a", cpus=2, memory="2g", generic={"gpu": 1})
         (SIZED, web(reserve_cpu=2.25, reserve_memory="2g"), "2.25 CPUs", "memory"),
         (SIZED, web(reserve_cpu=2, reserve_memory="3g"), "3 GiB", "CPUs"),
         (SIZED, web(generic={"gpu": 1, "fpga": 1}), "fpga", "gpu"),
+        (SIZED, BY_NAME, "Discrete", ""),
+        (release(1), web(reserve_cpu=0, ports=[80]), "", ""),
         (node("a", state="down"), web(), "down", "availability"),
         (node("a", availability="pause"), web(), "pause", "ready"),
         (node("a"), web(constraints=["node.id==a", "node.role==manager"]), "role", "node.id"),
@@ -77,6 +87,7 @@ SIZED = node("a", cpus=2, memory="2g", generic={"gpu": 1})
         (node("a"), web(constraints=["node.ip exists"]), "node.ip", ""),
         (node("a", addr="10.0.0.1:2377"), web(constraints=["node.ip==10.0.0.1"]), "", ""),
         (node("a", addr="10.0.0.1/24"), web(constraints=["node.ip in (10.0.0.0/8)"]), "", ""),
+        (node("a", addr="10.0.0.1"), web(constraints=["node.ip==10.0.0.2"]), "node.ip", ""),
         (node("a", addr="10.0.0.1"), web(constraints=["node.ip!=10.0.0.0/8"]), "node.ip", ""),
         (node("a"), web(constraints=["node.id exists", "engine.labels.x not exists"]), "", ""),
         (node("a", labels={"v": "5.10-generic"}), web(constraints=["node.labels.v>5.9"]), "", ""),
@@ -177,3 +188,11 @@ def test_a_claim_skips_the_units_that_are_in_use_or_gone():
     assert (info.free("gone"), info.free_shares("gone")) == (0, ())
     info.set_node(node("a", generic={"gpu": 1}), 0)
     assert info.free_shares("gpu") == ()
+
+
+def test_all_released_units_can_be_claimed_again():
+    units = units_of(Resources(generic=(gpu(names="xyz"),)))["gpu"]
+    for sign in (1, -1):
+        units.hold(gpu(names="xy"), sign)
+        assert units.remainders == ()
+    assert units.claim(gpu(3)) == gpu(names="xyz")

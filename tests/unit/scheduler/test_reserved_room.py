@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.model import TaskState
+from pyswarm.model import Network, NetworkSpec, TaskState
 from pyswarm.model.states import TaskOrigin
 from support.scheduler_harness import SchedulerHarness
 
@@ -291,7 +291,42 @@ def test_all_services_with_the_same_needs_get_a_reason_and_later_a_node():
     assert swarm.where("x") == swarm.where("y") == "a"
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [{"created_at": 1.0, "queued_at": 5000.0}, {"replaces": "web.1"}],
+    ids=["older", "successor"],
+)
+def test_a_refusal_does_not_apply_to_a_task_with_a_claim_of_its_own(fields):
+    swarm = SchedulerHarness(a=1, b=0.5)
+    swarm.job("unrelated", 0.5, on="b")
+    swarm.add("web", 1)
+    with swarm.batch():
+        swarm.add("refused", 1)
+        swarm.service(name := "web" if "replaces" in fields else "second", 1)
+        swarm.task(name, **fields)
+    assert swarm.where("refused") == "-" and swarm.where(name).endswith("(a)")
+
+
+def test_each_task_of_a_global_job_reserves_its_own_node():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.job("batch", 1, 2)
+    swarm.service("sweep", 1, mode="replicated-job")
+    for node in "ab":
+        swarm.task("sweep", slot=0, node_id=node)
+    assert swarm.where("sweep") == "(a)(b)"
+
+
 # Kept room
+
+
+def test_a_successor_that_moves_frees_its_kept_room_for_an_earlier_task():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", 1, on="a", affinities={"node.id==b": 1})
+    swarm.add("rival", 1, **only("a"))
+    with swarm.batch():
+        swarm.update("web.1")
+        swarm.end("web.1")
+    assert (swarm.where("web"), swarm.where("rival")) == ("b", "a")
 
 
 @each_resource
@@ -453,3 +488,19 @@ def test_a_gang_that_stops_gives_up_its_kept_room():
         swarm.end("gang.3")
         swarm.succeed("gang.3")
     assert swarm.where("gang") == "--"
+
+
+def test_a_gang_of_two_specs_is_served_as_a_whole_and_leaves_nothing_waiting():
+    swarm = SchedulerHarness(a=2, b=2)
+    swarm.job("batch", 2, on="b")
+    with swarm.batch():
+        swarm.add("gang", 1, 2, gang=True)
+        swarm.service("gang", 2, 3, gang=True)
+    swarm.task("gang")
+    swarm.add("later", 1)
+    assert (swarm.where("gang"), swarm.where("later")) == ("(a)(a)(b)", "-")
+    swarm.end("batch.1")
+    assert swarm.where("gang") == "aab"
+    swarm.scheduler.upsert_network(Network("net", NetworkSpec("net")))
+    swarm.node("c", cpus=1)
+    assert swarm.where("later") == "c"

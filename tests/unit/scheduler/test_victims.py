@@ -2,6 +2,7 @@
 
 import pytest
 
+from pyswarm import plan
 from pyswarm.model import TaskState, replace
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import Scheduler, pending_task
@@ -225,3 +226,23 @@ def test_a_reservation_passes_on_when_its_owner_loses_priority():
     swarm.add("second", 1)
     swarm.service("first", 1, priority=-1)
     assert (swarm.where("first"), swarm.where("second")) == ("-", "(a)")
+
+
+def test_a_waiting_task_names_the_budget_that_protects_its_victim():
+    swarm = SchedulerHarness(a=2)
+    swarm.add("db", 1, on="a", max_unavailable=0)
+    swarm.add("web", 1, on="a")
+    swarm.service("urgent", 2, priority=1)
+    swarm.task("urgent", replaces="old")
+    assert "max_unavailable of db" in swarm.tasks["urgent.1"].err
+
+
+def test_a_plan_places_a_victim_again():
+    low = service("low", reserve_cpu=1)
+    existing = [replace(pending_task(low), node_id="a", state=TaskState.RUNNING)]
+    made = plan(
+        [node("a", cpus=2), node("b", cpus=1)],
+        [low, service("urgent", reserve_cpu=2, priority=1)],
+        existing=existing,
+    )
+    assert made.counts("low") == {"a": 0, "b": 1}

@@ -186,3 +186,18 @@ def test_the_address_that_was_kept_for_a_removed_node_goes_to_a_task():
     assert len(swarm.live(web, TaskState.NEW)) == 1
     swarm.forget_node("n1")
     assert not swarm.live(web, TaskState.NEW)
+
+
+def test_the_search_for_a_port_ignores_a_service_that_has_given_up_its_chosen_port():
+    swarm = ReconcilerHarness(0)
+    swarm.update(swarm.create(spec(ports=[80])), spec())
+    assert ports_of(swarm, swarm.create(spec("other", ports=[80]))) == [30000]
+
+
+def test_a_new_leader_detaches_the_nodes_from_a_network_that_is_gone():
+    swarm = ReconcilerHarness(1, twins=False)
+    swarm.changes_max = 1
+    swarm.turn(lambda tx: tx.delete("network", "ingress", WHY))
+    swarm.rebuild()
+    swarm.run(0)
+    assert swarm.store.node("n1").attachments == ()

@@ -9,12 +9,15 @@ import pytest
 
 from pyswarm import FailedPrecondition, InvalidArgument, NotFound, service_spec
 from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import unfinished_drains
 from pyswarm._core.orchestrator.depends_on import awaited_services
-from pyswarm._core.orchestrator.enforce import unfit_tasks
+from pyswarm._core.orchestrator.enforce import Enforcer, unfit_tasks
 from pyswarm._core.orchestrator.global_ import GlobalServices
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.moves import Moves
+from pyswarm._core.orchestrator.orphan import Orphans
+from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm._core.orchestrator.replicated import Replicated, remove_replicas
 from pyswarm._core.orchestrator.restart import Restarts
@@ -22,11 +25,20 @@ from pyswarm._core.orchestrator.rollout import Rollout
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm._core.store import Store
-from pyswarm.model import JobStatus, Service, Swarm, Task, TaskState, UpdateState, replace
+from pyswarm.model import (
+    JobStatus,
+    Resources,
+    Service,
+    Swarm,
+    Task,
+    TaskState,
+    UpdateState,
+    replace,
+)
 from pyswarm.model.backoff import NODE_RESTARTED, NODE_UNFIT
 from pyswarm.model.draining import DRAIN_PACE
 from pyswarm.model.formats import FORMAT
-from pyswarm.model.objects import UNHEALTHY, Endpoint, UpdateStatus
+from pyswarm.model.objects import UNHEALTHY, Endpoint, KeptRoom, UpdateStatus
 from pyswarm.model.specs import SwarmSpec
 from pyswarm.model.states import TaskOrigin
 from pyswarm.testing.placement import node
@@ -484,6 +496,14 @@ def test_a_drain_takes_the_next_step_that_the_budget_allows(keys, tasks, expecte
     assert Scene(keys, tasks).run(Moves).result == expected
 
 
+@table(
+    (FIRST, ["1 drained running"], "CREATED"),
+    (GANG | BUDGET | UPDATING, [new("1 drained starting"), "2 a running"], "UPDATED"),
+)
+def test_a_move_is_no_restart_and_an_update_awaits_it_if_its_task_never_ran(keys, tasks, expected):
+    assert Scene(keys, tasks).run(Moves).created[0].origin.name == expected
+
+
 def marked(text="1 a running"):
     return task(text, move_to="b")
 
@@ -586,6 +606,13 @@ def test_an_update_keeps_a_task_of_its_spec_and_applies_its_order(keys, tasks, e
 def test_the_new_task_of_an_unplaced_slot_waits_only_for_a_stopping_task(earlier, desired):
     tasks = [old(f"1 a {earlier}/shutdown"), old("1 - pending"), new("2 a starting")]
     assert Scene(UPDATING, tasks).run(Updates).created[0].desired_state.name == desired
+
+
+@pytest.mark.parametrize(("holder", "is_kept"), [("0", False), ("ended", True)])
+def test_a_start_first_task_does_not_wait_for_the_room_of_a_running_one(holder, is_kept):
+    waiting = task("1 - pending/ready", kept_room=KeptRoom(holder, "a", Resources()))
+    scene = Scene(UPDATING | FIRST, [old("1 a running"), waiting]).run(Updates)
+    assert bool(scene.tx.task("1").kept_room) == is_kept
 
 
 UNPLACED, SUCCESSOR = new("1 - pending", **FULL), new("1 - pending", replaces="0", **FULL)
@@ -733,3 +760,32 @@ def test_a_dependency_meets_the_conditions_that_its_tasks_have_reached(keys, tas
     for condition in ("started", "healthy", "completed"):
         dependent = replace(scene.service, after=(("web", condition),))
         assert (not awaited_services(scene.store, dependent)) == (condition in expected)
+
+
+@pytest.mark.parametrize(
+    ("reconciler", "keys", "tasks"),
+    [
+        (Reaper, {}, [task(f"{slot} a running", service_id="removed") for slot in "12"]),
+        (Reaper, {}, ["1 - pending/remove", "2 - pending/remove"]),
+        (Reaper, {}, ["1 a failed/shutdown", "1 a failed/shutdown", "1 a running"]),
+        (Replicated, TWO, []),
+        (Replicated, {"replicas": 0}, ["1 a shutdown/shutdown", "2 a shutdown/shutdown"]),
+        (GlobalServices, everywhere("a, b"), []),
+        (Jobs, JOB | TWO, []),
+        (Jobs, everywhere("a, b", "global-job"), []),
+        (Restarts, ONCE, ["1 a failed", "2 a failed"]),
+        (Moves, FIRST, BOTH_DRAINED),
+        (Updates, UPDATING | FIRST | AT_ONCE, [old("1 a running"), old("2 a running")]),
+        (Enforcer, CPU, ["1 b running", "2 c running"]),
+        (Orphans, {}, ["1 gone running", "2 gone running"]),
+        (Allocator, {}, ["1 - new", "2 - new"]),
+        (Placer, {}, ["1 - pending", "2 - pending"]),
+    ],
+)
+def test_a_reconciler_stops_when_the_turn_is_full_and_asks_for_another(reconciler, keys, tasks):
+    tx = Scene(keys, tasks).tx
+    running = reconciler(tx, NOW)
+    for tx.changes_max in (0, 1, 2):
+        assert running.wake_at() == 0.0
+        running.reconcile(tx, [], NOW, Rng(tx.changes_max))
+        assert tx.room == 0
