@@ -17,12 +17,13 @@ QUICK = ("storage-raises-worker-steady", "transport-raises-leader-steady")
 
 
 def cells():
-    """The long cells have each fault of each plug-in once, with alternating circumstances."""
+    """The long cells have each fault of each plug-in once, with alternating circumstances. The
+    CA has only one, because TLS makes its cells slow."""
     circumstances = list(product(TARGETS, ("steady", "election")))
     table = product(enumerate(ROWS), enumerate(FAULTS), enumerate(circumstances))
     for seed, ((i, row), (j, fault), (k, (role, leadership))) in enumerate(table):
         name = f"{row}-{fault}-{role}-{leadership}"
-        is_long = (i + j) % len(circumstances) == k
+        is_long = (i + j) % len(circumstances) == k and (row != "ca" or fault == "hangs")
         marks = [] if name in QUICK else [pytest.mark.long if is_long else pytest.mark.release]
         marks += [pytest.mark.virtual_time] * ROWS[row].has_sockets
         yield pytest.param(row, fault, role, leadership, seed, id=name, marks=marks)

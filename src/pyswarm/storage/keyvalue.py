@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from logging import getLogger
 from typing import Any, Protocol
 
 import msgpack
@@ -47,6 +48,8 @@ from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes
 from pyswarm.storage.protocol import FORMAT_RECORD, Batch, Done, Identity, Recovered
 from pyswarm.storage.writer import DiskThread, until_done
+
+_log = getLogger("pyswarm.storage")
 
 FORMAT = 1
 KEY, STATE, LOG = "key", "state/", "log/"
@@ -153,6 +156,8 @@ class _EncryptedStorage:
             self._may_write = not concerns_log and KEY not in merged
             self._unwritten, self._is_key_stored = merged, was_key_stored
             message = f"the storage could not be written: {exception_text(error)}"
+            if self.error is None:  # a retry may succeed before anything else reports it
+                _log.warning("%s", message)
             self.error = WriteFailed(message if self._may_write else f"{message}; {_NEEDS_RESTART}")
             self.error.__cause__ = error
         else:

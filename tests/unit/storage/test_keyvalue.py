@@ -236,6 +236,15 @@ async def test_a_snapshot_can_be_repeated_and_hides_the_entries_that_it_covers(s
     assert stored_log(storage).entries == entries(3, 3, term=2)
 
 
+async def test_each_snapshot_deletes_exactly_the_entries_that_it_replaces(storage):
+    async with opened(storage) as directory:
+        await write(directory, None, entries(1, 2) + entries(3, 5, term=2))
+        for index, term, deleted in [(2, 1, [1, 2]), (3, 2, [3]), (50, 3, [4, 5])]:
+            await write(directory, snapshot=snapshot(index, term))
+            keys = [key for key, value in storage.calls[-1].items() if value is None]
+            assert keys == [f"log/entry/{number:020}" for number in deleted]
+
+
 async def test_a_dropped_log_leaves_only_the_records_and_can_begin_again(storage):
     await fill(storage)
     async with opened(storage) as directory:
@@ -308,7 +317,7 @@ async def test_nothing_follows_a_write_whose_late_effect_would_be_unsafe(storage
 
 
 @pytest.mark.parametrize("was_manager", [False, True])
-async def test_a_worker_writes_its_records_again(storage, was_manager):
+async def test_a_worker_writes_its_records_again(storage, was_manager, caplog):
     async with opened(storage) as directory:
         if was_manager:
             await write(directory, HardState(1))
@@ -322,6 +331,7 @@ async def test_a_worker_writes_its_records_again(storage, was_manager):
         assert stored_names(storage) == ["b", "c"] and directory.error is None
         await save(directory, "d")
         assert list(storage.calls[-1]) == ["state/d"]
+    assert caplog.messages == ["the storage could not be written: OSError: gone"]
 
 
 async def test_the_data_key_is_stored_although_an_earlier_clean_up_has_failed():
