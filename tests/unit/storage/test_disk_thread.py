@@ -56,6 +56,7 @@ def test_work_in_slices_excludes_inline_writes_and_is_cancelled_by_closing(disk)
 
     disk.estimate.expected = 0.0
     assert disk.write_here(Recorder(), "a", Answers())
+    disk.estimate.expected = disk.estimate.paused_until = 0.0
     disk.run_in_slices(endless(), answers)
     assert is_running.wait(60)
     assert not disk.write_here(Recorder(), "b", answers)
@@ -121,3 +122,9 @@ def test_the_wait_for_a_core_is_read_from_the_kernel(tmp_path, monkeypatch):
     waits = writer.RunQueueWait()
     assert waits.seconds() == 2
     waits.close()
+
+
+async def test_a_given_way_to_deliver_answers_also_applies_inside_a_loop(disk):
+    disk.run(lambda: None, answers := Answers())
+    disk.close()
+    assert answers.errors == [None]

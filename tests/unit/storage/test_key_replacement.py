@@ -73,6 +73,7 @@ async def test_data_keys_are_replaced_once(tmp_path, before, after, keys_version
         await put(log, batch(entry(6)), batch(snap=snapshot(6)))
         await crashed.state.flush()
         assert crashed.ring.ids == (2,) and old not in crashed.ring._keys.values()
+        assert not await crashed.rewrap(after, 9, keys_version=keys_version)
         await crashed.aclose()
 
 

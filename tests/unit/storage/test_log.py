@@ -251,3 +251,12 @@ def test_the_snapshot_is_known_after_the_segment_with_its_record_is_gone(tmp_pat
     log.storage.tidy()
     log.close()
     assert Log(tmp_path).recovered.snapshot == snapshot(5)
+
+
+@pytest.mark.parametrize(("limit", "size"), [(1024, 1024), (8192, 4096)])
+def test_a_limit_only_ever_makes_segments_smaller(tmp_path, limit, size) -> None:
+    log = Log(tmp_path, segment_bytes=4096)
+    log.storage._limit_segments(limit)
+    log.put(batch(entry(1)))
+    assert next(tmp_path.glob("raft/*.wal")).stat().st_size == size
+    log.close()

@@ -26,6 +26,7 @@ from pyswarm.storage import (
     MissingFile,
     NewerFormat,
     OtherNode,
+    WriteFailed,
     WrongDataKey,
 )
 from pyswarm.storage.files import encode_small_file
@@ -344,3 +345,35 @@ def test_the_manifest_of_another_node_is_rejected(tmp_path) -> None:
         encode_small_file(MANIFEST_MAGIC, 1, ("swarm1", "other", 1, 0))
     )
     stops(tmp_path, OtherNode, sealed=False)
+
+
+def test_the_log_continues_from_where_it_really_ended(tmp_path) -> None:
+    forge(tmp_path, [state(), FIRST, SECOND], [state(1)])
+    assert isinstance(Log(tmp_path, sealed=False).write(batch(entry(3))), WriteFailed)
+
+
+def test_a_torn_write_that_fills_the_segment_is_cut_off(tmp_path) -> None:
+    (path,) = forge(tmp_path, [state(), FIRST])
+    records = path.read_bytes()[:-TRAILER_BYTES]
+    header = attrs.evolve(
+        decode_header(records, SEGMENT, ""), reserved=len(records) + TRAILER_BYTES
+    )
+    path.write_bytes(header.encode() + records[HEADER_BYTES:] + b"x" * TRAILER_BYTES)
+    log = Log(tmp_path, sealed=False)
+    log.put(batch(entry(2)))
+    log.close()
+    assert Log(tmp_path, sealed=False).recovered.entries == entries(1, 2)
+
+
+@pytest.mark.parametrize(("segment_bytes", "tail"), [(0, b"x" * 99), (9999, b"x" + bytes(98))])
+def test_a_torn_write_of_an_older_version_ends_in_zeros_or_with_its_segment(
+    tmp_path, segment_bytes, tail
+):
+    (path,) = forge(tmp_path, [state(), FIRST])
+    data = path.read_bytes()[:-TRAILER_BYTES] + tail
+    path.write_bytes(
+        attrs.evolve(decode_header(data, SEGMENT, ""), reserved=0).encode() + data[HEADER_BYTES:]
+    )
+    assert Log(
+        tmp_path, sealed=False, segment_bytes=segment_bytes or len(data)
+    ).recovered.entries == (entry(1),)

@@ -118,3 +118,17 @@ def test_the_marker_of_a_dropped_log_is_durable_first_and_is_removed_last(tmp_pa
     directory.close()
     assert files.log[:2] == ["rename dropped", "sync directory"]
     assert files.log[-2:] == ["sync directory", "unlink dropped"]
+
+
+def test_each_step_of_setting_a_state_aside_is_durable_before_the_next(tmp_path):
+    (tmp_path / "setting-aside").mkdir()
+    (tmp_path / "state").touch()
+    files, synced = FailingFiles(), []
+    files.sync_directory = lambda path: synced.append(" ".join(names(path)))
+    opened(tmp_path, files).close()
+    assert synced[:4] == [
+        "lock setting-aside state",
+        "state",
+        "lock setting-aside",
+        "lock set-aside-1",
+    ]
