@@ -104,5 +104,5 @@ MANAGERS: list[Any] = [
 ]
 
 EVERYTHING = [*ANYONE, *MEMBERS, *MANAGERS]
-INSIDE = (Ping, RootRequest, FormOpen, FormQuestion)
-"""Messages that the connection answers itself, and does not pass on to the node."""
+INSIDE = (Ping, RootRequest, RootResponse, FormOpen, FormQuestion)
+"""Messages that the connection handles itself, and does not pass on to the node."""

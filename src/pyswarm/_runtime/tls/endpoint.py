@@ -653,7 +653,7 @@ class TlsEndpoint:
         peer = connection.identity
         try:
             kind, content = wire.open_envelope(data)
-            if kind.cls is Ping or kind.cls is RootResponse:  # the latter answers a probe
+            if kind.cls is Ping:
                 return
             connection.last_message_at = connection.last_received_at
             if not self._may_send(connection, kind, content):
@@ -671,6 +671,8 @@ class TlsEndpoint:
         elif isinstance(message, RootRequest):
             at = wall_time() if message.with_time else 0.0
             connection.put(RootResponse(self.present_root(), at))
+        elif isinstance(message, RootResponse):
+            pass  # it answers a probe, for which only its arrival matters
         elif not isinstance(message, (FormOpen, FormQuestion)):
             self.has_more = connection.has_more
             self._receive(peer, connection.addr, message)

@@ -12,7 +12,7 @@ import pyswarm._api.sdk  # noqa: F401 - registers the messages about logs
 from pyswarm._core.node.rights import Rights
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.shared_secret import unverified_context
-from pyswarm._runtime.tls import connection, wire
+from pyswarm._runtime.tls import connection, endpoint, wire
 from pyswarm._runtime.tls.exchange import Hello
 from pyswarm._runtime.tls.renewer import refusal_logger
 from pyswarm.model import Role
@@ -50,7 +50,8 @@ async def test_member_may_send_only_the_messages_of_its_role(role: Role, heard: 
 
 
 @pytest.mark.parametrize("role", list(Role))
-async def test_removed_node_may_send_no_message(role: Role) -> None:
+async def test_removed_node_may_send_no_message(role: Role, monkeypatch) -> None:
+    monkeypatch.setattr(endpoint, "CHECK_EVERY_S", 600.0)  # a probe would be counted too
     async with peers(Peer("a"), Peer("w", role)) as (a, member):
         assert member.say(a, Heartbeat("before"))
         await until(lambda: bool(a.heard))
