@@ -319,11 +319,16 @@ async def test_a_release_is_not_repeated_after_its_cluster_has_stopped(link, end
         assert len(link.sent[ReleaseLock]) == 1
 
 
-def test_a_block_that_outlives_its_cluster_reports_the_loss():
-    with blocking.Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
-        lease = swarm.leader().lock("door").start()
-    with pytest.raises(LeaseLost, match="cluster has stopped"):
-        lease.release()
+def test_a_lease_is_lost_if_its_loop_ends_before_it_has_noticed_anything():
+    async def start():
+        async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+            never_closed = Cluster((await swarm.leader())._backend)
+            return await never_closed.lock("door", ttl=3600).start()
+
+    lease = trio.run(start)
+    assert not lease.is_held
+    with pytest.raises(LeaseLost):
+        trio.run(lease.release)
 
 
 # -- acquiring
