@@ -42,9 +42,15 @@ async def retry_on_conflict(
         try:
             return await attempt()
         except errors as error:
-            if "other_kind" in error.details:  # two kinds that differ only in case stay in conflict
+            if is_final(error):
                 raise
     return await attempt()
+
+
+def is_final(error: SwarmError) -> bool:
+    """Return whether an error must reach the caller although it looks like a conflict. An admission
+    function may refuse with any class, and two kinds that differ only in case stay in conflict."""
+    return "admission" in error.details or "other_kind" in error.details
 
 
 @exported_by("pyswarm")
