@@ -11,8 +11,9 @@ import asyncio
 import inspect
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
 from functools import partial
 from math import inf
 from typing import Any
@@ -67,7 +68,12 @@ def _runs_in_thread(function: Callable[..., object], may_block: bool) -> bool:
     return (may_block or user_loop() is None) and not is_async(function) and can_use_threads()
 
 
-async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
+async def call_user(
+    function: Callable[..., Any],
+    *args: Any,
+    may_block: bool = False,
+    on_cancel: Callable[[], object] | None = None,
+) -> Any:
     """Call a plain or async function of the application, from a trio task, and return its result.
 
     It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
@@ -77,9 +83,13 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
 
     ``SystemExit`` and the like end the block that the caller works for. If nobody would notice that
     (see :data:`is_unattended`), they become an ordinary error, which the caller logs and survives.
+
+    ``on_cancel`` is only for an async function in another loop; see ``TrioLoop.run_callback``.
     """
     loop = user_loop() or trio_loop()
     try:
+        if on_cancel is not None:
+            return await trio_loop().run_callback(loop, Call(function, args), on_cancel)
         if _runs_in_thread(function, may_block):
             return await call_in_thread(loop, function, *args, abandon=True)
         return await loop.run(resolve, function, *args)
@@ -163,6 +173,7 @@ class SupervisedCall:
         # The function can outlast `run` in a thread, or in an asyncio loop that has been stopped.
         self._is_running = self._has_returned = False
         self._state_lock = threading.Lock()
+        self._supervised: trio.Event | None = None  # the end of the task of `_start_supervisor`
         self.uses_thread: bool = False
         self.is_overdue: bool = False
         """Whether the function has outlasted the grace period after its cancellation."""
@@ -174,26 +185,41 @@ class SupervisedCall:
         goes to :meth:`on_late_error` instead."""
         self.uses_thread = _runs_in_thread(function, may_block)
         wrapper = self._call_in_thread if self.uses_thread else self._call_in_loop
+        home = trio_loop()
+        call = partial(call_user, partial(wrapper, home, function, args), may_block=may_block)
         outcome = Call(function, args)  # the nursery would wrap an exception in a group
-        with plain_errors():
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._supervise)
-                try:
-                    call = partial(wrapper, trio_loop(), function, args)
-                    return await call_user(call, may_block=may_block)
-                except BaseException as error:
-                    is_cancelled = trio.current_effective_deadline() == -inf
-                    if is_exit(error) or not (is_cancelled or is_cancellation(error)):
-                        self._error, outcome.error = None, error
-                finally:
-                    with self._state_lock:
-                        self._has_returned, has_ended = True, not self._is_running
-                    if has_ended:
-                        self._end()
+        if self.uses_thread or self._slow < inf or user_loop() in (None, home):
+            with plain_errors():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._supervise)
+                    if await self._capture(call, outcome):
+                        return outcome.value
+        # This task only waits for another loop, so it notices its cancellation itself.
+        elif await self._capture(partial(call, on_cancel=self._start_supervisor), outcome):
+            return outcome.value
+        elif self._supervised is not None:
+            with trio.CancelScope(shield=True):
+                await self._supervised.wait()
         if outcome.error is None:
             await trio.lowlevel.checkpoint()
             raise Cancelled(STOPPED)  # a shield has come between the caller and its cancellation
         return outcome.result()
+
+    async def _capture(self, call: Callable[[], Awaitable[Any]], outcome: Call) -> bool:
+        """Put the result into ``outcome``, and return whether the function has returned a value."""
+        try:
+            outcome.value = await call()
+            return True
+        except BaseException as error:
+            is_cancelled = trio.current_effective_deadline() == -inf
+            if is_exit(error) or not (is_cancelled or is_cancellation(error)):
+                self._error, outcome.error = None, error
+            return False
+        finally:
+            with self._state_lock:
+                self._has_returned, has_ended = True, not self._is_running
+            if has_ended:
+                self._end()
 
     def is_protected(self) -> bool:
         """Return whether the function may take its time to stop. Any thread may call this."""
@@ -289,6 +315,17 @@ class SupervisedCall:
             if not self.ended.is_set():
                 with trio.CancelScope(shield=True):
                     await self._supervise_clean_up()
+
+    def _start_supervisor(self) -> None:
+        async def supervise(finished: trio.Event) -> None:
+            try:
+                with trio.CancelScope(shield=True):
+                    await self._supervise_clean_up()
+            finally:
+                finished.set()
+
+        self._supervised = trio.Event()
+        trio.lowlevel.spawn_system_task(supervise, self._supervised, context=copy_context())
 
     async def _supervise_clean_up(self) -> None:
         if self.uses_thread:

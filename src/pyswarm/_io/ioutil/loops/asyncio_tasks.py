@@ -112,7 +112,11 @@ class AsyncioTasks:
             error.__cause__, call.error = call.error, error
         else:
             task.exception()  # the caller gets it, so asyncio need not report it
-        call.finish()
+        call.notify()
+        if self._tasks and call.error is None:  # other calls may end in this round too
+            self._loop.call_soon(call.flush)
+        else:
+            call.flush()
 
     def resume_for(self, function: Callable[[], Awaitable[object]]) -> None:
         """See :meth:`Loop.resume_for`."""

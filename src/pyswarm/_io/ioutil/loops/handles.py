@@ -224,15 +224,31 @@ class TrioLoop(Loop):
     def _start(self, call: Call) -> None:
         self._workers.start(call)
 
+    async def run_callback(self, target: Loop, call: Call, on_cancel: Callable[[], object]) -> Any:
+        """Like ``target.run``, from a task of this loop. If that task is cancelled, it calls
+        ``on_cancel`` before it waits for the end of the call. Callbacks begin in bursts, so those
+        of one round share a wake-up."""
+        check_not_forked(self._pid)
+        self._expect(call, (done := trio.Event()).set)
+        target._enqueue(call)
+        self.soon(partial(call.context.copy().run, target._flush), target._flush)
+        await self._await_end(call, target, done, on_cancel)
+        return call.result()
+
     async def _await_call(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
-        done = trio.Event()
-        self._expect(call, done.set)
+        self._expect(call, (done := trio.Event()).set)
         send()
         target._flush()
+        await self._await_end(call, target, done, nothing)
+
+    async def _await_end(
+        self, call: Call, target: Loop, done: trio.Event, on_cancel: Callable[[], object]
+    ) -> None:
         try:
             await done.wait()
         except BaseException:
             target.soon(call.cancel)
+            on_cancel()
             while not done.is_set() and target.is_running:
                 with trio.move_on_after(ALIVE_CHECK_S, shield=True):
                     await done.wait()
