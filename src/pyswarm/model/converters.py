@@ -32,7 +32,7 @@ from uuid import UUID
 import attrs
 
 from pyswarm._base.signatures import read_annotations, read_signature
-from pyswarm.model.aliases import field_name
+from pyswarm.model.aliases import field_name, model_keys
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.round_trip import (
     ConversionError,
@@ -793,3 +793,41 @@ def _union_rank(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int,
     if not tag and (cls is type(data) or cls is Literal):
         return 2 if cls in _PRIMITIVES or cls is Literal else 4, 0
     return 6 if cls in _PRIMITIVES or isinstance(member, _Untyped) else 5, 0
+
+
+def outline_of(cls: type, depth: int) -> Any:
+    """Return ``depth`` levels of a class's outline; see :mod:`pyswarm.model.known_fields`."""
+    return _outline(_converter(cls, "json"), depth)
+
+
+def _outline(converter: _Converter, depth: int) -> Any:
+    if not depth:
+        return None
+    match converter:
+        case _Record():
+            return {field.name: _outline(field.converter, depth - 1) for field in converter.fields}
+        case _Model():
+            return _model_outline(converter._cls, depth - 1)
+        case _Mapping():
+            return [_outline(converter._values, depth - 1)]
+        case _Collection():
+            return [_common_outline(converter._items, depth - 1)]
+        case _Union():
+            return _common_outline([member for _, member in converter._members], depth)
+    return None
+
+
+def _common_outline(converters: list[_Converter], depth: int) -> Any:
+    nested = [_outline(one, depth) for one in converters if not isinstance(one, _Scalar | _Choice)]
+    return nested[0] if nested and all(one == nested[0] for one in nested) else None
+
+
+def _model_outline(cls: Any, depth: int) -> Any:
+    """Leave out the fields that the model does not write, and all keys but the one that it does."""
+    keys = model_keys(cls)
+    fields = {
+        keys.get(name, (name,))[0]: _outline(_converter(field.annotation, "json"), depth)
+        for name, field in cls.model_fields.items()
+        if not field.exclude
+    }
+    return fields.get("root") if cls.__pydantic_root_model__ else fields
