@@ -88,6 +88,7 @@ from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.backup_progress import RunningBackup
 from pyswarm._runtime.callers import current_caller
 from pyswarm._runtime.certificate_check import CertificateCheck
+from pyswarm._runtime.commit_wait import wait_for_commit
 from pyswarm._runtime.disk_lock import KeyWrapper
 from pyswarm._runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
@@ -489,13 +490,7 @@ class RunningNode:
         demoted. Return a version below which no commit of this wait was of interest."""
         if self.halted is not None:
             return 0
-        waiter = Waiter()
-        self._listeners.add(wake := waiter.answer, interest)
-        try:
-            version: int = await waiter.wait()
-            return version
-        finally:
-            self._listeners.remove(wake, interest)
+        return await wait_for_commit(self._loop, self._listeners, interest)
 
     def seal(self, data: bytes) -> Sealed:
         """Seal a payload under the swarm's key, before it enters a request."""

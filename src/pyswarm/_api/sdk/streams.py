@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, Protocol, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 import trio
 
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.loops import STOPPED, TrioLoop
+from pyswarm._io.ioutil.loops import STOPPED, ReadAhead, TrioLoop
 from pyswarm.errors import Cancelled, FailedPrecondition
 
 T = TypeVar("T")
@@ -44,6 +46,15 @@ class Source(Protocol[T_co]):
         ...
 
 
+class PushingSource(ABC, Generic[T]):
+    """A source that can pass on batches without waking the task that waits for it."""
+
+    @abstractmethod
+    async def push(self, accept: Callable[[Sequence[T]], bool]) -> Sequence[T] | None:
+        """Like :meth:`Source.take`, but batches may be offered to ``accept`` during the wait. A
+        batch that it declines is returned."""
+
+
 @exported_by("pyswarm")
 class Stream(Generic[T]):
     """An asynchronous iterator, and a context manager that closes it.
@@ -52,6 +63,8 @@ class Stream(Generic[T]):
     it. A stream closes itself when it is dropped. Outside ``async with``, it also closes when an
     asyncio task ends after being cancelled in an ``async for`` over it.
     """
+
+    _reads_ahead = False  # whether to fetch items before a reader in another thread asks for them
 
     def __init__(self, loop: TrioLoop, source: Source[T], *, opens_on_entry: bool = False) -> None:
         self._loop = loop
@@ -66,6 +79,7 @@ class Stream(Generic[T]):
         self._is_abandoned = False  # whether its reader was cancelled; see `_abandon`
         self._readers: list[trio.CancelScope] = []
         self._read_lock = trio.Lock()
+        self._ahead: ReadAhead[T] | None = None  # while this is set, nobody else reads the source
         self._items_since_yield = 0  # items fetched since this stream last yielded to the loop
 
     def __aiter__(self) -> Self:
@@ -82,7 +96,13 @@ class Stream(Generic[T]):
                 except IndexError:  # another thread has taken it
                     pass
             try:
-                await self._loop.run(self._fetch)
+                if (ahead := self._ahead) is None:
+                    goes_ahead = self._reads_ahead and not self._loop.is_current
+                    await self._loop.run(self._fetch_ahead if goes_ahead else self._fetch)
+                elif ahead.has_ended:
+                    self._end_read_ahead(ahead)
+                else:
+                    await ahead.wait()
             except Cancelled as error:
                 self._end_with_node(error)
             except asyncio.CancelledError:
@@ -121,7 +141,13 @@ class Stream(Generic[T]):
             with suppress(IndexError):
                 return self._items.popleft()
             try:
-                self._loop.call(self._fetch, poll=self._check_thread_cancelled)
+                if (ahead := self._ahead) is None:
+                    fetch = self._fetch_ahead if self._reads_ahead else self._fetch
+                    self._loop.call(fetch, poll=self._check_thread_cancelled)
+                elif ahead.has_ended:
+                    self._end_read_ahead(ahead)
+                else:
+                    ahead.wait_blocking(self._check_thread_cancelled)
             except Cancelled as error:
                 self._end_with_node(error)
         raise StopAsyncIteration
@@ -150,9 +176,31 @@ class Stream(Generic[T]):
             raise error
         self.close()
 
+    async def _fetch_ahead(self) -> None:
+        """Fetch a batch, and keep fetching in the background unless another reader is waiting."""
+        await self._fetch()
+        if self._ahead is None and not (self._is_closed or self._readers):
+            self._ahead = ReadAhead(self._loop, self._source.take, self._items)
+            if self._is_closed:  # by another thread, just now
+                self._ahead.cancel()
+
+    def _end_read_ahead(self, ahead: ReadAhead[T]) -> None:
+        """Act on the reason for which reading ahead has ended, once its items have been read."""
+        if self._items or self._ahead is not ahead:
+            return
+        self._ahead = None
+        if ahead.is_exhausted:
+            self.close()
+        elif ahead.error is not None:
+            try:
+                raise ahead.error
+            finally:
+                ahead.error = None  # a reference cycle would keep the stream open
+
     async def _pass_on(self, accept: Callable[[Sequence[T]], bool]) -> None:
         """Give each batch straight to ``accept``, which costs much less than reading it. The first
-        batch that it declines is left for the next read. This does nothing in another loop."""
+        batch that it declines, which it may be offered twice, is left for the next read. This does
+        nothing in another loop."""
         if self._loop.is_current:
             try:
                 await self._fetch(accept=accept)
@@ -169,14 +217,18 @@ class Stream(Generic[T]):
             try:
                 await self._acquire_source()
                 try:
-                    if self._items or self._is_closed:
+                    if self._items or self._is_closed or self._ahead is not None:
                         return
                     if not self._is_opened:
                         await self._open()
                         self._is_opened = True
-                    items = () if only_open else await self._source.take()
+                    source = self._source
+                    take: Callable[[], Awaitable[Sequence[T] | None]] = source.take
+                    if accept is not None and isinstance(source, PushingSource):
+                        take = partial(source.push, accept)
+                    items = () if only_open else await take()
                     while items and accept is not None and accept(items):
-                        items = await self._source.take()
+                        items = await take()
                 finally:
                     self._read_lock.release()
             finally:
@@ -214,6 +266,8 @@ class Stream(Generic[T]):
         self._is_closed, self._is_abandoned = True, False
         self._items.clear()
         source, readers = self._source, self._readers
+        if (ahead := self._ahead) is not None:
+            ahead.cancel()
 
         def release() -> None:
             for reader in readers:

@@ -6,20 +6,27 @@ of a commit does not grow with the callers that wait for something else.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Literal, NamedTuple
 
 from pyswarm._core.node.locks import RENEWED
 from pyswarm._core.store import Change, Commit, Store
 
-Topic = tuple[Literal["id", "queue", "kind", "name"], str]
+Topic = tuple[Literal["id", "queue", "kind", "name", "prefix"], str]
 """The changes of the lock or resource with an ``id``, the arrivals in the ``queue`` of a lock, or
-the changes of the resources of a ``kind`` or with a stored ``name`` in lower case."""
+the changes of the resources of a ``kind``, with a stored ``name`` in lower case, or with a
+``prefix`` of that name (see :func:`prefix_topic`)."""
 
 BOOKMARK_EVERY = 100
 """A watch reports its position after this many unrelated log entries. Otherwise the position of an
 idle watch would drop out of the history, although it has missed nothing."""
+
+ENTRIES_PER_REPORT = 10
+"""With many listeners, their reports are spaced out to one in this many log entries on average, so
+that idle watches do not slow writes down. A position is still reported when it ceases to be recent.
+"""
 
 Wake = Callable[[int], object]
 """Receives the version of the commit that wakes a listener, or 0 if it has another reason."""
@@ -33,11 +40,19 @@ class Interest(NamedTuple):
     """A further condition for the changes of the topic."""
     reported: float = inf
     """The position that a watch last reported. It is woken when the next report is due."""
+    handle: Callable[[int], Interest | None] | None = None
+    """A function that gets the commit's version in place of the waiting task. It returns the
+    interest, in the same topic, with which the wait continues, or None to end the wait."""
 
 
-def is_report_due(reported: float, version: int, recent: int) -> bool:
+def prefix_topic(prefix: str) -> Topic:
+    """Return the topic of the resources whose stored names begin with ``prefix``, in any case."""
+    return "prefix", prefix.casefold()  # unlike `lower`, this ignores the following letters
+
+
+def is_report_due(reported: float, version: int, recent: int, every: int = BOOKMARK_EVERY) -> bool:
     """Return whether a watch at ``version`` must report its position; see ``Store.recent``."""
-    return version >= reported + BOOKMARK_EVERY or reported < min(recent, version)
+    return version >= reported + every or reported < min(recent, version)
 
 
 class Listeners:
@@ -46,17 +61,33 @@ class Listeners:
     def __init__(self) -> None:
         self._by_topic: dict[Topic | None, dict[Wake, Interest | None]] = {}
         self._oldest_report = inf  # no listener has an older one
+        self._count = 0
+        self._prefix_lengths: Counter[int] = Counter()  # of the topics that have listeners
 
     def add(self, wake: Wake, interest: Interest | None) -> None:
-        self._by_topic.setdefault(interest.topic if interest else None, {})[wake] = interest
+        """Add a listener, or replace its interest by another one in the same topic."""
+        topic = interest.topic if interest else None
+        if (listeners := self._by_topic.get(topic)) is None:
+            listeners = self._by_topic[topic] = {}
+            self._count_prefix(topic, 1)
+        self._count += wake not in listeners
+        listeners[wake] = interest
         if interest is not None and interest.reported < self._oldest_report:
             self._oldest_report = interest.reported
 
     def remove(self, wake: Wake, interest: Interest | None) -> None:
         listeners = self._by_topic[topic := interest.topic if interest else None]
         del listeners[wake]
+        self._count -= 1
         if not listeners:
             del self._by_topic[topic]
+            self._count_prefix(topic, -1)
+
+    def _count_prefix(self, topic: Topic | None, step: int) -> None:
+        if topic is not None and topic[0] == "prefix":
+            self._prefix_lengths[length := len(topic[1])] += step
+            if not self._prefix_lengths[length]:
+                del self._prefix_lengths[length]
 
     def wake_all(self) -> None:
         """Wake every listener, because the store was replaced or will not change again."""
@@ -73,14 +104,15 @@ class Listeners:
             if change.kind == "swarm":  # it may have been recovered
                 self.wake_all()
                 return
-            for topic in _topics_of(change):
+            for topic in _topics_of(change, self._prefix_lengths):
                 if topic in by_topic:
                     concerned.setdefault(topic, []).append(change)
         for key, changes in concerned.items():
             for wake, interest in by_topic.get(key, {}).items():
                 if not (interest and interest.accepts) or any(map(interest.accepts, changes)):
                     wake(commit.version)
-        if is_report_due(self._oldest_report, commit.version, recent := store.recent):
+        every = max(BOOKMARK_EVERY, ENTRIES_PER_REPORT * self._count)
+        if is_report_due(self._oldest_report, commit.version, recent := store.recent, every):
             self._wake_for_reports(commit.version, recent)
 
     def _wake_for_reports(self, version: int, recent: int) -> None:
@@ -94,7 +126,7 @@ class Listeners:
                     self._oldest_report = min(self._oldest_report, reported)
 
 
-def _topics_of(change: Change) -> Iterator[Topic]:
+def _topics_of(change: Change, prefix_lengths: Iterable[int]) -> Iterator[Topic]:
     kind, old, new, because = change
     if kind == "lock":
         yield "id", (new or old).id
@@ -106,3 +138,7 @@ def _topics_of(change: Change) -> Iterator[Topic]:
         if because.code != RENEWED:
             yield "kind", resource.spec.kind
             yield "name", resource.spec.name.lower()
+            name = resource.spec.name.casefold()
+            for length in prefix_lengths:
+                if length <= len(name):
+                    yield "prefix", name[:length]

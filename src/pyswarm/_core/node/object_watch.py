@@ -12,12 +12,12 @@ application sees no change twice and misses no removal.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
 from pyswarm._core.node.history import Position, Relation, compare
-from pyswarm._core.node.listeners import Interest, Topic, is_report_due
+from pyswarm._core.node.listeners import Interest, Topic, is_report_due, prefix_topic
 from pyswarm._core.node.locks import RENEWED
 from pyswarm._core.node.object_search import ObjectSearch
 from pyswarm._core.node.objects import stored_name
@@ -79,6 +79,7 @@ class ObjectCursor:
         self.search: ObjectSearch = ObjectSearch(kind, where, access)
         self._table = kind if is_builtin else "resource"
         self._owned = owned
+        self._topic = _topic_of(kind, where)
         readable = access and sorted(access.readable_names(kind))
         self._query = repr((kind, owned, is_builtin, where, readable))
         origin, self._reported = after or ("", 0)
@@ -118,14 +119,15 @@ class ObjectCursor:
                     version = commit.version
         return log, version
 
-    def interest(self, store: Store) -> Interest | None:
+    def interest(
+        self, store: Store, handle: Callable[[int], Interest | None] | None = None
+    ) -> Interest | None:
         """Return the commits of ``store`` for which a cursor without updates must be woken, or None
         for all of them."""
         if self._owned or self._table != "resource" or store is not self._store:
             return None
-        kind, name = self.search.kind, self.search.where.name
-        topic: Topic = ("kind", kind) if name is None else ("name", stored_name(kind, name).lower())
-        return Interest(topic, None if self.search.is_whole else self._is_reported, self._reported)
+        accepts = None if self.search.is_whole else self._is_reported
+        return Interest(self._topic, accepts, self._reported, handle)
 
     def skip_to(self, version: int) -> None:
         """Pass over the commits up to ``version``, which were not of interest. They may have left
@@ -228,6 +230,12 @@ class ObjectCursor:
             if subject is not None and subject.owner:
                 yield "source", source
                 yield "owned", subject.owner
+
+
+def _topic_of(kind: str, where: ObjectFilter) -> Topic:
+    if where.name is not None:
+        return "name", stored_name(kind, where.name).lower()
+    return prefix_topic(stored_name(kind, where.prefix)) if where.prefix else ("kind", kind)
 
 
 def _log_of(store: Store, epoch: int) -> str:

@@ -66,6 +66,7 @@ class CommitHistory:
         self._packed_at = -inf  # the cluster time of the last attempt
         self.packed: int = 0  # the version of the newest commit that was compressed
         self._watches: dict[Watch, None] = {}
+        self._wakes: dict[Watch, Callable[[], None]] = {}  # a commit does not visit the others
 
     def append(self, commit: Commit) -> None:
         """Add a commit, drop or compress old ones and wake the watches."""
@@ -80,9 +81,8 @@ class CommitHistory:
             self._trim()
         if self._size > RECENT_CHANGES and abs(commit.stamp - self._packed_at) >= PACK_EVERY_S:
             self._pack(commit.stamp)
-        for watch in tuple(self._watches):
-            if watch.wake is not None:
-                watch.wake()
+        for wake in tuple(self._wakes.values()):
+            wake()
 
     def _trim(self) -> None:
         commits = self._commits
@@ -143,6 +143,8 @@ class CommitHistory:
         if after < self.compacted:
             raise self.compacted_error(after)
         self._watches[watch] = None
+        if watch.wake is not None:
+            self._wakes[watch] = watch.wake
         return self.cursor_after(after)
 
     def cursor_after(self, version: int) -> int:
@@ -151,6 +153,7 @@ class CommitHistory:
 
     def close(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
+        self._wakes.pop(watch, None)
 
     def since(self, cursor: int, count: int, kinds: frozenset[str] | None) -> list[Commit] | None:
         """Return at most ``count`` commits from ``cursor`` on; None if some were dropped. Changes

@@ -11,6 +11,7 @@ from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._core.node.listeners import BOOKMARK_EVERY
 from pyswarm._core.store import watch
 from pyswarm._runtime.node import RunningNode
+from pyswarm.model.object_filter import ObjectFilter
 from support.credentials import Report, limited_to, manager
 from support.locks import queued
 from support.object_caches import Flag, virtual
@@ -90,6 +91,30 @@ async def test_a_write_wakes_only_the_readers_that_select_it(waits):
         await swarm.advance("10ms")
         assert [*cache] == ["db/leader"]
         assert len([one for one in waits if one is not None]) == 1
+
+
+async def test_writes_neither_examine_nor_wake_the_watches_of_other_prefixes(waits, monkeypatch):
+    async with virtual() as (swarm, _, flags), AsyncExitStack() as stack:
+        for number in range(20):
+            await stack.enter_async_context(flags.cache(prefix=f"tenant-{number}/"))
+        flag = await flags.create("tenant-1", Flag())
+        await swarm.advance("10ms")
+        waits.clear()
+        monkeypatch.setattr(ObjectFilter, "matches", lambda *_: pytest.fail("it was examined"))
+        for number in range(BOOKMARK_EVERY + 5):
+            await flag.update(Flag(number + 1))
+        assert not any(waits)
+
+
+async def test_a_write_wakes_the_watches_of_all_its_prefixes_in_any_case():
+    async with virtual() as (swarm, _, flags), AsyncExitStack() as stack:
+        prefixes = "S", "straß", "Straße/ΛΣ", "straße/λσδ"
+        caches = [await stack.enter_async_context(flags.cache(prefix=one)) for one in prefixes]
+        async with flags.cache(prefix="x"):  # a prefix of the same length comes and goes
+            await swarm.advance("10ms")
+        await flags.create("Straße/ΛΣΔ", Flag())
+        await swarm.advance("10ms")
+        assert [len(cache) for cache in caches] == [1, 1, 1, 1]
 
 
 async def test_an_idle_watch_has_no_gap_when_other_changes_leave_the_history(monkeypatch):

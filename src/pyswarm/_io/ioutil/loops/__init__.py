@@ -10,6 +10,7 @@ mechanism runs an application's callbacks in the application's own loop (:mod:`.
 - ``asyncio_tasks``: how calls start and stop in an asyncio loop.
 - ``awaited_work``: the threads and tasks that outlive a cancelled asyncio task.
 - ``interrupters``: how a failed block cancels its body.
+- ``read_ahead``: how a stream reaches a reader in another loop without being asked.
 """
 
 from pyswarm._io.ioutil.calls import STOPPED as STOPPED
@@ -35,3 +36,4 @@ from pyswarm._io.ioutil.loops.handles import (
 )
 from pyswarm._io.ioutil.loops.inbox import ASK_TIMEOUT_S as ASK_TIMEOUT_S
 from pyswarm._io.ioutil.loops.interrupters import Interrupter as Interrupter
+from pyswarm._io.ioutil.loops.read_ahead import ReadAhead as ReadAhead
