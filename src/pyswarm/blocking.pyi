@@ -16,6 +16,7 @@ from collections.abc import Collection as Collection_
 from collections.abc import Coroutine
 from collections.abc import Mapping
 from collections.abc import Sequence
+from datetime import datetime
 from os import PathLike
 from prometheus_client.registry import Collector
 from pyswarm._api.sdk.authority import Pem
@@ -1090,8 +1091,9 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """The object's name, which is unique within its kind."""
     @property
     def spec(self) -> S:
-        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
-        does not fit the class, or has a later version.
+        """The instance of the object's class. :meth:`update` stores changes that you make to it,
+        and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data does not
+        fit the class, or has a later version.
         """
     @property
     def class_version(self) -> int:
@@ -1130,9 +1132,9 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """
     @property
     def expires_at(self) -> float | None:
-        """The earliest time at which the swarm removes the object unless it is written again, or
-        None if it has no ``ttl``. Compare it with ``cluster.now()``. Watches do not report
-        renewals, so call :meth:`refresh` for the current value.
+        """The object's fixed deadline, or with a ``ttl`` the earliest time at which the swarm
+        removes it, or None if it is permanent. Compare it with ``cluster.now()``. Watches do not
+        report renewals of a ``ttl``, so call :meth:`refresh` for the current value.
         """
     @property
     def generation(self) -> int:
@@ -1167,11 +1169,12 @@ class ObjectHandle(SyncProxy, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = ...,
+        expires_at: float | datetime | None = ...,
     ) -> None:
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
 
-        An object that has a ``ttl`` is renewed, also by a call without arguments. ``ttl`` sets a
-        new one, and None makes the object permanent.
+        An object that has a ``ttl`` is renewed, also by a call without arguments. A deadline is
+        kept. ``ttl`` or ``expires_at`` replaces either, and None makes the object permanent.
 
         Raises ``OutOfSequence`` if another writer has changed either since this handle read the
         object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
@@ -1200,7 +1203,8 @@ class ObjectHandle(SyncProxy, Generic[S]):
 
 class Objects(SyncProxy, Generic[S]):
     """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
-    is set. Names ignore case.
+    is set. Names ignore case and surrounding white space, unless the :func:`kind` is
+    case-sensitive.
     """
     kind: str
     def create(
@@ -1210,11 +1214,13 @@ class Objects(SyncProxy, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = None,
+        expires_at: float | datetime | None = None,
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
 
         With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
-        been written for that long.
+        been written for that long. ``expires_at`` is a fixed deadline instead, as a time of
+        ``cluster.now()`` or an aware ``datetime``. No read returns the object after it.
         """
     def hold(
         self,
@@ -1243,16 +1249,38 @@ class Objects(SyncProxy, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = ...,
+        expires_at: float | datetime | None = ...,
         if_version: int | None = None,
     ) -> ObjectHandle[S]:
         """Create the object, or update the one of that name whatever its generation.
 
-        An existing object keeps its ``labels`` and its ``ttl`` unless they are given, and
+        An existing object keeps its ``labels``, ``ttl`` and ``expires_at`` unless given, and
         ``ttl=None`` makes it permanent. A write with an equal spec and labels only renews the
         object: it keeps its version, and watches and controllers do not see the write.
 
         With ``if_version``, the object must exist and have that ``version``. Otherwise this raises
         ``NotFound`` or ``OutOfSequence``.
+        """
+    def renew(
+        self,
+        name: str,
+        *,
+        ttl: float | str | None = ...,
+        expires_at: float | datetime | None = ...,
+    ) -> ObjectHandle[S]:
+        """Restart the ``ttl`` of an object, without reading it or conflicting with other writers.
+        The keywords change when it expires, as in :meth:`ObjectHandle.update`.
+
+        Raises ``NotFound`` if the object has expired or was removed. Without a keyword, raises
+        ``FailedPrecondition`` if it has no ``ttl``.
+        """
+    def remove_all(self, *, prefix: str = '', label: LabelFilter = ()) -> int:
+        """Remove the objects that :meth:`list` selects, as :meth:`ObjectHandle.remove` does, and
+        return their number. A prefix or a label is required.
+
+        This is not atomic. It removes up to 256 objects at a time, in order of names, and may miss
+        those that are created meanwhile. If it fails, the error's ``details`` have the number
+        ``removed``, and the name ``after`` which objects may remain. Call it again to finish.
         """
     def remove(self, name: str, *, if_version: int | None = None) -> None:
         """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
@@ -1274,8 +1302,8 @@ class Objects(SyncProxy, Generic[S]):
         stale: bool = False,
     ) -> builtins.list[ObjectHandle[S]]:
         """Return the objects whose names begin with ``prefix``, in order of creation. ``label`` is
-        ``key`` or ``key=value``, a list of such alternatives, or a mapping of labels that must all
-        be present.
+        ``key``, ``key=value``, a Kubernetes selector such as ``"team in (shop,mail),stage!=test"``,
+        a list of such alternatives, or a mapping of labels that must all be present.
 
         With ``limit`` or ``after``, the result is a page in order of names: at most ``limit``
         objects that follow the name ``after``, which need not exist. Only the last page is shorter.
@@ -1341,6 +1369,7 @@ class ObjectWrites(SyncProxy, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = None,
+        expires_at: float | datetime | None = None,
     ) -> None:
         """Create an object, as :meth:`Objects.create` does."""
     def update(
@@ -1350,8 +1379,9 @@ class ObjectWrites(SyncProxy, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = ...,
+        expires_at: float | datetime | None = ...,
     ) -> None:
-        """Replace the spec, labels or ``ttl`` of an object, and renew it. With none of them, only
+        """Replace the spec, labels or expiry of an object, and renew it. With none of them, only
         check that the object has not changed since the handle read it, without renewing it.
         """
     def remove(self, handle: ObjectHandle[S]) -> None:
@@ -1961,7 +1991,10 @@ class ObjectCache(CachedSpecs[S__], Block[ObjectCache[S__]], Generic[S__]):
     and never sees an earlier state than the one before it. The exception is a restore or a recovery
     that loses writes: the cache then follows the swarm to its new state, in one step.
 
-    Lookups ignore case. Readers share a spec that is immutable throughout: a frozen class with
+    Lookups compare names as the kind does. An object with ``expires_at`` disappears at that time,
+    even without a quorum.
+
+    Readers share a spec that is immutable throughout: a frozen class with
     single values, tuples and frozen sets. Any other spec is decoded for each lookup, which is much
     slower, so that no reader can change what the others see.
 

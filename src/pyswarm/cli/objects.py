@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 import attrs
 import click
@@ -22,12 +23,52 @@ from pyswarm.cli.output import (
     print_result,
     print_rows,
 )
+from pyswarm.model.kinds import kind as declare_kind
+from pyswarm.model.strings import quantity
+
+if TYPE_CHECKING:
+    from pyswarm.blocking import Cluster, Objects
+
+T = TypeVar("T")
 
 
 @attrs.frozen
 class _AnySpec:
     """A placeholder for the application's class. ``to_dict`` does not need the real class to return
     the stored spec."""
+
+
+@declare_kind("Any", case_sensitive=True)
+@attrs.frozen
+class _AnyCaseSensitiveSpec:
+    """The same for a case-sensitive kind."""
+
+
+def _run(cluster: Cluster, kind: str, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+    """Call a function of ``object_files`` with the cluster's backend."""
+    from pyswarm._api.sdk.sync import to_async
+
+    cluster.objects(_AnySpec, kind=kind)  # this refuses a Docker swarm, and an invalid kind
+    backend = to_async(cluster)._backend
+    result: T = backend.loop.call(partial(function, backend, *args))
+    return result
+
+
+def _collection(cluster: Cluster, kind: str, stale: bool = False) -> Objects[Any]:
+    from pyswarm._api.sdk.object_files import is_case_sensitive
+
+    is_exact = _run(cluster, kind, is_case_sensitive, kind, stale)
+    return cluster.objects(_AnyCaseSensitiveSpec if is_exact else _AnySpec, kind=kind)
+
+
+_LABEL = click.option(
+    "-l",
+    "--label",
+    metavar="SELECTOR",
+    multiple=True,
+    callback=lambda _context, _option, selectors: (",".join(selectors),) if selectors else (),
+    help="Select by labels, as in `team=shop,stage!=test`. All conditions must hold (repeatable).",
+)
 
 
 @click.command()
@@ -48,7 +89,7 @@ def objects(kind: str | None, name: str | None, pretty: bool, stale: bool) -> No
 
 def _print_one(kind: str, name: str, *, pretty: bool, stale: bool) -> None:
     with connected() as cluster:
-        row = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale).to_dict()
+        row = _collection(cluster, kind, stale).get(name, stale=stale).to_dict()
     if chosen_template() is None:
         print_objects(row, pretty=pretty)
     else:
@@ -61,7 +102,7 @@ def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **whe
         rows = [
             obj.to_dict()
             for each_kind in kinds
-            for obj in cluster.objects(_AnySpec, kind=each_kind).list(stale=stale, **where)
+            for obj in _collection(cluster, each_kind, stale).list(stale=stale, **where)
         ]
 
     def status(row: dict[str, Any]) -> str:
@@ -82,12 +123,13 @@ def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **whe
 @click.group("object")
 @ON
 def object_group() -> None:
-    """List, print, apply and remove the objects of applications."""
+    """List, print, apply, renew and remove the objects of applications."""
 
 
 @object_group.command()
 @click.argument("kind", required=False)
 @click.option("--prefix", default="", help="List only the names that begin with this.")
+@_LABEL
 @click.option("--limit", type=click.IntRange(1), help="List at most this many, in order of names.")
 @click.option("--after", metavar="NAME", help="List the names that follow this one, in order.")
 @READING
@@ -130,12 +172,12 @@ def get(kind: str, name: str, pretty: bool, stale: bool) -> None:
 def apply(files: tuple[BinaryIO, ...]) -> None:
     """Create or replace the objects of a file, all or none.
 
-    Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version` and `ttl`,
-    which are otherwise kept. A file has one object, a list, or several YAML documents. This command
-    does not know the application's classes, so only admission functions can check a spec.
+    Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version`, and `ttl`
+    or `expires_at`, which are otherwise kept. A file has one object, a list, or several YAML
+    documents. This command does not know the application's classes, so only admission functions can
+    check a spec.
     """
     from pyswarm._api.sdk.object_files import apply_objects, parse_objects
-    from pyswarm._api.sdk.sync import to_async
     from pyswarm._base.document.reader import SIZE_MAX
 
     documents = [
@@ -144,9 +186,7 @@ def apply(files: tuple[BinaryIO, ...]) -> None:
         for document in parse_objects(file.read(SIZE_MAX + 1), getattr(file, "name", "<stdin>"))
     ]
     with connected(write=True) as cluster:
-        cluster.objects(_AnySpec, kind=documents[0].kind)  # this refuses a Docker swarm
-        backend = to_async(cluster)._backend
-        results = backend.loop.call(partial(apply_objects, backend, documents))
+        results = _run(cluster, documents[0].kind, apply_objects, documents)
     rows = [
         {"kind": document.kind, "name": document.name, "result": result}
         for document, result in zip(documents, results, strict=True)
@@ -156,14 +196,38 @@ def apply(files: tuple[BinaryIO, ...]) -> None:
 
 @object_group.command()
 @click.argument("kind")
-@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@click.argument("name")
+@click.option("--ttl", metavar="DURATION", help="Give the object this ttl, such as `30s`.")
+@CONNECTING
+def renew(kind: str, name: str, ttl: str | None) -> None:
+    """Restart the ttl of an object."""
+    with connected(write=True) as cluster:
+        collection = _collection(cluster, kind)
+        renewed = collection.renew(name) if ttl is None else collection.renew(name, ttl=ttl)
+    print_result(renewed.to_dict(), f"{kind} {name}: renewed")
+
+
+@object_group.command()
+@click.argument("kind")
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--prefix", default="", help="Remove all objects whose names begin with this.")
+@_LABEL
 @click.option("--force", is_flag=True, help="Do not wait for the controller's finalizer.")
 @CONNECTING
-def rm(kind: str, names: tuple[str, ...], force: bool) -> None:
+def rm(kind: str, names: tuple[str, ...], prefix: str, label: tuple[str, ...], force: bool) -> None:
     """Remove objects, and everything that they own.
 
     If their controller has a finalizer, they stay listed as being removed until it has succeeded.
     """
+    from pyswarm._api.sdk.object_files import remove_named
+
+    if bool(names) == bool(prefix or label):
+        raise click.UsageError("Give either names, or --prefix or --label.")
+    if force and not names:
+        raise click.UsageError("--force needs the names of the objects.")
     with connected(write=True) as cluster:
-        collection = cluster.objects(_AnySpec, kind=kind)
-        remove_each(names, lambda name: collection.get(name).remove(force=force))
+        if names:
+            remove_each(names, lambda name: _run(cluster, kind, remove_named, kind, name, force))
+        else:
+            count = _collection(cluster, kind).remove_all(prefix=prefix, label=label)
+            print_result({"removed": count}, f"removed {quantity(count, 'object')}")

@@ -42,7 +42,11 @@ def _kinds(
     for kind, pattern in pairs:
         name = kind_of_class(kind).name if isinstance(kind, type) else cast("str", kind)
         check_kind(name)
-        entries.append(name if pattern == "*" else f"{name}:{_pattern(pattern).lower()}")
+        text = _pattern(pattern)
+        # The name of a kind does not show whether it is case-sensitive.
+        if isinstance(kind, type) and not kind_of_class(kind).case_sensitive:
+            text = text.lower()
+        entries.append(name if text == "*" else f"{name}:{text}")
     return _canonical(entries)
 
 

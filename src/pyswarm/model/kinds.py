@@ -36,6 +36,7 @@ class Kind:
     version: int = 1
     upgrade: Upgrade | None = None
     downgrade: Callable[[StoredSpec], StoredSpec] | None = None
+    case_sensitive: bool = False
 
 
 def kind(
@@ -44,6 +45,7 @@ def kind(
     version: int = 1,
     upgrade: Upgrade | None = None,
     downgrade: Downgrade | None = None,
+    case_sensitive: bool = False,
 ) -> Callable[[C], C]:
     """Return a decorator that gives a class of objects its stored name and its version.
 
@@ -57,6 +59,10 @@ def kind(
     With ``downgrade(data)``, which returns the data for the previous version, objects are still
     stored as that version, so that the previous release can read them. It receives that version's
     number if it needs a second argument. A spec that ``upgrade`` would not restore is refused.
+
+    With ``case_sensitive``, a name is any text and is compared exactly. Otherwise names are
+    printable, and ignore letter case and surrounding white space. The kind's first object fixes
+    this choice, and calls with a class that disagrees then raise ``FailedPrecondition``.
     """
     if isinstance(name, type):
         raise InvalidArgument(
@@ -71,7 +77,10 @@ def kind(
         _check_function("upgrade", upgrade, version, 2)
     if downgrade is not None:
         _check_function("downgrade", downgrade, version, 1, 2)
-    description = Kind(name, version, upgrade, downgrade and _to_version(downgrade, version - 1))
+    if not isinstance(case_sensitive, bool):
+        raise InvalidArgument(f"case_sensitive must be True or False, not {shown(case_sensitive)}")
+    to_previous = downgrade and _to_version(downgrade, version - 1)
+    description = Kind(name, version, upgrade, to_previous, case_sensitive)
 
     def decorate(cls: C) -> C:
         setattr(cls, _ATTRIBUTE, description)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypeVar
 
 from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.selectors import parse_selector
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -68,8 +69,8 @@ def with_user_labels(current: Labels, labels: Labels) -> dict[str, str]:
 
 
 LabelFilter: TypeAlias = str | Iterable[str] | Mapping[str, str]
-"""``"KEY"``, ``"KEY=VALUE"``, a list of such alternatives, or a mapping of labels that must all be
-present with exactly these values."""
+"""``"KEY"``, ``"KEY=VALUE"``, a selector in the syntax of Kubernetes, a list of such alternatives,
+or a mapping of labels that must all be present with exactly these values."""
 
 
 def has_label(labels: Labels, wanted: str) -> bool:
@@ -91,4 +92,9 @@ def label_matcher(wanted: LabelFilter) -> Callable[[Labels], bool]:
             f"label must be a string, a list of strings or a mapping, not {shown(wanted)}",
             hint='write label="key", label="key=value" or label={"key": "value"}',
         )
-    return lambda labels: any(has_label(labels, alternative) for alternative in alternatives)
+    # A value may contain commas and operators, so a selector also keeps its literal meaning.
+    selectors = [*filter(None, map(parse_selector, alternatives))]
+    return lambda labels: (
+        any(has_label(labels, alternative) for alternative in alternatives)
+        or any(all(one.is_met_by(labels) for one in selector) for selector in selectors)
+    )

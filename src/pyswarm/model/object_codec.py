@@ -91,6 +91,12 @@ class ObjectCodec(Generic[T]):
         """
         class_name = self.cls.__name__
         if type(spec) is not self.cls:
+            if type(spec).__name__ == class_name:
+                raise InvalidArgument(
+                    f"the spec belongs to another class that is also called {class_name}",
+                    hint="if the class was defined again, as when a notebook's cell runs twice, "
+                    f"call cluster.objects({class_name}) again and create a new spec",
+                )
             raise InvalidArgument(f"the spec must be a {class_name}, not a {type(spec).__name__}")
         if stored is not None:
             self.check_version(stored.version, name)

@@ -15,7 +15,10 @@ import attrs
 from pyswarm._base.arguments import as_tuple, check_count
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.labels import FrozenDict, LabelFilter, Labels, label_matcher, no_labels
+from pyswarm.model.object_names import KEYS_FORMAT, key_of, name_key
 from pyswarm.model.objects import Resource
+from pyswarm.model.selectors import Requirement, parse_selector
+from pyswarm.model.value import since
 
 FILTERS_FORMAT = 7  # the first format whose servers accept an `ObjectFilter`
 
@@ -40,15 +43,17 @@ def _as_strings(labels: Labels) -> Labels:
 
 @attrs.frozen(slots=False)
 class ObjectFilter:
-    """Conditions that an object must all meet, and the page of a list. Names ignore case."""
+    """Conditions that an object must all meet, and the page of a list."""
 
     name: str | None = attrs.field(default=None, validator=_check_string)
     prefix: str = attrs.field(default="", validator=_check_string)
     any_label: tuple[str, ...] = attrs.field(default=(), validator=_check_labels)
-    """Alternatives, each ``KEY`` or ``KEY=VALUE``."""
+    """Alternatives, each ``KEY``, ``KEY=VALUE`` or a selector."""
     all_labels: Labels = attrs.field(default=no_labels, converter=_as_strings)
     after: str | None = attrs.field(default=None, validator=_check_string)
     limit: int | None = attrs.field(default=None, validator=_check_limit)
+    case_sensitive: bool = attrs.field(default=False, eq=False, metadata=since(KEYS_FORMAT))
+    """What the caller's class declares. It must agree with the kind."""
 
     @classmethod
     def of(cls, label: LabelFilter, **fields: Any) -> ObjectFilter:
@@ -62,11 +67,39 @@ class ObjectFilter:
         """Whether the result is in order of names."""
         return self.limit is not None or self.after is not None
 
+    @property
+    def has_labels(self) -> bool:
+        """Whether it has a condition on labels."""
+        return bool(self.any_label or self.all_labels)
+
+    @cached_property
+    def selectors(self) -> list[tuple[Requirement, ...]]:
+        """The alternatives that are more than ``KEY`` or ``KEY=VALUE``."""
+        return [*filter(None, map(parse_selector, self.any_label))]
+
+    @property
+    def format(self) -> int:
+        """The first format whose servers can apply this filter."""
+        return KEYS_FORMAT if self.case_sensitive or self.selectors else FILTERS_FORMAT
+
+    @cached_property
+    def key(self) -> str | None:
+        """The key of ``name``."""
+        return self.name and name_key(self.name, self.case_sensitive)
+
+    @cached_property
+    def after_key(self) -> str:
+        """The key of ``after``."""
+        return name_key(self.after or "", self.case_sensitive)
+
     @cached_property
     def prefixes(self) -> tuple[str, ...]:
-        """The prefix in lower case. A Greek sigma at its end has two forms, since the lower case of
+        """The keys of the prefix. A Greek sigma at its end has two forms, since the lower case of
         that letter depends on whether the word ends there."""
-        return tuple(dict.fromkeys((self.prefix.lower(), f"{self.prefix}a".lower()[:-1])))
+        if self.case_sensitive:
+            return (name_key(self.prefix, True),)
+        prefix = self.prefix.lstrip() or self.prefix  # a space at its end may be inside a name
+        return tuple(dict.fromkeys((prefix.lower(), f"{prefix}a".lower()[:-1])))
 
     @cached_property
     def alternatives(self) -> dict[str, dict[str, None]]:
@@ -80,19 +113,22 @@ class ObjectFilter:
     def coarse_labels(self) -> list[str]:
         """Alternatives that select at least these objects, for a server of an earlier release."""
         pairs = [f"{key}={value}" for key, value in self.all_labels.items() if "=" not in key]
-        return [*self.any_label] or pairs[:1]
+        return [] if self.selectors else [*self.any_label] or pairs[:1]
 
     def matches(self, resource: Resource) -> bool:
         """Return whether an object meets every condition."""
         if self.name is not None or self.prefix or self.after:
-            name = _lower_name(resource)
-            if self.name is not None and name != self.name.lower():
+            key = key_of(resource.spec)
+            if self.name is not None and key != self.key:
                 return False
-            if not name.startswith(self.prefixes) or name <= (self.after or "").lower():
+            if not key.startswith(self.prefixes) or key <= self.after_key:
                 return False
         labels = resource.spec.labels
         if self.all_labels and not self.all_labels.items() <= labels.items():
             return False
+        for selector in self.selectors:
+            if all(requirement.is_met_by(labels) for requirement in selector):
+                return True
         # A credential chooses the number of alternatives, so they are not tested one by one.
         return not self.any_label or any(
             "" in self.alternatives[key] or labels[key] in self.alternatives[key]
@@ -104,11 +140,9 @@ class ObjectFilter:
         if self == EVERYTHING:
             return resources
         matching = [*filter(self.matches, resources)]
-        return sorted(matching, key=_lower_name)[: self.limit] if self.is_paged else matching
+        if self.is_paged:
+            return sorted(matching, key=lambda resource: key_of(resource.spec))[: self.limit]
+        return matching
 
 
 EVERYTHING = ObjectFilter()
-
-
-def _lower_name(resource: Resource) -> str:
-    return resource.spec.name.partition("/")[2].lower()

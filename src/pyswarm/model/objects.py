@@ -760,6 +760,9 @@ class Swarm(Serializable):
     state_quota: int = attrs.field(default=0, metadata=since(7))
     """The size in bytes beyond which callers cannot grow the state. It is 0, and there is no quota,
     until the swarm has moved to format 7."""
+    restarts: tuple[tuple[int, float], ...] = attrs.field(default=(), repr=False, metadata=since(8))
+    """The restarts of all managers from which the ``ttl`` of some object counts: for each, its
+    version and the seconds for which the swarm ran from then until ``resumed_at``."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.
@@ -812,6 +815,8 @@ class Extension(Serializable):
     finalizer_until: float = attrs.field(default=0.0, metadata=since(5))
     """When an older release's controller, which has no finalizer, took over. Objects created after
     this time are removed without a finalizer. 0 means that all objects need the finalizer."""
+    case_sensitive: bool | None = attrs.field(default=None, metadata=since(8))
+    """Whether the names of its objects are case-sensitive; None until an object is created."""
 
 
 @value
@@ -849,11 +854,16 @@ class Resource(Serializable):
     ttl_credential: str = attrs.field(default="", metadata=since(7))
     """The id of the credential or task that chose the ``ttl``; "" for a caller with full rights."""
     expires_at: float = attrs.field(default=0.0, metadata=since(7))
-    """The time of its last renewal plus its ``ttl``; 0 if it is permanent."""
+    """The time of its last renewal plus its ``ttl``, or its ``deadline``; 0 if it is permanent."""
     renewed_version: int = attrs.field(default=0, metadata=since(7))
     """The ``version`` of the last write that set, renewed or ended its ``ttl``."""
     kept_version: int = attrs.field(default=0, metadata=since(7))
     """Its :attr:`changed_version` after that write."""
+    deadline: float = attrs.field(default=0.0, metadata=since(8))
+    """The fixed time at which it expires, or 0. A correction of the clock does not move it."""
+    edit_stamp: float = attrs.field(default=0.0, metadata=since(8))
+    """Identifies the last write of its spec or labels. It is the time of that write, which a
+    restore does not repeat, and unlike ``edited_at`` it never moves."""
 
     @property
     def changed_version(self) -> int:

@@ -55,6 +55,7 @@ __all__ = [
     "RemoveResource",
     "CreateObject",
     "UpdateObject",
+    "RenewObject",
     "RemoveObject",
     "SetFinalizer",
     "RecordOutcomes",
@@ -278,6 +279,10 @@ class CreateObject:
     """The version of the class that describes ``payload``. 0 stands for version 1."""
     ttl: float = attrs.field(default=0.0, metadata=since(7))
     """The seconds after its last write at which the object expires; 0 for a permanent object."""
+    deadline: float = attrs.field(default=0.0, metadata=since(8))
+    """The fixed time at which the object expires, in place of a ``ttl``."""
+    case_sensitive: bool = attrs.field(default=False, metadata=since(8))
+    """What the caller's class declares. It must agree with the kind."""
 
 
 PERMANENT = -1.0  # the `ttl` of an update after which the object no longer expires
@@ -300,6 +305,22 @@ class UpdateObject:
     """Whether to check only the generation, and neither change nor renew the object."""
     if_version: int = attrs.field(default=0, metadata=since(7))
     """The ``changed_version`` that the object must have too; 0 matches any."""
+    deadline: float = attrs.field(default=0.0, metadata=since(8))
+    """The object's new deadline, which replaces its ``ttl``. With 0 it keeps its own."""
+    if_stamp: float = attrs.field(default=0.0, metadata=since(8))
+    """The ``edit_stamp`` that the object must have too; 0 matches any."""
+
+
+@value
+class RenewObject:
+    """Restart the ``ttl`` of the object with this name, or give it another ``ttl`` or
+    ``deadline`` as :class:`UpdateObject` does."""
+
+    kind: str = attrs.field(default="", metadata=since(8))
+    name: str = attrs.field(default="", metadata=since(8))
+    ttl: float = attrs.field(default=0.0, metadata=since(8))
+    deadline: float = attrs.field(default=0.0, metadata=since(8))
+    case_sensitive: bool = attrs.field(default=False, metadata=since(8))
 
 
 @value
@@ -310,6 +331,8 @@ class RemoveObject:
     generation: int = attrs.field(default=0, metadata=since(3))
     force: bool = attrs.field(default=False, metadata=since(3))
     if_version: int = attrs.field(default=0, metadata=since(7))
+    """As in :class:`UpdateObject`."""
+    if_stamp: float = attrs.field(default=0.0, metadata=since(8))
     """As in :class:`UpdateObject`."""
 
 
@@ -589,6 +612,7 @@ UserBody = (
     | CreateObject
     | UpdateObject
     | RemoveObject
+    | RenewObject
     | SetFinalizer
     | RecordOutcomes
     | UpdateNode

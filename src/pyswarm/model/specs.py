@@ -503,6 +503,8 @@ class ResourceSpec(Spec):
     labels: Labels = no_labels
     class_version: int = attrs.field(default=1, metadata=since(5))
     """The version of the application's class that describes ``payload``."""
+    case_sensitive: bool = attrs.field(default=False, metadata=since(8))
+    """Whether its kind is case-sensitive. ``name`` is then stored with escapes."""
 
 
 # Possible entries of ``TaskSpec.given``: sections that were present in a request, but empty.

@@ -63,7 +63,7 @@ MANAGER_REQUESTS = {
     "RemoveSecret", "RemoveService", "RemoveTask", "RemoveVolume", "RenewLock", "SetFinalizer",
     "SetNodeStates", "SubnetsReleased", "Together", "UpdateConfig_", "UpdateNode", "UpdateObject",
     "UpdateResource", "UpdateSecret", "UpdateService", "UpdateSwarm", "UpdateVolume",
-    "ReleasePartitions", "CreateCredential", "RemoveCredential",
+    "ReleasePartitions", "CreateCredential", "RemoveCredential", "RenewObject",
 }  # fmt: skip
 
 

@@ -32,6 +32,8 @@ Arguments = dict[str, Any]
 QUERY_CHARACTERS_MAX = 8192
 """The most that a call may have of filters and positions, whose cost grows with their length."""
 
+CONDITIONS_MAX = 16  # the conditions of label selectors are tested one by one, for each object
+
 TEXT_CHARACTERS_MAX = 512
 """No name or id is longer. Every manager keeps the errors of recent writes, which quote those."""
 
@@ -103,17 +105,33 @@ def _read_kind(access: Access, store: Store, arguments: Arguments) -> None:
     _short_query(access, store, arguments)
     if not isinstance(where := arguments.get("where", EVERYTHING), ObjectFilter):
         raise InvalidArgument(f"expected a filter, not {shown(where)}")
-    if len(repr(where)) > QUERY_CHARACTERS_MAX:
-        arguments["where"] = EVERYTHING  # the client applies it in any case
+    if len(repr(where)) > QUERY_CHARACTERS_MAX or sum(map(len, where.selectors)) > CONDITIONS_MAX:
+        # The client applies the filter in any case.
+        arguments["where"] = ObjectFilter(case_sensitive=where.case_sensitive)
+
+
+def _named(arguments: Arguments) -> tuple[str, str, bool]:
+    """A wrong ``case_sensitive`` gains nothing, because the call is then refused."""
+    return _text(arguments, "kind"), _text(arguments, "name"), bool(arguments.get("case_sensitive"))
 
 
 def _read_name(access: Access, store: Store, arguments: Arguments) -> None:
-    access.check_read(_text(arguments, "kind"), _text(arguments, "name"))
+    access.check_read(*_named(arguments))
+
+
+def _write_name(access: Access, store: Store, arguments: Arguments) -> None:
+    access.check_write(*_named(arguments))
 
 
 def _creation(access: Access, store: Store, arguments: Arguments) -> None:
-    access.check_write(_text(arguments, "kind"), _text(arguments, "name"))
+    _write_name(access, store, arguments)
     _readable_spec(arguments)
+
+
+def _removals(access: Access, store: Store, arguments: Arguments) -> None:
+    access.check_limit(STEPS, len(arguments["objects"]))
+    for id, _ in arguments["objects"]:
+        _text({"id": id}, "id")
 
 
 def _update(access: Access, store: Store, arguments: Arguments) -> None:
@@ -142,8 +160,9 @@ def _transaction(access: Access, store: Store, arguments: Arguments) -> None:
         if kind != "object":
             raise access.denied(f"{action!s:.10} a {kind!s:.10}")
         if action == "create":
-            kind, name, payload, *_ = fields
-            _creation(access, store, {"kind": kind, "name": name, "payload": payload})
+            kind, name, payload, *rest = fields
+            creation = {"kind": kind, "name": name, "payload": payload}
+            _creation(access, store, creation | {"case_sensitive": rest[4:] == [True]})
         elif action in ("update", "check"):
             id, _, payload, *_ = fields
             _update(access, store, {"id": id, "payload": payload})
@@ -320,6 +339,9 @@ METHODS: Mapping[str, Permission] = {
     "objects._is_permanent": Permission(_by_id("read"), is_by_id=True),
     "objects._create": Permission(_creation),
     "objects._update": Permission(_update),
+    "objects._renew": Permission(_write_name),
+    "objects._remove_together": Permission(_removals),
+    "objects._is_case_sensitive": Permission(_read_kind),
     "objects._remove": Permission(_by_id("write")),
     "transactions._commit": Permission(_transaction),
     # Locks.

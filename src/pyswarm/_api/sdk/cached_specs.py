@@ -8,6 +8,9 @@ made once after each change.
 
 Only immutable specs are shared. The others are kept out of the dicts that need no lock, and each
 reader gets a copy.
+
+Specs with a deadline are kept out of them too. Each read under the lock first drops the objects
+whose deadline has passed.
 """
 
 from __future__ import annotations
@@ -17,10 +20,15 @@ import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Any, Generic, TypeVar, overload
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm.errors import UndecodableObject
 
 S = TypeVar("S")
 D = TypeVar("D")
+
+
+def _folded(name: str) -> str:
+    return name.strip().lower()
 
 
 class Snapshot(Mapping[str, S]):
@@ -33,9 +41,11 @@ class Snapshot(Mapping[str, S]):
         errors: dict[str, UndecodableObject],
         names: dict[str, str],
         mutable: Mapping[str, Callable[[], S]],
+        key: Callable[[str], str],
     ) -> None:
         self._specs, self._errors, self._mutable = specs, errors, mutable
-        self._names = names  # from each name in lower case to its spelling
+        self._key = key
+        self._names = names  # from the key of each name to its spelling
 
     def __getitem__(self, name: str) -> S:
         if (spec := self._find(name)) is None:
@@ -43,7 +53,7 @@ class Snapshot(Mapping[str, S]):
         return spec
 
     def _find(self, name: object) -> S | None:
-        if not isinstance(name, str) or (spelling := self._names.get(name.lower())) is None:
+        if not isinstance(name, str) or (spelling := self._names.get(self._key(name))) is None:
             return None
         if (error := self._errors.get(spelling)) is None:
             copy = self._mutable.get(spelling)
@@ -54,7 +64,7 @@ class Snapshot(Mapping[str, S]):
         ) from error.__cause__
 
     def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and self._names.get(name.lower()) in self._specs
+        return isinstance(name, str) and self._names.get(self._key(name)) in self._specs
 
     def __len__(self) -> int:
         return len(self._specs)
@@ -92,23 +102,28 @@ class _Items(ItemsView[str, S]):
 class Contents(Generic[S]):
     """The specs by name, and the errors of the objects that could not be decoded."""
 
-    def __init__(self) -> None:
+    def __init__(self, case_sensitive: bool = False, now: Callable[[], float] = float) -> None:
+        self.key: Callable[[str], str] = str.__str__ if case_sensitive else _folded
+        """Returns the form in which names are compared."""
+        self._case_sensitive, self._now = case_sensitive, now
+        self._deadlines: Deadlines[str] = Deadlines()  # by key
         self._specs: dict[str, S] = {}
         self._errors: dict[str, UndecodableObject] = {}
         self._names: dict[str, str] = {}
-        self._statuses: dict[str, bytes] = {}  # by name in lower case
+        self._statuses: dict[str, bytes] = {}  # by key
         self._mutable: dict[str, Callable[[], S]] = {}
         self._shared: dict[str, S] = {}  # the immutable specs
         self._lower: dict[str, S] = {}
         # This one is read under the lock.
-        self._current = Snapshot(self._specs, self._errors, self._names, self._mutable)
+        self._current = Snapshot(self._specs, self._errors, self._names, self._mutable, self.key)
         self._snapshot: Snapshot[S] | None = None
         self._lock = threading.RLock()  # a signal handler may read during another read
         self.unlocked: dict[str, S] = self._shared
         """The specs that may be looked up without the lock."""
-        self.unlocked_lower: dict[str, S] | None = self._lower
+        self.unlocked_lower: dict[str, S] | None = None if case_sensitive else self._lower
         """The same by their names in lower case, so that one lookup also proves an absence. It is
-        None while a batch is being applied, and while an object is undecodable or mutable."""
+        None for a case-sensitive kind, while a batch is being applied, and while an object is
+        undecodable or mutable or has a deadline."""
         self.copies: dict[int, tuple[object, dict[str, S]]] = {}
         """For each thread that is inside ``dict(cache)``, the instruction that makes the copy, and
         the specs that it has yet to look up; see :class:`_Keys`."""
@@ -118,8 +133,9 @@ class Contents(Generic[S]):
         changes: Mapping[str, tuple[str, S | UndecodableObject] | None],
         statuses: Mapping[str, bytes],
         copiers: Mapping[str, Callable[[], S]],
+        deadlines: Mapping[str, float],
     ) -> None:
-        """Apply changes atomically. ``changes`` maps each lower-case name to the object's exact
+        """Apply changes atomically. ``changes`` maps the key of each name to the object's exact
         name and contents, or to None for a removal. The other arguments have the same keys, and
         ``copiers`` has a function for each spec that is mutable."""
         specs, errors, names, lower = self._specs, self._errors, self._names, self._lower
@@ -129,6 +145,10 @@ class Contents(Generic[S]):
                 return
             self.unlocked, self.unlocked_lower, self._snapshot = {}, None, None
             for key, change in changes.items():
+                if deadline := deadlines.get(key):
+                    self._deadlines.set(key, deadline)
+                else:
+                    self._deadlines.discard(key)
                 old = names.pop(key, None) if change is None else names.get(key)
                 if old is not None:
                     errors.pop(old, None)
@@ -145,52 +165,66 @@ class Contents(Generic[S]):
                     if isinstance(content, UndecodableObject):
                         specs.pop(name, None)
                         errors[name] = content
-                    elif key not in copiers:
-                        specs[name] = self._shared[name] = lower[key] = content
-                    else:
+                    elif key in copiers:
                         specs[name], self._mutable[name] = content, copiers[key]
+                    elif deadline:
+                        specs[name] = content
+                    else:
+                        specs[name] = self._shared[name] = lower[key] = content
             self.unlocked = self._shared
-            self.unlocked_lower = None if errors or self._mutable else lower
+            needs_lock = errors or self._mutable or self._deadlines or self._case_sensitive
+            self.unlocked_lower = None if needs_lock else lower
+
+    def _drop_expired(self) -> None:
+        if self._deadlines and (expired := self._deadlines.pop_due(self._now())):
+            self.apply(dict.fromkeys(expired), {}, {}, {})
 
     def find(self, name: object) -> S | None:
         """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""
         with self._lock:
+            self._drop_expired()
             return self._current._find(name)
 
     def has(self, name: object) -> bool:
         """Return whether there is a spec with any spelling of this name."""
         with self._lock:
+            self._drop_expired()
             return name in self._current
 
     def status(self, name: str) -> bytes:
         """Return the stored status of an object. Raises ``KeyError``."""
         with self._lock:
-            if isinstance(name, str) and (status := self._statuses.get(name.lower())) is not None:
-                return status
+            self._drop_expired()
+            if isinstance(name, str) and self.key(name) in self._names:
+                return self._statuses[self.key(name)]
         raise KeyError(name)
 
     def count(self) -> int:
         """Return the number of specs."""
         with self._lock:
+            self._drop_expired()
             return len(self._specs)
 
     def snapshot(self) -> Mapping[str, S]:
         """Return a read-only copy of the specs."""
         with self._lock:
+            self._drop_expired()
             if self._snapshot is None:
                 self._snapshot = Snapshot(
                     self._specs.copy(),
                     self._errors.copy(),
                     self._names.copy(),
                     self._mutable.copy(),
+                    self.key,
                 )
             return self._snapshot
 
     def errors(self) -> Mapping[str, UndecodableObject]:
         """Return a read-only copy of the errors, by any spelling of their names."""
         with self._lock:
-            names = {name.lower(): name for name in self._errors}
-            return Snapshot(self._errors.copy(), {}, names, {})
+            self._drop_expired()
+            names = {self.key(name): name for name in self._errors}
+            return Snapshot(self._errors.copy(), {}, names, {}, self.key)
 
 
 class CachedSpecs(Mapping[str, S]):
@@ -222,7 +256,7 @@ class CachedSpecs(Mapping[str, S]):
         """Return the spec of this name, or ``default`` if there is no such object."""
         if (specs := self._contents.unlocked_lower) is not None:
             try:
-                return specs.get(name.lower(), default)
+                return specs.get(name.strip().lower(), default)
             except AttributeError:  # it is not a string; checking first would cost a fifth more
                 return default
         if (spec := self._contents.unlocked.get(name)) is None:
@@ -235,7 +269,7 @@ class CachedSpecs(Mapping[str, S]):
             return True
         if (specs := contents.unlocked_lower) is not None:
             try:
-                return name.lower() in specs
+                return name.strip().lower() in specs
             except AttributeError:
                 return False
         return contents.has(name)

@@ -27,6 +27,7 @@ from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
 from pyswarm.errors import InvalidArgument, exception_text, shown
 from pyswarm.model import replace
+from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -54,6 +55,7 @@ class ControllerWatch:
     is_builtin: bool
     to_handle: Callable[[Any], object]
     selector: Selector | None
+    where: ObjectFilter = EVERYTHING
 
     async def follow(
         self, trigger: Callable[[Names], None], *, task_status: trio.TaskStatus[None]
@@ -61,7 +63,10 @@ class ControllerWatch:
         """For each change, call ``trigger`` with the names of the objects to reconcile. The task
         counts as started once it has read the current state, so that no later change is missed."""
         mirror = core.ObjectMirror()
-        with closing(ObjectUpdates(self.backend, self.kind, is_builtin=self.is_builtin)) as source:
+        source = ObjectUpdates(
+            self.backend, self.kind, is_builtin=self.is_builtin, where=self.where
+        )
+        with closing(source):
             for update in await source.take() or ():
                 mirror.apply(update)
             task_status.started()
@@ -122,7 +127,9 @@ def _parse(cluster: Cluster, key: Any, selector: Selector | None) -> ControllerW
         check_function(f"the selector of {shown(key)}", selector, "handle", may_yield=True)
     objects = cluster.objects(key) if isinstance(key, type) else to_async(key)
     if isinstance(objects, Objects):
-        return ControllerWatch(backend, objects.kind, False, objects._wrap, selector)
+        return ControllerWatch(
+            backend, objects.kind, False, objects._wrap, selector, objects._filter()
+        )
     if key not in _HANDLES:
         raise InvalidArgument(
             f"a controller cannot watch {shown(key)}",

@@ -30,6 +30,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.callbacks import Callback
 from pyswarm._api.sdk.controller_watches import ControllerWatch, Names
 from pyswarm._api.sdk.locks import Lease, unfenced_locks
+from pyswarm._api.sdk.object_arguments import checked_name
 from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm._api.sdk.objects import ObjectHandle, Objects, S
 from pyswarm._api.sdk.singletons import Singleton
@@ -51,6 +52,7 @@ from pyswarm.errors import (
 from pyswarm.model import Resource, replace
 from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
 from pyswarm.model.object_codec import encode_status
+from pyswarm.model.object_names import key_of, name_key
 from pyswarm.model.parse import parse_duration
 
 if TYPE_CHECKING:
@@ -325,7 +327,8 @@ class _ActiveController(Generic[S]):
 
     async def _follow(self, kind: str) -> None:
         objects, source = self._mirror.objects, ""
-        with closing(ObjectUpdates(self._backend, kind, owned=True)) as stream:
+        where = self._options.objects._filter()
+        with closing(ObjectUpdates(self._backend, kind, owned=True, where=where)) as stream:
             while (updates := await stream.take()) is not None:
                 now = trio.current_time()
                 for update_kind, content in updates:
@@ -363,8 +366,10 @@ class _ActiveController(Generic[S]):
 
     def _trigger(self, source: str, names: Names) -> None:
         now = trio.current_time()
-        for name in self._ids if names is None else names:
-            if (id := self._ids.get(name.strip().lower())) is not None:
+        exact = self._options.objects._case_sensitive
+        keys = (name_key(checked_name(name, exact), exact) for name in names or ())
+        for key in self._ids if names is None else keys:
+            if (id := self._ids.get(key)) is not None:
                 self.queue.related_changed(id, source, now)
         self._has_work.set()
 
@@ -485,7 +490,7 @@ class _ActiveController(Generic[S]):
 
 
 def _name_of(resource: Resource) -> str:
-    return core.objects.object_name(resource).lower()
+    return key_of(resource.spec)
 
 
 @exported_by("pyswarm")

@@ -36,6 +36,7 @@ from pyswarm.model import (
     Task,
     Volume,
 )
+from pyswarm.model.object_names import full_name
 from pyswarm.model.serializable import Json, Serializable, to_json
 
 if TYPE_CHECKING:
@@ -223,6 +224,8 @@ def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Ev
 
 def name_of(obj: Any) -> str:
     """Return the name that users know an object by."""
+    if isinstance(obj, Resource):
+        return full_name(obj.spec)
     if hasattr(obj, "hostname"):
         return str(obj.hostname or obj.id)
     return str(getattr(obj, "name", "") or getattr(obj.spec, "name", "") or obj.id)

@@ -22,7 +22,12 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
 from pyswarm._api.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
 from pyswarm._api.sdk.locks import RELEASE_TIMEOUT_S, RETRY_MAX_S, RETRY_S, Lease, hold_lock
-from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
+from pyswarm._api.sdk.object_requests import (
+    ObjectRequests,
+    ObjectUpdates,
+    case_option,
+    register_finalizers,
+)
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error
 from pyswarm._io.ioutil.stop_signal import StopSignal
@@ -37,6 +42,8 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import Resource
+from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.object_names import key_of, name_key
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -51,7 +58,12 @@ class Holds:
 
     @asynccontextmanager
     async def hold(
-        self, view: Backend, creation: tuple[Any, ...], ttl: float, timeout: float | None
+        self,
+        view: Backend,
+        creation: tuple[Any, ...],
+        case_sensitive: bool,
+        ttl: float,
+        timeout: float | None,
     ) -> AsyncIterator[Claim]:
         """Hold the object that ``creation`` describes, with the timeout and the fences of
         ``view``; see :meth:`Objects.hold`."""
@@ -64,7 +76,7 @@ class Holds:
             return DeadlineExceeded(f"{kind} {name} could not be held within {timeout:g} s")
 
         claim = await with_timeout(
-            lambda: self._acquire(view, creation, ttl, wait),
+            lambda: self._acquire(view, creation, case_sensitive, ttl, wait),
             timeout if wait else TRY_TIMEOUT_S,
             timeout_error,
         )
@@ -82,13 +94,14 @@ class Holds:
             await claim.release()
 
     async def _acquire(
-        self, view: Backend, creation: tuple[Any, ...], ttl: float, wait: bool
+        self, view: Backend, creation: tuple[Any, ...], case_sensitive: bool, ttl: float, wait: bool
     ) -> Claim:
         kind, name, *_ = creation
-        queue = core.objects.hold_queue(kind, name)
+        queue = core.objects.hold_queue(kind, name, case_sensitive)
         while True:
             if (session := self._sessions.get((kind, ttl))) is None or session.is_ending:
-                session = self._sessions[kind, ttl] = _Session(self._cluster, kind, ttl)
+                session = _Session(self._cluster, kind, case_sensitive, ttl)
+                self._sessions[kind, ttl] = session
                 session.backend.loop.spawn(session.run, on_done=partial(self._forget, session))
             claim = Claim(session, name, view)
             try:
@@ -174,9 +187,10 @@ class Claim:
 class _Session:
     """A lease that owns held objects, and a watch on their kind. It ends with its last user."""
 
-    def __init__(self, cluster: Cluster, kind: str, ttl: float) -> None:
+    def __init__(self, cluster: Cluster, kind: str, case_sensitive: bool, ttl: float) -> None:
         self.backend: Backend = cluster._backend
         self.kind = kind
+        self._case_sensitive = case_sensitive
         self.ttl = ttl
         self.lease: Lease | None = None
         self.users: int = 0
@@ -184,7 +198,7 @@ class _Session:
         self._cluster = cluster
         self._mirror = core.ObjectMirror()
         self._version = 0  # the version of the store that the mirror shows
-        self._creating: set[str] = set()  # the names whose creation is in progress, in lower case
+        self._creating: set[str] = set()  # the keys of the names whose creation is in progress
         self._held: dict[str, Claim] = {}  # by the object's id
         self._removals: dict[str, trio.Event] = {}  # by the object's id
         self._nursery: trio.Nursery | None = None
@@ -220,7 +234,8 @@ class _Session:
             removed.set()
 
     async def _follow(self) -> None:
-        with closing(ObjectUpdates(self.backend, self.kind)) as stream:
+        where = ObjectFilter(case_sensitive=self._case_sensitive)
+        with closing(ObjectUpdates(self.backend, self.kind, where=where)) as stream:
             while (updates := await stream.take()) is not None:
                 ids = [obj.id for update in updates for _, obj in self._mirror.apply(update)]
                 self._version = updates[-1][1][1]
@@ -243,7 +258,7 @@ class _Session:
 
     def _is_abandoned(self, resource: Resource) -> bool:
         is_own = self.lease is not None and resource.owner == self.lease._id
-        return is_own and core.objects.object_name(resource).lower() not in self._creating
+        return is_own and key_of(resource.spec) not in self._creating
 
     async def _wait_changed(self) -> None:
         if not self._ended.is_set():
@@ -256,7 +271,8 @@ class _Session:
         while not self._version or self.is_ending:
             await self._wait_changed()
         while not await self._try_create(claim, creation):
-            other = await ObjectRequests(self.backend)._find(self.kind, claim.name)
+            rule = case_option(self._case_sensitive)
+            other = await ObjectRequests(self.backend)._find(self.kind, claim.name, **rule)
             if other is None:
                 continue
             if await ObjectRequests(self.backend)._is_permanent(other.id):
@@ -274,7 +290,7 @@ class _Session:
 
     async def _try_create(self, claim: Claim, creation: tuple[Any, ...]) -> bool:
         assert self.lease is not None
-        name = claim.name.lower()
+        name = name_key(claim.name, self._case_sensitive)
         requests = ObjectRequests(self.lease._cluster_for(self.lease._id, claim.view)._backend)
         self._creating.add(name)
         try:

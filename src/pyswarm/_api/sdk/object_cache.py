@@ -34,7 +34,7 @@ from pyswarm.errors import (
     Unavailable,
     UndecodableObject,
 )
-from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model import Resource
 from pyswarm.model.immutable import is_immutable
 from pyswarm.model.object_codec import ObjectCodec, decode_status
 from pyswarm.model.object_filter import ObjectFilter
@@ -61,7 +61,10 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     and never sees an earlier state than the one before it. The exception is a restore or a recovery
     that loses writes: the cache then follows the swarm to its new state, in one step.
 
-    Lookups ignore case. Readers share a spec that is immutable throughout: a frozen class with
+    Lookups compare names as the kind does. An object with ``expires_at`` disappears at that time,
+    even without a quorum.
+
+    Readers share a spec that is immutable throughout: a frozen class with
     single values, tuples and frozen sets. Any other spec is decoded for each lookup, which is much
     slower, so that no reader can change what the others see.
 
@@ -73,8 +76,8 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         self, backend: Backend, kind: str, codec: ObjectCodec[S], selects: ObjectFilter
     ) -> None:
         self._backend, self._kind, self._codec, self._where = backend, kind, codec, selects
-        self._contents = Contents()
-        self._stored: dict[str, Resource] = {}  # the selected objects, by name in lower case
+        self._contents = Contents(selects.case_sensitive, backend.cluster_time)
+        self._stored: dict[str, Resource] = {}  # the selected objects, by `Contents.key`
         self._position: core.Bookmark = ("", 0)
         self._last_commit_at = 0.0  # the swarm's time at that position, as far as it is known
         self._advanced = trio.lowlevel.ParkingLot()
@@ -182,13 +185,15 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             log_event(self._backend.log_name, "watch.resynchronized", "warning", fields)
         changes: dict[str, tuple[str, S | UndecodableObject] | None] = {}
         statuses: dict[str, bytes] = {}
+        deadlines: dict[str, float] = {}
         copiers: dict[str, Callable[[], S]] = {}
         for number, (key, resource) in enumerate(self._net_changes(batch).items(), 1):
             known = self._stored.get(key)
             if resource is not None:
                 self._stored[key], statuses[key] = resource, resource.status
                 self._last_commit_at = max(self._last_commit_at, resource.updated_at)
-                if known is None or _contents_of(known.spec) != _contents_of(resource.spec):
+                if known is None or _contents_of(known) != _contents_of(resource):
+                    deadlines[key] = resource.deadline
                     name, spec = changes[key] = self._decoded(resource)
                     if not is_immutable(spec):
                         payload, version = resource.spec.payload, resource.spec.class_version
@@ -198,7 +203,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 changes[key] = None
             if number % UPDATES_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
-        self._contents.apply(changes, statuses, copiers)
+        self._contents.apply(changes, statuses, copiers, deadlines)
         origin, version = batch[-1][1]
         log, stamp, *_ = f"{origin}@".split("@")
         self._position = log, version
@@ -212,7 +217,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             if action == "list":
                 latest = dict.fromkeys(self._stored)
             elif action in ("put", "remove"):
-                key = core.objects.object_name(content).lower()
+                key = self._contents.key(core.objects.object_name(content))
                 if action == "put":
                     latest[key] = content if self._where.matches(content) else None
                 # One commit may remove an object and create one of the same name, in either order.
@@ -259,7 +264,8 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             raise type(failure)(failure.message, hint=failure.hint)
 
 
-def _contents_of(spec: ResourceSpec) -> tuple[str, bytes, int]:
+def _contents_of(resource: Resource) -> tuple[str, bytes, int, float]:
     """Return the fields that a cache entry is decoded from. Changes to other fields, such as the
     status, do not invalidate the entry."""
-    return spec.name, spec.payload, spec.class_version
+    spec = resource.spec
+    return spec.name, spec.payload, spec.class_version, resource.deadline

@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+import attrs
 import trio
 
 from pyswarm._api.sdk import core
@@ -33,12 +34,15 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Resource
 from pyswarm.model.formats import needs_newer_release
-from pyswarm.model.object_filter import EVERYTHING, FILTERS_FORMAT, ObjectFilter
+from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
+from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.requests import (
     CreateObject,
     RecordOutcomes,
     RemoveObject,
+    RenewObject,
     SetFinalizer,
+    Together,
     UpdateObject,
 )
 
@@ -89,7 +93,16 @@ def has_own_copy(node_id: str, store: Store) -> bool:
 
 def filter_option(backend: Backend, where: ObjectFilter) -> dict[str, Any]:
     """Return the keyword that passes a filter to the current server, if that can apply it."""
-    return {"where": where} if backend.peer_format >= FILTERS_FORMAT and where != EVERYTHING else {}
+    if where.case_sensitive:
+        require_current_daemon(backend, "a case-sensitive kind", KEYS_FORMAT)
+    elif where == EVERYTHING or backend.peer_format < where.format:
+        return {}
+    return {"where": where}
+
+
+def case_option(case_sensitive: bool) -> dict[str, Any]:
+    """Return the keyword for a case-sensitive kind, which earlier servers lack."""
+    return {"case_sensitive": True} if case_sensitive else {}
 
 
 class ObjectRequests(ApiObject, target="objects"):
@@ -102,17 +115,27 @@ class ObjectRequests(ApiObject, target="objects"):
         return core.find_access(self._store_backend.store, credential) if credential else None
 
     @reads(in_any_loop=True)
-    async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
-        check_not_worker(self._store_backend, "objects")
-        return await self._store_backend.read(
-            lambda store: core.objects.find_object(store, kind, name), stale=stale
+    async def _find(
+        self, kind: str, name: str, stale: bool = False, case_sensitive: bool = False
+    ) -> Resource | None:
+        member, find = self._store_backend, core.objects.find_live
+        check_not_worker(member, "objects")
+        return await member.read(
+            lambda store: find(store, kind, name, case_sensitive, member.cluster_time()),
+            stale=stale,
         )
 
-    async def _find_to_write(self, kind: str, name: str) -> Resource | None:
+    @reads(in_any_loop=True)
+    async def _is_case_sensitive(self, kind: str, stale: bool) -> bool:
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        return bool(await member.read(partial(core.objects.case_rule, kind=kind), stale=stale))
+
+    async def _find_to_write(self, kind: str, name: str, case_sensitive: bool) -> Resource | None:
         """Like ``_find``, but return None for an object that the caller may not read. Its write is
         then refused with an error that names the grant which it needs."""
         with suppress(PermissionDenied):
-            return await self._find(kind, name)
+            return await self._find(kind, name, **case_option(case_sensitive))
         return None
 
     async def _filtered(
@@ -127,6 +150,11 @@ class ObjectRequests(ApiObject, target="objects"):
                     raise
         return await method(*args)
 
+    async def _select(self, kind: str, where: ObjectFilter, stale: bool = False) -> list[Resource]:
+        """Return the objects that ``where`` selects, from a server of any release."""
+        listed = await self._filtered(self._list, kind, where.coarse_labels, stale, where=where)
+        return where.select(listed)
+
     @reads(in_any_loop=True)
     async def _list(
         self, kind: str, labels: Sequence[str], stale: bool, where: ObjectFilter = EVERYTHING
@@ -134,11 +162,14 @@ class ObjectRequests(ApiObject, target="objects"):
         """Return the objects that ``where`` selects. Older clients pass only ``labels``."""
         member = self._store_backend
         check_not_worker(member, "objects")
-        where = ObjectFilter.of(labels) if labels and where == EVERYTHING else where
+        if labels and where == EVERYTHING:
+            coarse = attrs.evolve(where, any_label=tuple(labels))
+            where = where if coarse.selectors else coarse  # the client filters again
         search = core.ObjectSearch(kind, where, self._access())
 
         def read(store: Store) -> list[Resource] | None:
-            return search.run(store) if search.prepare(store) else None
+            core.objects.check_case_rule(store, kind, where.case_sensitive)
+            return search.run(store, member.cluster_time()) if search.prepare(store) else None
 
         while (found := await member.read(read, stale=stale)) is None:
             await member.loop.run(trio.lowlevel.checkpoint)
@@ -170,8 +201,11 @@ class ObjectRequests(ApiObject, target="objects"):
         labels: Mapping[str, str],
         version: int = 0,
         ttl: float = 0.0,
+        deadline: float = 0.0,
+        case_sensitive: bool = False,
     ) -> Resource:
-        return await self._write(CreateObject(kind, name, payload, labels, version, ttl))
+        body = CreateObject(kind, name, payload, labels, version, ttl, deadline, case_sensitive)
+        return await self._write(body)
 
     @writes(in_any_loop=True)
     async def _update(
@@ -183,16 +217,24 @@ class ObjectRequests(ApiObject, target="objects"):
         version: int = 0,
         ttl: float = 0.0,
         if_version: int = 0,
+        deadline: float = 0.0,
+        if_stamp: float = 0.0,
     ) -> Resource:
         known = self._version_condition(if_version)
-        body = UpdateObject(id, generation, payload, labels, version, ttl, if_version=known)
-        return await self._write(body)
+        change = id, generation, payload, labels, version, ttl
+        return await self._write(UpdateObject(*change, False, known, deadline, if_stamp))
+
+    @writes(in_any_loop=True)
+    async def _renew(
+        self, kind: str, name: str, ttl: float, deadline: float, case_sensitive: bool
+    ) -> Resource:
+        return await self._write(RenewObject(kind, name, ttl, deadline, case_sensitive))
 
     def _version_condition(self, version: int) -> int:
         """Return 0 in place of ``version`` while some managers can check only a generation."""
         return version if version and has_format(self._store_backend, EXPIRY_FORMAT) else 0
 
-    async def _write(self, body: CreateObject | UpdateObject) -> Resource:
+    async def _write(self, body: CreateObject | UpdateObject | RenewObject) -> Resource:
         check_not_worker(self._store_backend, "objects")
         written: Resource | None = await self._store_backend.request(body)
         if written is None:  # an older leader answers a retry with the current object
@@ -202,9 +244,17 @@ class ObjectRequests(ApiObject, target="objects"):
         return written
 
     @writes(in_any_loop=True)
-    async def _remove(self, id: str, force: bool, generation: int = 0, if_version: int = 0) -> None:
-        body = RemoveObject(id, generation, force, self._version_condition(if_version))
+    async def _remove(
+        self, id: str, force: bool, generation: int = 0, if_version: int = 0, if_stamp: float = 0.0
+    ) -> None:
+        body = RemoveObject(id, generation, force, self._version_condition(if_version), if_stamp)
         await self._store_backend.request(body)
+
+    @writes(in_any_loop=True)
+    async def _remove_together(self, objects: Sequence[tuple[str, int]]) -> None:
+        """Remove all of these objects, each given by its id and generation, or none."""
+        steps = tuple(RemoveObject(id, generation) for id, generation in objects)
+        await self._store_backend.request(Together(steps))
 
     @reads
     async def _wait_changed(self, id: str, version: int) -> Resource | None:
@@ -216,6 +266,8 @@ class ObjectRequests(ApiObject, target="objects"):
         def read(store: Store) -> tuple[Resource | None] | None:
             member.check_manager()
             resource: Resource | None = store.get("resource", id)
+            if resource is not None and 0 < resource.deadline <= member.cluster_time():
+                resource = resource if resource.pending_delete else None
             return (resource,) if resource is None or resource.version != version else None
 
         return (await member.wait_until(read, topic=("id", id)))[0]
@@ -288,7 +340,8 @@ class ObjectRequests(ApiObject, target="objects"):
         if kind not in ("node", "service"):
             raise InvalidArgument(f"only nodes and services can be watched, not {shown(kind)}")
         cursor = core.ObjectCursor(kind, after=after, is_builtin=True)
-        return Stream(self._store_backend.loop, _StoreUpdates(self._store_backend, cursor))
+        source = _StoreUpdates(self._store_backend, cursor, is_builtin=True)
+        return Stream(self._store_backend.loop, source)
 
 
 def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:
@@ -318,12 +371,18 @@ class _StoreUpdates:
     """The updates of one kind in this node's store."""
 
     def __init__(
-        self, member: StoreBackend, cursor: core.ObjectCursor, *, stale: bool = False
+        self,
+        member: StoreBackend,
+        cursor: core.ObjectCursor,
+        *,
+        stale: bool = False,
+        is_builtin: bool = False,
     ) -> None:
         self._accepts_stale = stale
         self._store_backend = member
         self._cursor = cursor
         self._origin: object = None
+        self._is_rule_checked = is_builtin
 
     async def open(self) -> None:
         check_not_worker(self._store_backend, "objects")
@@ -350,6 +409,9 @@ class _StoreUpdates:
                     continue
                 self._cursor.forget()
             store, cursor = member.store, self._cursor
+            if not self._is_rule_checked:
+                kind, declared = cursor.search.kind, cursor.search.where.case_sensitive
+                self._is_rule_checked = core.objects.check_case_rule(store, kind, declared)
             if not cursor.search.prepare(store):
                 await trio.lowlevel.checkpoint()
             elif updates := cursor.take(store, member.epoch):
@@ -421,6 +483,7 @@ class ObjectUpdates:
 
     async def _take_batch(self) -> list[core.Update] | None:
         if (stream := self._stream) is None:
+            self._is_filtered = False
             options = filter_option(self._backend, self._where)
             self._is_filtered = bool(options)
             self._stream = stream = self._open(self._bookmark, **options)
@@ -445,9 +508,9 @@ class ObjectUpdates:
         """Return whether ``error`` may be temporary, so that the watch should retry. A restarting
         daemon is locked, or not a manager, for a while. On the first attempt, the error is reported
         to the caller instead."""
-        if self._is_filtered and self._backend.peer_format < FILTERS_FORMAT:
+        if self._is_filtered and self._backend.peer_format < self._where.format:
             return True  # the request has failed over to a server that does not know filters
-        if isinstance(error, FailedPrecondition | Locked):
+        if isinstance(error, FailedPrecondition | Locked) and "case_sensitive" not in error.details:
             return forwards(self._backend) and self._bookmark is not None
         return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)
 

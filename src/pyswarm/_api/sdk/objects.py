@@ -10,6 +10,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
+from datetime import datetime
 from typing import Any, Generic, Literal, TypeVar, overload
 
 import trio
@@ -21,11 +22,24 @@ from pyswarm._api.sdk.deadlines import limited_block
 from pyswarm._api.sdk.handles import retry_on_conflict
 from pyswarm._api.sdk.holds import Claim, Holds
 from pyswarm._api.sdk.locks import RETRY_S
+from pyswarm._api.sdk.object_arguments import (
+    KEEP,
+    UNCHANGED,
+    Expiry,
+    affects_expiry,
+    checked_name,
+    creation_arguments,
+    requested_expiry,
+    update_arguments,
+    warn_about_spelling,
+)
 from pyswarm._api.sdk.object_cache import ObjectCache
+from pyswarm._api.sdk.object_removal import remove_selected
 from pyswarm._api.sdk.object_requests import (
     EXPIRY_FORMAT,
     ObjectRequests,
     ObjectUpdates,
+    case_option,
     register_finalizers,
     require_current_daemon,
 )
@@ -57,20 +71,16 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Resource
+from pyswarm.model.immutable import is_immutable
 from pyswarm.model.labels import LabelFilter
-from pyswarm.model.limits import check_ttl
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.parse import parse_duration
-from pyswarm.model.requests import PERMANENT
 from pyswarm.model.serializable import Json, to_json
-from pyswarm.model.strings import trimmed
 
 S = TypeVar("S")
 D = TypeVar("D")
-
-KEEP: Any = ...
-"""The ``ttl`` of a write that names none. It differs from None, which makes an object permanent."""
 
 
 @exported_by("pyswarm")
@@ -81,6 +91,8 @@ class ObjectHandle(ApiObject, Generic[S]):
     _stop: StopSignal | None = None
     # The form that this handle last encoded. The codec can replace it without reading it.
     _encoded: StoredForm | None = None
+    # The instance that `spec` returns, and the state from which it was decoded.
+    _decoded: tuple[S, Resource] | None = None
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
         self._backend = member
@@ -104,9 +116,26 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def spec(self) -> S:
-        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
-        does not fit the class, or has a later version."""
+        """The instance of the object's class. :meth:`update` stores changes that you make to it,
+        and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data does not
+        fit the class, or has a later version."""
+        decoded, resource = self._decoded, self._resource
+        if decoded is None or decoded[1] is not resource:
+            self._decoded = decoded = self._stored_spec(), resource
+        return decoded[0]
+
+    def _stored_spec(self) -> S:
         return self._codec.decode(self._resource.spec.payload, self.name, self.class_version)
+
+    def _edited_spec(self) -> S | None:
+        """Return :attr:`spec` if the application has changed it in place."""
+        if self._decoded is None or is_immutable(spec := self.spec):
+            return None
+        stored, encode = self._stored_spec(), self._codec.encode
+        try:
+            return None if encode(spec) == encode(stored) else spec  # `==` may skip fields
+        except InvalidArgument:
+            return None if spec == stored else spec
 
     @property
     def class_version(self) -> int:
@@ -163,10 +192,10 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def expires_at(self) -> float | None:
-        """The earliest time at which the swarm removes the object unless it is written again, or
-        None if it has no ``ttl``. Compare it with ``cluster.now()``. Watches do not report
-        renewals, so call :meth:`refresh` for the current value."""
-        return self._resource.expires_at or None
+        """The object's fixed deadline, or with a ``ttl`` the earliest time at which the swarm
+        removes it, or None if it is permanent. Compare it with ``cluster.now()``. Watches do not
+        report renewals of a ``ttl``, so call :meth:`refresh` for the current value."""
+        return self._resource.deadline or self._resource.expires_at or None
 
     @property
     def generation(self) -> int:
@@ -228,15 +257,17 @@ class ObjectHandle(ApiObject, Generic[S]):
             "owner": self.owner,
             "ttl": self._resource.ttl or None,
             "expires_at": self.expires_at,
+            **case_option(self._resource.spec.case_sensitive),
         }
 
     @local(in_any_loop=True)
     async def refresh(self, *, stale: bool = False) -> None:
         """Read the object again. Raises ``NotFound`` if it was removed."""
-        resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale)
+        rule = case_option(self._resource.spec.case_sensitive)
+        resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale, **rule)
         if resource is None or resource.id != self.id:
             raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
-        self._resource = resource
+        self._resource, self._decoded = resource, None
 
     @local(in_any_loop=True, may_write=True)
     async def update(
@@ -245,21 +276,27 @@ class ObjectHandle(ApiObject, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
     ) -> None:
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
 
-        An object that has a ``ttl`` is renewed, also by a call without arguments. ``ttl`` sets a
-        new one, and None makes the object permanent.
+        An object that has a ``ttl`` is renewed, also by a call without arguments. A deadline is
+        kept. ``ttl`` or ``expires_at`` replaces either, and None makes the object permanent.
 
         Raises ``OutOfSequence`` if another writer has changed either since this handle read the
         object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
         version than the class, or if it is not clear which list item keeps such a field.
         """
-        change = self._change(spec, labels, requested_ttl(ttl))
-        self._resource = await ObjectRequests(self._backend)._update(*change)
+        spec = self._edited_spec() if spec is None else spec
+        change = self._change(spec, labels, requested_expiry(ttl, expires_at))
+        self._resource, self._decoded = await ObjectRequests(self._backend)._update(*change), None
 
     def _change(
-        self, spec: S | None, labels: Mapping[str, str] | None, ttl: float = 0.0
+        self,
+        spec: S | None,
+        labels: Mapping[str, str] | None,
+        expiry: Expiry = UNCHANGED,
+        if_version: int = 0,
     ) -> tuple[Any, ...]:
         """Return the arguments of the request for an update."""
         stored = form = StoredForm(self._resource.spec.payload, self.class_version)
@@ -271,7 +308,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
                 form = self._codec.write(self.spec, stored, self.name)
         labels = self.labels if labels is None else labels
-        optional = optional_arguments(self._backend, form.version, stored.version, ttl)
+        optional = update_arguments(self._backend, form.version, expiry, self._resource, if_version)
         return self.id, self.generation, form.payload, labels, *optional
 
     @local(in_any_loop=True, may_write=True)
@@ -285,7 +322,10 @@ class ObjectHandle(ApiObject, Generic[S]):
         if if_unchanged:
             require_current_daemon(self._backend, "if_unchanged")
         await register_finalizers(self._backend)
-        condition = (self.generation,) if if_unchanged else ()
+        condition: tuple[Any, ...] = ()
+        if if_unchanged:
+            stamp = self._resource.edit_stamp
+            condition = (self.generation, 0, stamp) if stamp else (self.generation,)
         await ObjectRequests(self._backend)._remove(self.id, force, *condition)
 
     @local
@@ -332,7 +372,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             )
 
         await with_timeout(wait, seconds or None, timeout_error)
-        self._resource = latest
+        self._resource, self._decoded = latest, None
         return self
 
     def __eq__(self, other: object) -> bool:
@@ -386,7 +426,8 @@ class HeldObject(ObjectHandle[S]):
 @exported_by("pyswarm")
 class Objects(ApiObject, Generic[S]):
     """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
-    is set. Names ignore case."""
+    is set. Names ignore case and surrounding white space, unless the :func:`kind` is
+    case-sensitive."""
 
     _holds: Holds  # set by `Cluster.objects`
 
@@ -396,6 +437,16 @@ class Objects(ApiObject, Generic[S]):
         self._requests = ObjectRequests(member)
         self.kind: str = self._codec.kind.name if kind is None else kind
         core.objects.check_kind(self.kind)
+        self._case_sensitive = self._codec.kind.case_sensitive
+        self._rule = case_option(self._case_sensitive)
+
+    def _filter(self, label: LabelFilter = (), **fields: Any) -> ObjectFilter:
+        return ObjectFilter.of(label, **fields, **self._rule)
+
+    def _name_to_write(self, given: str) -> str:
+        if (name := checked_name(given, self._case_sensitive)) != given:
+            warn_about_spelling(self._backend, self.kind, name, given)
+        return name
 
     def _wrap(self, resource: Resource) -> ObjectHandle[S]:
         return ObjectHandle(self._backend, self._codec, resource)
@@ -408,21 +459,24 @@ class Objects(ApiObject, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = None,
+        expires_at: float | datetime | None = None,
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
 
         With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
-        been written for that long.
+        been written for that long. ``expires_at`` is a fixed deadline instead, as a time of
+        ``cluster.now()`` or an aware ``datetime``. No read returns the object after it.
         """
-        return self._wrap(await self._requests._create(*self._creation(name, spec, labels, ttl)))
+        creation = self._creation(name, spec, labels, requested_expiry(ttl, expires_at, None))
+        return self._wrap(await self._requests._create(*creation))
 
     def _creation(
-        self, name: str, spec: S, labels: Mapping[str, str] | None, ttl: float | str | None = None
+        self, name: str, spec: S, labels: Mapping[str, str] | None, expiry: Expiry = UNCHANGED
     ) -> tuple[Any, ...]:
         """Return the arguments of the request that creates an object."""
-        name, payload = checked_name(name), self._codec.encode(spec)
-        seconds = 0.0 if ttl is None else requested_ttl(ttl)
-        optional = optional_arguments(self._backend, self._codec.written_version, ttl=seconds)
+        name, payload = self._name_to_write(name), self._codec.encode(spec)
+        version = self._codec.written_version
+        optional = creation_arguments(self._backend, version, expiry, self._case_sensitive)
         return self.kind, name, payload, dict(labels or {}), *optional
 
     def hold(
@@ -457,7 +511,9 @@ class Objects(ApiObject, Generic[S]):
     async def _hold(
         self, creation: tuple[Any, ...], ttl: float, timeout: float | None
     ) -> AsyncIterator[HeldObject[S]]:
-        async with self._holds.hold(self._backend, creation, ttl, timeout) as claim:
+        async with self._holds.hold(
+            self._backend, creation, self._case_sensitive, ttl, timeout
+        ) as claim:
             handle = HeldObject(claim.backend, self._codec, claim.resource)
             handle._claim = claim
             yield handle
@@ -470,45 +526,85 @@ class Objects(ApiObject, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
         if_version: int | None = None,
     ) -> ObjectHandle[S]:
         """Create the object, or update the one of that name whatever its generation.
 
-        An existing object keeps its ``labels`` and its ``ttl`` unless they are given, and
+        An existing object keeps its ``labels``, ``ttl`` and ``expires_at`` unless given, and
         ``ttl=None`` makes it permanent. A write with an equal spec and labels only renews the
         object: it keeps its version, and watches and controllers do not see the write.
 
         With ``if_version``, the object must exist and have that ``version``. Otherwise this raises
         ``NotFound`` or ``OutOfSequence``.
         """
-        name, seconds = checked_name(name), requested_ttl(ttl)
-        condition = self._version_option(if_version)
+        name, expiry = self._name_to_write(name), requested_expiry(ttl, expires_at)
 
         async def update(handle: ObjectHandle[S]) -> ObjectHandle[S]:
             resource = handle._resource
-            change = handle._change(spec, labels, seconds)
-            is_equal = change == handle._change(None, None, seconds)
-            is_permanent = not resource.ttl and seconds in (0.0, PERMANENT)
-            if not (is_equal and is_permanent) or resource.pending_delete or self._is_fenced:
-                handle = self._wrap(await self._requests._update(*change, **condition))
-            warn_about_spelling(self._backend, resource, name)
+            change = handle._change(spec, labels, expiry, if_version or 0)
+            is_equal = change == handle._change(None, None, expiry, if_version or 0)
+            is_needed = not is_equal or affects_expiry(expiry, resource)
+            if is_needed or resource.pending_delete or self._is_fenced:
+                handle = self._wrap(await self._requests._update(*change))
+            warn_about_spelling(self._backend, self.kind, handle.name, name)
             return handle
 
         async def attempt() -> ObjectHandle[S]:
-            if (resource := await self._requests._find_to_write(self.kind, name)) is not None:
+            requests = self._requests
+            if resource := await requests._find_to_write(self.kind, name, self._case_sensitive):
                 with suppress(NotFound):
                     return await update(self._wrap(resource))
-            # NotFound from ``create`` is not caught: it means that the owner is gone.
-            return await self.create(name, spec, labels=labels, ttl=None if ttl is KEEP else ttl)
+            # NotFound from a creation is not caught: it means that the owner is gone.
+            return self._wrap(await requests._create(*self._creation(name, spec, labels, expiry)))
 
         if if_version is not None:
             return await update(await self._get_at_version(name, if_version))
         return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
 
     @local(in_any_loop=True, may_write=True)
+    async def renew(
+        self,
+        name: str,
+        *,
+        ttl: float | str | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
+    ) -> ObjectHandle[S]:
+        """Restart the ``ttl`` of an object, without reading it or conflicting with other writers.
+        The keywords change when it expires, as in :meth:`ObjectHandle.update`.
+
+        Raises ``NotFound`` if the object has expired or was removed. Without a keyword, raises
+        ``FailedPrecondition`` if it has no ``ttl``.
+        """
+        require_current_daemon(self._backend, "renew()", KEYS_FORMAT)
+        name, expiry = self._name_to_write(name), requested_expiry(ttl, expires_at)
+        renewed = await self._requests._renew(self.kind, name, *expiry, self._case_sensitive)
+        return self._wrap(renewed)
+
+    @local(in_any_loop=True, may_write=True)
+    async def remove_all(self, *, prefix: str = "", label: LabelFilter = ()) -> int:
+        """Remove the objects that :meth:`list` selects, as :meth:`ObjectHandle.remove` does, and
+        return their number. A prefix or a label is required.
+
+        This is not atomic. It removes up to 256 objects at a time, in order of names, and may miss
+        those that are created meanwhile. If it fails after a step, the error's ``details`` have the
+        number ``removed``, and the name ``after`` which objects may remain. Call it again then.
+        """
+        where = self._filter(label, prefix=prefix)
+        if not (prefix or where.has_labels):
+            raise InvalidArgument(
+                "remove_all needs a prefix or a label, so that an empty value cannot remove "
+                f"every {self.kind}",
+                hint="to empty the whole kind, remove each object that list() returns",
+            )
+        require_current_daemon(self._backend, "remove_all()", KEYS_FORMAT)
+        return await remove_selected(self._backend, self.kind, where)
+
+    @local(in_any_loop=True, may_write=True)
     async def remove(self, name: str, *, if_version: int | None = None) -> None:
         """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
         and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
+        name = self._name_to_write(name)
         if if_version is None:
             await (await self.get(name)).remove()
             return
@@ -548,8 +644,11 @@ class Objects(ApiObject, Generic[S]):
     @local(in_any_loop=True)
     async def get(self, name: str, *, stale: bool = False, default: object = REQUIRED) -> object:
         """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
-        resource = await self._requests._find(self.kind, checked_name(name), stale)
-        if resource is None:
+        checked = checked_name(name, self._case_sensitive)
+        resource = await self._requests._find(self.kind, checked, stale, **self._rule)
+        if resource is None or (
+            resource.pending_delete and 0 < resource.deadline <= self._backend.cluster_time()
+        ):
             raise NotFound(f"{self.kind} {name} not found")
         return self._wrap(resource)
 
@@ -564,17 +663,15 @@ class Objects(ApiObject, Generic[S]):
         stale: bool = False,
     ) -> builtins.list[ObjectHandle[S]]:
         """Return the objects whose names begin with ``prefix``, in order of creation. ``label`` is
-        ``key`` or ``key=value``, a list of such alternatives, or a mapping of labels that must all
-        be present.
+        ``key``, ``key=value``, a Kubernetes selector such as ``"team in (shop,mail),stage!=test"``,
+        a list of such alternatives, or a mapping of labels that must all be present.
 
         With ``limit`` or ``after``, the result is a page in order of names: at most ``limit``
         objects that follow the name ``after``, which need not exist. Only the last page is shorter.
         Each page is a separate read, so use :meth:`cache` for a consistent view.
         """
-        where = ObjectFilter.of(label, prefix=prefix, limit=limit, after=after)
-        requests, arguments = self._requests, (self.kind, where.coarse_labels, stale)
-        objects = await requests._filtered(requests._list, *arguments, where=where)
-        return [self._wrap(resource) for resource in where.select(objects)]
+        where = self._filter(label, prefix=prefix, limit=limit, after=after)
+        return [*map(self._wrap, await self._requests._select(self.kind, where, stale))]
 
     @local_stream
     def watch(
@@ -591,8 +688,8 @@ class Objects(ApiObject, Generic[S]):
         object that begins to match is reported as a ``create``, and an object that no longer
         matches as a ``remove``.
         """
-        name = None if name is None else checked_name(name)
-        changes = _ChangeSource(self, ObjectFilter.of(label, name=name, prefix=prefix))
+        name = None if name is None else checked_name(name, self._case_sensitive)
+        changes = _ChangeSource(self, self._filter(label, name=name, prefix=prefix))
         return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def cache(
@@ -616,7 +713,7 @@ class Objects(ApiObject, Generic[S]):
         if stale:
             require_current_daemon(self._backend, "a stale cache")
         require_current_daemon(self._backend, "cache()", core.objects.RELEASES_FORMAT)
-        block = self._cache(ObjectFilter.of(label, prefix=prefix), timeout, stale)
+        block = self._cache(self._filter(label, prefix=prefix), timeout, stale)
         return limited_block(self._backend, "Cache", block)
 
     @asynccontextmanager
@@ -634,50 +731,6 @@ class Objects(ApiObject, Generic[S]):
 APPLY_ATTEMPTS = 1000
 """The limit is high because many writers may apply the same object at once, and only one of them
 succeeds in each round."""
-
-
-def requested_ttl(ttl: float | str | None) -> float:
-    """Convert a caller's ``ttl`` to that of ``UpdateObject``. Raises ``InvalidArgument``."""
-    if ttl is KEEP or ttl is None:
-        return PERMANENT if ttl is None else 0.0
-    try:
-        seconds = parse_duration(ttl)
-    except InvalidArgument as error:
-        raise InvalidArgument(f"the ttl {shown(ttl)} is not a duration", hint=error.hint) from None
-    check_ttl(seconds)
-    return seconds
-
-
-def optional_arguments(
-    backend: Backend, version: int, stored_version: int = 1, ttl: float = 0.0
-) -> tuple[float, ...]:
-    """Return the last arguments of a write: the version of the class and the ``ttl``. They are left
-    out if they have the values that earlier releases of pyswarm assume."""
-    if ttl:
-        require_current_daemon(backend, "an object's ttl", EXPIRY_FORMAT)
-        return version, ttl
-    if version == stored_version == 1:
-        return ()
-    require_current_daemon(backend, f"version {version} of a class", core.objects.RELEASES_FORMAT)
-    return (version,)
-
-
-def warn_about_spelling(backend: Backend, stored: Resource, name: str) -> None:
-    """Log a write that found its object under another spelling of the name. Its caller may have
-    meant two objects."""
-    if name != (stored_name := core.objects.object_name(stored)):
-        fields = {"kind": stored.spec.kind, "object": stored_name, "given": name}
-        log_event(backend.log_name, "object.other-spelling", "warning", fields)
-
-
-def checked_name(name: str) -> str:
-    """Return the name of an object without surrounding white space."""
-    if not isinstance(name, str):
-        raise InvalidArgument(
-            f"the name of an object must be a string, not a {type(name).__name__}",
-            hint="pass the name first, then the spec",
-        )
-    return trimmed(name)
 
 
 class _ChangeSource(Generic[S]):

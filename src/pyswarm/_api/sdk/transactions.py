@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from datetime import datetime
 from typing import Any, Generic, Unpack
 
 import attrs
@@ -16,13 +17,14 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.handles import CHANGE_ATTEMPTS, Handle
 from pyswarm._api.sdk.networks import NetworkHandle, network_spec
+from pyswarm._api.sdk.object_arguments import KEEP, UNCHANGED, requested_expiry
 from pyswarm._api.sdk.object_requests import (
     EXPIRY_FORMAT,
     check_not_worker,
     has_format,
     register_finalizers,
 )
-from pyswarm._api.sdk.objects import KEEP, ObjectHandle, Objects, S, requested_ttl
+from pyswarm._api.sdk.objects import ObjectHandle, Objects, S
 from pyswarm._api.sdk.operations import ApiObject, writes
 from pyswarm._api.sdk.options import NetworkOptions
 from pyswarm._api.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
@@ -219,9 +221,11 @@ class ObjectWrites(ApiObject, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = None,
+        expires_at: float | datetime | None = None,
     ) -> None:
         """Create an object, as :meth:`Objects.create` does."""
-        self._tx._add("create", "object", *self._objects._creation(name, spec, labels, ttl))
+        expiry = requested_expiry(ttl, expires_at, None)
+        self._tx._add("create", "object", *self._objects._creation(name, spec, labels, expiry))
 
     def update(
         self,
@@ -230,18 +234,23 @@ class ObjectWrites(ApiObject, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
     ) -> None:
-        """Replace the spec, labels or ``ttl`` of an object, and renew it. With none of them, only
+        """Replace the spec, labels or expiry of an object, and renew it. With none of them, only
         check that the object has not changed since the handle read it, without renewing it."""
-        change = self._check_handle(handle)._change(spec, labels, requested_ttl(ttl))
-        is_check = spec is None and labels is None and ttl is KEEP
+        handle, expiry = self._check_handle(handle), requested_expiry(ttl, expires_at)
+        spec = handle._edited_spec() if spec is None else spec
+        change = handle._change(spec, labels, expiry)
+        is_check = spec is None and labels is None and expiry == UNCHANGED
         knows_checks = self._tx._backend.peer_format >= EXPIRY_FORMAT
         self._tx._add("check" if is_check and knows_checks else "update", "object", *change)
         self._tx._handle_backends[handle._backend] = None
 
     def remove(self, handle: ObjectHandle[S]) -> None:
         """Remove an object."""
-        self._tx._add("remove", "object", self._check_handle(handle).id, handle.generation)
+        stamp = self._check_handle(handle)._resource.edit_stamp
+        optional = (False, 0, stamp) if stamp else ()  # the further fields of `RemoveObject`
+        self._tx._add("remove", "object", handle.id, handle.generation, *optional)
         self._tx._handle_backends[handle._backend] = None
 
     def _check_handle(self, handle: ObjectHandle[S]) -> ObjectHandle[S]:
@@ -276,11 +285,11 @@ class TransactionRequests(ApiObject, target="transactions"):
         match write:
             case "create", "object", *arguments:
                 return requests.CreateObject(*arguments)
-            case "check", "object", id, generation, *_ if has_format(backend, EXPIRY_FORMAT):
-                return requests.UpdateObject(id, generation, is_check=True)
+            case "check", "object", *arguments if has_format(backend, EXPIRY_FORMAT):
+                return attrs.evolve(_update_of(arguments), payload=b"", labels={}, is_check=True)
             # In an earlier format nothing expires, so an update with an equal spec is a check.
             case "update" | "check", "object", *arguments:
-                return requests.UpdateObject(*arguments)
+                return _update_of(arguments)
             case "remove", "object", *arguments:
                 return requests.RemoveObject(*arguments)
             case "create", "service", spec:
@@ -336,6 +345,13 @@ class TransactionRequests(ApiObject, target="transactions"):
             inherits_platforms=isinstance(wanted, ServiceSpec) or "platforms" not in wanted,
         )
         return requests.UpdateService(current.id, current.version, spec)
+
+
+def _update_of(arguments: Sequence[Any]) -> requests.UpdateObject:
+    """Return the request for the arguments of ``ObjectRequests._update``, which lack
+    ``is_check``."""
+    later = dict(zip(("if_version", "deadline", "if_stamp"), arguments[6:], strict=False))
+    return requests.UpdateObject(*arguments[:6], **later)
 
 
 @asynccontextmanager

@@ -112,6 +112,7 @@ class Restored:
         tx.update(replace(node, spec=spec, role=Role.MANAGER, addr=addr, manager=status), reason)
         replaced = map(layout.owner_epoch, filter(None, self.owners))
         swarm = with_replaced_epochs(replace(tx.swarm, is_forming=is_forming), replaced)
+        swarm = replace(swarm, restarts=())  # renewals may be lost, so each ttl starts over
         if swarm.format >= CHECKS_FORMAT:
             token_time = max(self.token_time, swarm.token_time(store.stamp))
             swarm = replace(swarm, token_floor=token_time + TOKEN_MARGIN_S)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Generator, Iterable
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +18,13 @@ import attrs
 from pyswarm._base.machine import Caller
 from pyswarm._core.node import credentials
 from pyswarm._core.node.locks import check_fences
-from pyswarm._core.node.objects import RESERVED_PREFIX, hold_queue, object_name
+from pyswarm._core.node.objects import (
+    EXACT_MARK,
+    RESERVED_PREFIX,
+    find_object,
+    hold_queue,
+    object_name,
+)
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import OWNABLE_KINDS, SIZE_CLASSES
 from pyswarm.errors import PermissionDenied, ResourceExhausted, shown
@@ -26,6 +32,7 @@ from pyswarm.model import Grants, Lock, NodeState, Resource, Task, TaskState, re
 from pyswarm.model.code import has_code
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK, account_of
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
+from pyswarm.model.object_names import unescaped
 from pyswarm.model.requests import RequestScope
 
 if TYPE_CHECKING:
@@ -60,6 +67,13 @@ class _Names:
     def __contains__(self, name: str) -> bool:
         return name in self.exact or name.startswith(self._prefixes)
 
+    @cached_property
+    def _lower(self) -> _Names:
+        return _Names(map(str.lower, self.exact))
+
+    def covers(self, name: str, case_sensitive: bool) -> bool:
+        return name in self if case_sensitive else name.lower() in self._lower
+
 
 def _by_kind(entries: Iterable[str]) -> dict[str, _Names]:
     patterns: dict[str, list[str]] = {}
@@ -74,6 +88,14 @@ def _compiled(grants: Grants) -> tuple[dict[str, _Names], dict[str, _Names], _Na
     return _by_kind((*grants.read, *grants.write)), _by_kind(grants.write), _Names(grants.locks)
 
 
+def _held_object(queue: str) -> tuple[str, str, bool]:
+    """Return the arguments of ``hold_queue``, given its result without the leading ``hold/``."""
+    kind, _, name = queue.partition("/")
+    if kind.endswith(EXACT_MARK):
+        return kind.removesuffix(EXACT_MARK), unescaped(name), True
+    return kind, name, False
+
+
 class Access:
     """The rights of one credential or running task. ``id`` is the id of its stored object."""
 
@@ -86,19 +108,21 @@ class Access:
     def __str__(self) -> str:
         return f"{self.caller.via} {self.caller.user}"
 
-    def may_read(self, kind: str, name: str | None = None) -> bool:
+    def may_read(self, kind: str, name: str | None = None, case_sensitive: bool = False) -> bool:
         """Return whether it may read this object, or without a name, some objects of the kind."""
         names = self._readable.get(kind)
-        return names is not None and (name is None or name.lower() in names)
+        return names is not None and (name is None or names.covers(name, case_sensitive))
 
-    def may_write(self, kind: str, name: str | None = None) -> bool:
+    def may_write(self, kind: str, name: str | None = None, case_sensitive: bool = False) -> bool:
         """Like :meth:`may_read`, for writing."""
         names = self._writable.get(kind)
-        return names is not None and (name is None or name.lower() in names)
+        return names is not None and (name is None or names.covers(name, case_sensitive))
 
     def sees(self, resource: Resource) -> bool:
         """Return whether it may read a stored object."""
-        return self.may_read(resource.spec.kind, object_name(resource))
+        return self.may_read(
+            resource.spec.kind, object_name(resource), resource.spec.case_sensitive
+        )
 
     @property
     def readable_kinds(self) -> Collection[str]:
@@ -106,7 +130,7 @@ class Access:
         return self._readable.keys()
 
     def readable_names(self, kind: str) -> Collection[str]:
-        """Return the names that it may read, in lower case. A prefix ends with ``*``."""
+        """Return the names that it may read. A prefix ends with ``*``."""
         return self._readable[kind].exact if kind in self._readable else ()
 
     def may_lock(self, name: str) -> bool:
@@ -115,21 +139,22 @@ class Access:
         family, is_nested, rest = name.partition("/")
         if not is_nested or family not in ("controller", "hold", "held"):
             return name in self._locks
-        kind, _, held = rest.partition("/")
+        kind, held, case_sensitive = _held_object(rest)
         if family == "controller" or not self.may_write(kind):
             return False
-        if family == "held" or self.may_write(kind, held):
+        if family == "held" or self.may_write(kind, held, case_sensitive):
             return True
-        return any(name == hold_queue(kind, exact) for exact in self._writable[kind].exact)
+        granted = self._writable[kind].exact
+        return any(name == hold_queue(kind, exact, case_sensitive) for exact in granted)
 
-    def check_read(self, kind: str, name: str | None = None) -> None:
+    def check_read(self, kind: str, name: str | None = None, case_sensitive: bool = False) -> None:
         """Raise ``PermissionDenied`` unless :meth:`may_read`."""
-        if not self.may_read(kind, name):
+        if not self.may_read(kind, name, case_sensitive):
             raise self._denied_object("read", kind, name)
 
-    def check_write(self, kind: str, name: str | None = None) -> None:
+    def check_write(self, kind: str, name: str | None = None, case_sensitive: bool = False) -> None:
         """Raise ``PermissionDenied`` unless :meth:`may_write`."""
-        if not self.may_write(kind, name):
+        if not self.may_write(kind, name, case_sensitive):
             raise self._denied_object("write", kind, name)
 
     def check_stored(self, right: str, resource: Resource) -> None:
@@ -142,7 +167,9 @@ class Access:
             error.details |= {"id": resource.id} if grant else {}
             raise error
         if right == "write":
-            self.check_write(resource.spec.kind, object_name(resource))
+            self.check_write(
+                resource.spec.kind, object_name(resource), resource.spec.case_sensitive
+            )
 
     def check_lock(self, name: str) -> None:
         """Raise ``PermissionDenied`` unless :meth:`may_lock`."""
@@ -150,7 +177,7 @@ class Access:
         if self.may_lock(name):
             return
         family, is_nested, rest = name.partition("/")
-        kind, _, held = rest.partition("/")
+        kind, held, _ = _held_object(rest)
         if is_nested and family in ("hold", "held"):
             raise self._denied_object("write", kind, held if family == "hold" else None)
         if is_nested and family == "controller":
@@ -259,14 +286,18 @@ def _check_step(view: Reader, access: Access, step: Any) -> None:
     """Check one request. If an id does not exist, the request's handler reports that."""
     match step:
         case requests.CreateObject():
-            access.check_write(step.kind, step.name)
+            access.check_write(step.kind, step.name, step.case_sensitive)
+        case requests.RenewObject():
+            access.check_write(step.kind, step.name, step.case_sensitive)
+            if named := find_object(view, step.kind, step.name, step.case_sensitive):
+                _check_expiry(view, access, named, step.ttl, step.deadline)
         case requests.UpdateObject() | requests.RemoveObject():
             if (resource := view.get("resource", step.id)) is not None:
                 access.check_stored("write", resource)
                 if isinstance(step, requests.RemoveObject):
                     _check_removal(view, access, resource, step.force)
-                elif step.ttl > 0 and step.ttl != resource.ttl:  # a ttl is a delayed removal
-                    _check_removal(view, access, resource, force=False)
+                else:
+                    _check_expiry(view, access, resource, step.ttl, step.deadline)
         case requests.AcquireLock():
             access.check_lock(step.name)
             access.check_limit(LEASE_SECONDS, step.ttl)
@@ -287,6 +318,14 @@ def _is_own_lock(view: Reader, access: Access, id: str) -> bool:
     return lock is not None and lock.credential == access.id
 
 
+def _check_expiry(
+    view: Reader, access: Access, resource: Resource, ttl: float, deadline: float
+) -> None:
+    """A new ``ttl`` or deadline is a delayed removal."""
+    if 0 < ttl != resource.ttl or 0 < deadline != resource.deadline:
+        _check_removal(view, access, resource, force=False)
+
+
 def _check_removal(view: Reader, access: Access, resource: Resource, force: bool) -> None:
     subject = f"{resource.spec.kind} {object_name(resource)}"
     extension = view.by_name("extension", resource.spec.kind)
@@ -301,7 +340,9 @@ def _check_removal(view: Reader, access: Access, resource: Resource, force: bool
             for owned in view.select(kind, "owner", owner.id):
                 if kind != "resource":
                     raise access.denied(f"remove {subject}, which owns a {kind}")
-                if not access.may_write(owned.spec.kind, object_name(owned)):
+                if not access.may_write(
+                    owned.spec.kind, object_name(owned), owned.spec.case_sensitive
+                ):
                     action = f"remove {subject}, which owns a {owned.spec.kind}"
                     name = f":{object_name(owned)}" if access.sees(owned) else ""
                     raise access.denied(action, f"write={owned.spec.kind}{name}")
@@ -344,7 +385,7 @@ def _check_owned(
             continue  # code has no owner
         subject, need = f"{kind} {new.spec.name}", "no grant allows that"
         if kind == "resource" and access is not None:
-            if access.may_write(new.spec.kind, name := object_name(new)):
+            if access.may_write(new.spec.kind, name := object_name(new), new.spec.case_sensitive):
                 continue
             grant = f"write={new.spec.kind}:{name}"
             subject, need = f"{new.spec.kind} {name}", f"that needs the grant {grant!a}"

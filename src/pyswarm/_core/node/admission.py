@@ -27,6 +27,7 @@ from pyswarm.model.kinds import check_kind
 from pyswarm.model.labels import no_labels
 from pyswarm.model.limits import truncated
 from pyswarm.model.object_codec import ObjectCodec, StoredForm
+from pyswarm.model.object_names import full_name
 
 ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in the caller's error
 _KIND_SEPARATOR = "@"  # as in the plug-in name ``never_shrinks@Database``
@@ -271,7 +272,7 @@ class Admission:
 
 
 def _object_name(spec: ResourceSpec) -> str:
-    return spec.name.removeprefix(f"{spec.kind}/")
+    return full_name(spec).removeprefix(f"{spec.kind}/")
 
 
 def _guarded_kind(plugin: str) -> str:

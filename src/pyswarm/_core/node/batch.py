@@ -16,6 +16,7 @@ from pyswarm._core.store import Reader
 from pyswarm.errors import InvalidArgument, OutOfSequence, ResourceExhausted
 from pyswarm.model import ServiceSpec
 from pyswarm.model.limits import Limit
+from pyswarm.model.object_names import full_name
 from pyswarm.model.references import Reference, reference_parts, with_id_and_name, with_references
 from pyswarm.model.requests import (
     CreateObject,
@@ -112,7 +113,8 @@ def error_details(view: Reader, step: Step) -> dict[str, str]:
     if isinstance(step, CreateObject):
         return {"kind": "resource", "name": stored_name(step.kind, step.name)}
     if isinstance(step, UpdateObject | RemoveObject):
-        return {"kind": "resource", "name": view.name_of("resource", step.id)}
+        resource = view.get("resource", step.id)
+        return {"kind": "resource", "name": full_name(resource.spec) if resource else ""}
     class_name = type(step).__name__.rstrip("_").lower()
     kind = next(
         name for name in ("network", "secret", "config", "service") if class_name.endswith(name)

@@ -128,6 +128,7 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.RemoveCredential: credentials.remove_credential,
     requests.CreateObject: objects.create_object,
     requests.UpdateObject: objects.update_object,
+    requests.RenewObject: objects.renew_object,
     requests.RemoveObject: objects.remove_object,
     requests.SetFinalizer: objects.set_finalizer,
     requests.RecordOutcomes: objects.record_outcomes,

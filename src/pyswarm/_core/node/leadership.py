@@ -289,7 +289,7 @@ class Leadership:
     def submit(self, request: Request, done: Done, *, is_confirmed: bool = False) -> None:
         """Queue a request for the next turn. ``done`` is called with its outcome. The demotion of a
         voter first waits until the other voters have confirmed that they work."""
-        if len(self._queue) >= QUEUE_MAX:
+        if len(self._queue) - self._queued_expiries >= QUEUE_MAX:
             done(None, Unavailable(f"{QUEUE_MAX} requests are waiting", hint="retry later"))
             return
         body, replaced = request.body, []
@@ -344,6 +344,7 @@ class Leadership:
                 request.caller,
                 request.call_id,
                 wants_current=isinstance(body, JoinNode),  # a joining node needs its current role
+                owner="" if scope is None else scope.owner,
             )
         )
 
@@ -525,7 +526,9 @@ class Leadership:
         if deciding is None:
             cluster_now = self.clock.at(now)
             if (due_at := self.timers.due_at) is not None and due_at <= now:
-                self._queue_expiries(now)
+                self._queue_expiries(now, cluster_now)
+            elif (deadline := self.timers.deadline) and self.clock.monotonic(deadline) <= now:
+                self._queue_expiries(now, max(cluster_now, deadline))  # the conversion may round
             if not (self._queue or self._solitary or self._is_due(cluster_now)):
                 return False
             works, self._turn_began_at = self._take_work(), now
@@ -553,14 +556,14 @@ class Leadership:
         assert index == turn.tx.version, f"proposed at {index}, decided for {turn.tx.version}"
         return False
 
-    def _queue_expiries(self, now: float) -> None:
+    def _queue_expiries(self, now: float, cluster_now: float) -> None:
         """Queue the next removals behind the waiting requests, which may renew their objects.
         Removals that are still queued come first, so that expiry never fills the queue."""
 
         def done(_: object, __: SwarmError | None) -> None:
             self._queued_expiries -= 1
 
-        if not self._queued_expiries and (removals := self.timers.take_expired(now)):
+        if not self._queued_expiries and (removals := self.timers.take_expired(now, cluster_now)):
             self._queued_expiries = len(removals)
             self._queue.extend(Work(removal, done) for removal in removals)
 
@@ -793,6 +796,8 @@ class Leadership:
             earliest = earlier(earliest, self.clock.monotonic_at(due))
         if (expiry := self.timers.due_at) is not None and self._replica.transferee is None:
             earliest = earlier(earliest, expiry)
+        if (deadline := self.timers.deadline) and self._replica.transferee is None:
+            earliest = earlier(earliest, self.clock.monotonic(deadline))
         return earliest
 
     def close(self, reason: str) -> None:

@@ -263,7 +263,8 @@ def _pass_lost_tokens(tx: Transaction) -> None:
     # two recoveries would give lower tokens. Tokens count microseconds, so raising the floor by a
     # minute makes up for 60 million lost versions.
     floor = max(tx.now + swarm.clock_rewound + RECOVERY_MARGIN_S, swarm.token_floor + 60.0)
-    tx.update(replace(swarm, token_floor=floor), Reason("new-cluster"))
+    # Renewals may be lost too, so each ttl starts over.
+    tx.update(replace(swarm, token_floor=floor, restarts=()), Reason("new-cluster"))
 
 
 class ChangeProposer:

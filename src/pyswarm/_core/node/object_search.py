@@ -10,10 +10,11 @@ from collections.abc import Collection, Iterator
 from itertools import chain, islice, product
 from typing import TYPE_CHECKING
 
-from pyswarm._core.node.objects import find_object, objects_of, stored_name
+from pyswarm._core.node.objects import case_rule, find_object, objects_of, stored_name
 from pyswarm._core.store import Store
 from pyswarm.model import Resource
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
+from pyswarm.model.object_names import name_key
 
 if TYPE_CHECKING:
     from pyswarm._core.node.access import Access
@@ -47,17 +48,18 @@ class ObjectSearch:
     def prepare(self, store: Store) -> bool:
         """Build the next part of the index that :meth:`run` needs, and return whether it is ready.
         A caller that lets the node run between these steps avoids a long pause."""
-        return not (self.where.any_label or self.where.all_labels) or store.index_labels()
+        return not self.where.has_labels or store.index_labels()
 
-    def run(self, store: Store) -> list[Resource]:
-        """Return the objects in order of creation, or a page in order of names."""
+    def run(self, store: Store, now: float = 0.0) -> list[Resource]:
+        """Return the objects in order of creation, or a page in order of names. Those whose
+        deadline has passed by ``now`` are left out."""
         where = self.where
         if self.is_whole:
-            return objects_of(store, self.kind)
+            return [one for one in objects_of(store, self.kind) if not 0 < one.deadline <= now]
         while not self.prepare(store):
             pass
         count, candidates, is_sorted = self._plan(store)
-        matching = filter(self.matches, candidates)
+        matching = (one for one in candidates if not 0 < one.deadline <= now and self.matches(one))
         if not where.is_paged:
             return store.in_creation_order("resource", matching)
         if is_sorted:
@@ -69,7 +71,7 @@ class ObjectSearch:
         it may look at."""
         where, (count, _, _) = self.where, self._plan(store)
         returned = min(where.limit or count, count)
-        skipped = count - returned if where.any_label or where.all_labels else 0
+        skipped = count - returned if where.has_labels else 0
         return returned, skipped + len(self._granted())
 
     def _plan(self, store: Store) -> tuple[int, Iterator[Resource], bool]:
@@ -77,24 +79,27 @@ class ObjectSearch:
         names."""
         where = self.where
         if where.name is not None:
-            return 1, filter(None, [find_object(store, self.kind, where.name)]), True
+            named = find_object(store, self.kind, where.name, where.case_sensitive)
+            return 1, filter(None, [named]), True
         # The order of names does not tell apart two kinds that differ only in case.
         if not (count := store.count_selected("resource", "kind", self.kind)):
             return 0, iter(()), True
         if where.prefix or where.is_paged or self._access is not None:
-            count = sum(store.count_between("resource", *names) for names in self._ranges())
+            count = sum(store.count_between("resource", *names) for names in self._ranges(store))
         if buckets := self._labelled(store):
             labelled = sum(map(len, buckets))
             # In order of names, a page is full after about `limit * count / labelled` objects.
             if labelled <= count and (not where.limit or labelled**2 <= where.limit * count):
                 return labelled, _objects_in(store, buckets), False
-        parts = (store.select_between("resource", *names) for names in self._ranges())
+        parts = (store.select_between("resource", *names) for names in self._ranges(store))
         return count, chain.from_iterable(parts), True
 
     def _labelled(self, store: Store) -> list[Collection[str]]:
         """Return sets of ids that together have all objects with the filter's labels."""
         if required := self.where.all_labels.items():
             return [min((store.labelled(self.kind, *pair) for pair in required), key=len)]
+        if self.where.selectors:
+            return []
         return [
             store.labelled(self.kind, key, value or None)
             for key, values in self.where.alternatives.items()
@@ -104,16 +109,17 @@ class ObjectSearch:
     def _granted(self) -> Collection[str]:
         return ("*",) if self._access is None else self._access.readable_names(self.kind)
 
-    def _ranges(self) -> Iterator[NameRange]:
+    def _ranges(self, store: Store) -> Iterator[NameRange]:
         """Yield the ranges of the stored names that may match, in order and without overlaps."""
         kind, after = self.kind.lower(), self.where.after
+        case_sensitive = self._access is not None and bool(case_rule(store, self.kind))
         wanted = [(prefix, prefix + _HIGHEST) for prefix in self.where.prefixes]
         granted = [
             (name[:-1], name[:-1] + _HIGHEST) if name.endswith("*") else (name, name + _LOWEST)
-            for name in self._granted()
+            for name in (name_key(pattern, case_sensitive) for pattern in self._granted())
         ]
         common = [(max(a, b), min(c, d)) for (a, c), (b, d) in product(wanted, granted)]
-        position = "" if after is None else after.lower() + _LOWEST
+        position = "" if after is None else self.where.after_key + _LOWEST
         for start, end in sorted(common):
             if (start := max(start, position)) < end:
                 yield stored_name(kind, start), stored_name(kind, end)

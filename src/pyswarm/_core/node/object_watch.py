@@ -233,9 +233,9 @@ class ObjectCursor:
 
 
 def _topic_of(kind: str, where: ObjectFilter) -> Topic:
-    if where.name is not None:
-        return "name", stored_name(kind, where.name).lower()
-    return prefix_topic(stored_name(kind, where.prefix)) if where.prefix else ("kind", kind)
+    if where.key is not None:
+        return "name", stored_name(kind, where.key).lower()
+    return prefix_topic(stored_name(kind, where.prefixes[0])) if where.prefix else ("kind", kind)
 
 
 def _log_of(store: Store, epoch: int) -> str:

@@ -9,7 +9,8 @@ that a controller has written meanwhile causes no conflict.
 
 Every write of an object with a ``ttl`` renews it (:mod:`~pyswarm._core.node.expiry`). The store
 gives a mere renewal a new version like any other write, so the object records the version that
-callers continue to see.
+callers continue to see. An object with a ``deadline`` counts as missing from that time on, even if
+the leader has not removed it yet.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.locks import RENEWED
 from pyswarm._core.orchestrator.owners import discard, owner_exists
-from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store import Reader, Store, Transaction
 from pyswarm._core.store.indexes import OWNABLE_KINDS
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
@@ -39,16 +40,19 @@ from pyswarm.model.limits import (
     LOCK_NAME_CHARACTERS,
     NAME_CHARACTERS,
     OBJECT_BYTES,
+    OBJECT_SECONDS,
     STATUS_BYTES,
     check_spec,
     check_ttl,
 )
+from pyswarm.model.object_names import full_name, name_key, stored_name as stored_name, unescaped
 from pyswarm.model.requests import (
     PERMANENT,
     CreateObject,
     Fence,
     RecordOutcomes,
     RemoveObject,
+    RenewObject,
     RequestScope,
     SetFinalizer,
     UpdateObject,
@@ -59,25 +63,67 @@ if TYPE_CHECKING:  # clients use this module's checks, and must not load the sch
 
 RELEASES_FORMAT = 5  # the format that introduced versions of classes, and ranks of controllers
 
+EXACT_MARK = "="  # follows a case-sensitive kind in the name of a `hold_queue`
+
 STUCK_S = 600.0
 """An object that has failed, hung or waited for its finalizer for this long makes the swarm
 unhealthy. That allows for a retry after the controller's longest back-off."""
 
 
-def stored_name(kind: str, name: str) -> str:
-    """Return the name of the resource that holds an object."""
-    return f"{kind}/{name}"
-
-
 def object_name(resource: Resource) -> str:
     """Return the name of an object within its kind."""
-    return resource.spec.name.partition("/")[2]
+    name = resource.spec.name.partition("/")[2]
+    return unescaped(name) if resource.spec.case_sensitive else name
 
 
-def find_object(view: Reader, kind: str, name: str) -> Resource | None:
-    """Return the object of this kind with this name, ignoring the case of the name."""
-    resource: Resource | None = view.by_name("resource", stored_name(kind, name))
-    return resource if resource is not None and resource.spec.kind == kind else None
+def find_object(
+    view: Reader, kind: str, name: str, case_sensitive: bool = False
+) -> Resource | None:
+    """Return the object of this kind with this name."""
+    resource: Resource | None = view.by_name("resource", stored_name(kind, name, case_sensitive))
+    if resource is None or resource.spec.kind != kind:
+        return None
+    return resource if resource.spec.case_sensitive == case_sensitive else None
+
+
+def find_live(
+    view: Store | Transaction, kind: str, name: str, case_sensitive: bool, now: float
+) -> Resource | None:
+    """Return the object that a caller finds under a name. An object whose deadline has passed is
+    returned only while it waits for its finalizer. Raises as :func:`check_case_rule` does."""
+    if (resource := find_object(view, kind, name, case_sensitive)) is None:
+        check_case_rule(view, kind, case_sensitive)
+    elif resource.pending_delete or not 0 < resource.deadline <= now:
+        return resource
+    return None
+
+
+def case_rule(view: Store | Transaction, kind: str) -> bool | None:
+    """Return whether a kind is case-sensitive, or None if its first object has yet to decide."""
+    extension: Extension | None = view.by_name("extension", kind)
+    if extension is None or extension.spec.name != kind:
+        return None
+    if extension.case_sensitive is None and view.count_selected("resource", "kind", kind):
+        return False  # an earlier release has stored them
+    return extension.case_sensitive
+
+
+def check_case_rule(view: Store | Transaction, kind: str, case_sensitive: bool) -> bool:
+    """Raise ``FailedPrecondition`` if a caller compares names in another way than their kind does,
+    since it could take one object for another. Return whether the kind's rule is fixed."""
+    if (rule := case_rule(view, kind)) in (None, case_sensitive):
+        return rule is not None
+    if rule:
+        raise FailedPrecondition(
+            f"the kind {kind} is case-sensitive, but the caller's class is not",
+            hint="declare the kind with case_sensitive=True, which needs pyswarm 1.1 or later",
+            details={"case_sensitive": True},
+        )
+    raise FailedPrecondition(
+        f"the kind {kind} cannot become case-sensitive, because its first object was not",
+        hint="choose a new name for the case-sensitive kind, and copy the objects to it",
+        details={"case_sensitive": False},
+    )
 
 
 def objects_of(view: Reader, kind: str) -> list[Resource]:
@@ -90,9 +136,11 @@ def controller_lock(kind: str) -> str:
     return f"controller/{kind}"
 
 
-def hold_queue(kind: str, name: str) -> str:
+def hold_queue(kind: str, name: str, case_sensitive: bool = False) -> str:
     """Return the name of the lock for which the callers queue that want to hold an object. A long
     name is shortened, but keeps its beginning, by which grants match it."""
+    if case_sensitive:
+        kind, name = kind + EXACT_MARK, name_key(name, True)
     queue = f"hold/{kind}/{name.lower()}"
     if len(queue) <= LOCK_NAME_CHARACTERS.maximum and name.isprintable():
         return queue
@@ -131,26 +179,33 @@ def object_problem(resource: Resource, now: float) -> str:
 
 def create_object(tx: Transaction, request: CreateObject, context: Context) -> Resource:
     """Create an object, and register its kind if that is new."""
-    kind, name = request.kind, request.name
+    kind, name, case_sensitive = request.kind, request.name, request.case_sensitive
     NAME_CHARACTERS.check(len(name))
-    if not name or not name.isprintable():
+    if not name or not (case_sensitive or name.isprintable()):
         raise InvalidArgument(
-            f"invalid name of an object: {name!r}; use one or more printable characters"
+            f"invalid name of an object: {name!r}; use one or more printable characters",
+            hint=name and "a case-sensitive kind accepts any characters",
         )
-    _register(tx, kind, context)
-    if (existing := find_object(tx, kind, name)) is not None:
+    if (extension := _register(tx, kind, context)).case_sensitive is not case_sensitive:
+        check_case_rule(tx, kind, case_sensitive)
+        tx.change(extension, Reason("create-extension", (kind,)), case_sensitive=case_sensitive)
+    existing = find_object(tx, kind, name, case_sensitive)
+    if existing is not None and existing.deadline:
+        expire_at_deadline(tx, existing.id, tx.now)
+        existing = tx.get("resource", existing.id)
+    if existing is not None:
         hint = "it is being removed; wait for its finalizer" if existing.pending_delete else ""
         raise AlreadyExists(
-            f"{kind} {name} already exists", hint=hint, details={"name": existing.spec.name}
+            f"{kind} {name} already exists", hint=hint, details={"name": full_name(existing.spec)}
         )
-    version = request.class_version or 1
-    spec = ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels, version)
+    stored, version = stored_name(kind, name, case_sensitive), request.class_version or 1
+    spec = ResourceSpec(stored, kind, request.payload, request.labels, version, case_sensitive)
     spec = _admitted_spec(tx, spec, None, context)
-    id = free_id(tx, "resource", context.rng)
-    resource = Resource(id, spec, generation=1, edited_at=tx.now, edited_by=tx.caller)
-    if expiry := _expiry_fields(tx, resource, request.ttl, context):
+    id, now = free_id(tx, "resource", context.rng), tx.now
+    resource = Resource(id, spec, generation=1, edited_at=now, edited_by=tx.caller, edit_stamp=now)
+    if expiry := _expiry_fields(tx, resource, request, context):
         resource = replace(resource, **expiry)
-    return tx.create(resource, Reason("create-object", (spec.name,)))
+    return tx.create(resource, Reason("create-object", (full_name(spec),)))
 
 
 def update_object(tx: Transaction, request: UpdateObject, context: Context) -> Resource:
@@ -178,50 +233,97 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
     )
     if spec != current.spec:
         spec = _admitted_spec(tx, spec, current.spec, context)
-    expiry = _expiry_fields(tx, current, request.ttl, context)
+    expiry = _expiry_fields(tx, current, request, context)
     if spec != current.spec:
         return tx.change(
             current,
-            Reason("update-object", (spec.name,)),
+            Reason("update-object", (full_name(spec),)),
             spec=spec,
             generation=current.generation + 1,
             edited_at=tx.now,
             edited_by=tx.caller,
+            edit_stamp=tx.now,
             **expiry,
         )
+    return _store_expiry(tx, current, expiry)
+
+
+def renew_object(tx: Transaction, request: RenewObject, context: Context) -> Resource:
+    """Restart the ``ttl`` of an object, or change when it expires."""
+    kind, name = request.kind, request.name
+    check_kind(kind)
+    current = find_live(tx, kind, name, request.case_sensitive, tx.now)
+    if current is None or current.pending_delete:
+        raise NotFound(f"{kind} {name} not found", hint="if it has expired, create it again")
+    if not (current.ttl or request.ttl or request.deadline):
+        raise FailedPrecondition(
+            f"{kind} {name} has no ttl to restart", hint="give it a ttl or a new deadline"
+        )
+    return _store_expiry(tx, current, _expiry_fields(tx, current, request, context))
+
+
+def _store_expiry(tx: Transaction, current: Resource, expiry: dict[str, Any]) -> Resource:
+    """Write only the expiry of an object. Watches report a new deadline, since caches obey it."""
     if not expiry:
         return current
+    if expiry["deadline"] != current.deadline:
+        return tx.change(current, Reason("update-object", (full_name(current.spec),)), **expiry)
     return tx.change(current, Reason(RENEWED), **expiry | {"kept_version": current.changed_version})
 
 
 def _expiry_fields(
-    tx: Transaction, current: Resource, ttl: float, context: Context
+    tx: Transaction,
+    current: Resource,
+    request: CreateObject | UpdateObject | RenewObject,
+    context: Context,
 ) -> dict[str, Any]:
-    """Return the fields that a write with a request's ``ttl`` sets; none if the object is permanent
-    before and after it."""
-    credential = current.ttl_credential
-    if ttl == PERMANENT:
-        ttl, credential = 0.0, ""
-    elif not ttl:
-        ttl = current.ttl
+    """Return the fields that a write sets; none if it neither renews the object nor changes when
+    that expires."""
+    ttl, deadline, credential = request.ttl, request.deadline, current.ttl_credential
+    if not (ttl or deadline):
+        ttl, deadline = current.ttl, current.deadline
+    elif tx.get("lock", current.owner) is not None:
+        raise FailedPrecondition(
+            f"{current.spec.kind} {object_name(current)} is held, so it can neither have its own "
+            "expiry nor become permanent",
+            hint="it is removed when its hold() ends, or when that block's own ttl passes",
+        )
+    elif ttl == PERMANENT:
+        ttl, deadline, credential = 0.0, 0.0, ""
     else:
-        check_ttl(ttl)
-        if tx.get("lock", current.owner) is not None:
-            raise FailedPrecondition(
-                f"{current.spec.kind} {object_name(current)} is held, so it cannot have a ttl",
-                hint="it is removed when its hold() ends, or when that block's own ttl passes",
-            )
-        if credential or ttl != current.ttl:  # repeating a trusted caller's choice only renews
+        _check_expiry(ttl, deadline, tx.now)
+        # Repeating a trusted caller's choice only renews.
+        if credential or (ttl, deadline) != (current.ttl, current.deadline):
             credential = context.scope.credential if context.scope is not None else ""
-    if not ttl and not current.ttl:
+    if not ttl and not current.ttl and deadline == current.deadline:
         return {}
     return {
         "ttl": ttl,
+        "deadline": deadline,
         "ttl_credential": credential,
-        "expires_at": tx.now + ttl if ttl else 0.0,
+        "expires_at": tx.now + ttl if ttl else deadline,
         "renewed_version": tx.version,
         "kept_version": tx.version,
     }
+
+
+def _check_expiry(ttl: float, deadline: float, now: float) -> None:
+    if not deadline:
+        check_ttl(ttl)
+    elif ttl:
+        raise InvalidArgument("an object cannot have both a ttl and a deadline")
+    elif not (deadline > 0 and abs(deadline - now) <= OBJECT_SECONDS.maximum):
+        raise InvalidArgument(
+            f"expires_at must be within ten years of the swarm's time, {now:.0f}, not {deadline:g}",
+            hint="give seconds since the Unix epoch, rather than a duration or milliseconds",
+        )
+
+
+def expire_at_deadline(tx: Transaction, id: str, now: float) -> None:
+    """Remove an object if it has a deadline that has passed by ``now``."""
+    current: Resource | None = tx.get("resource", id)
+    if current is not None and 0 < current.deadline <= now:
+        discard(tx, current, Reason("object-deadline"))
 
 
 def expire_object(tx: Transaction, id: str, renewal: int) -> None:
@@ -236,7 +338,7 @@ def remove_object(tx: Transaction, request: RemoveObject, context: Context) -> N
     current = _get_expected(tx, request)
     if request.force and current.pending_delete and context.scope is not None:
         _check_not_outranked(tx, current.spec.kind, context.scope)
-    discard(tx, current, Reason("remove-object", (current.spec.name,)), force=request.force)
+    discard(tx, current, Reason("remove-object", (full_name(current.spec),)), force=request.force)
 
 
 def _check_not_outranked(view: Reader, kind: str, scope: RequestScope) -> None:
@@ -362,8 +464,15 @@ def _get_expected(tx: Transaction, request: UpdateObject | RemoveObject) -> Reso
     if current is None:
         raise NotFound(f"object {request.id} not found", hint="it was removed")
     check_kind(current.spec.kind)
-    has_generation = request.generation in (0, current.generation)
-    if not has_generation or request.if_version not in (0, current.changed_version):
+    if 0 < current.deadline <= tx.now and not current.pending_delete:
+        raise NotFound(
+            f"{current.spec.kind} {object_name(current)} not found", hint="it has expired"
+        )
+    if (
+        request.generation not in (0, current.generation)
+        or request.if_stamp not in (0, current.edit_stamp)
+        or request.if_version not in (0, current.changed_version)
+    ):
         raise OutOfSequence(
             f"{current.spec.kind} {object_name(current)} was changed by another writer",
             hint="read the object again and repeat the change",

@@ -11,9 +11,9 @@ it takes the state above the quota.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
-from pyswarm._core.store import Change, Store
+from pyswarm._core.store import Change, Store, Transaction
 from pyswarm._core.store.sizes import STATE_SIZES, replicas_size
 from pyswarm.errors import ResourceExhausted
 from pyswarm.model.kinds import RESERVED_PREFIX
@@ -21,6 +21,10 @@ from pyswarm.model.limits import MIB
 
 DEFAULT_BYTES = 512 * MIB
 """A manager needs up to four times the state's size, for its log and its snapshots."""
+
+PRESENCE_BYTES, PRESENCE_OBJECTS = 8192, 64
+"""A full swarm accepts this many held objects of this size for each lease, so that processes can
+still announce themselves. The number of leases has its own limit."""
 
 ADVICE = (
     "remove what is no longer needed, or raise the swarm's state quota if every manager has the "
@@ -33,9 +37,11 @@ def first_quota(store: Store) -> int:
     return max(DEFAULT_BYTES, 2 * store.state_bytes)
 
 
-def check_growth(store: Store, changes: Iterable[Change], pending: int = 0) -> int:
+def check_growth(
+    store: Store, tx: Transaction, changes: Sequence[Change], pending: int = 0, owner: str = ""
+) -> int:
     """Return by how many bytes a request's ``changes`` grow the state. ``pending`` is the growth by
-    earlier requests that ``store`` does not have yet.
+    earlier requests that ``store`` does not have yet, and ``owner`` is that of the request's scope.
 
     Raises ``ResourceExhausted`` if the quota has no room for them.
     """
@@ -52,13 +58,32 @@ def check_growth(store: Store, changes: Iterable[Change], pending: int = 0) -> i
         if kind == "service":  # its tasks follow, and are never refused
             growth += replicas_size(new) - replicas_size(old)
     size = store.state_bytes + pending
-    if growth > 0 and 0 < (quota := store.swarm.state_quota) < size + growth:
+    is_above = growth > 0 and 0 < (quota := store.swarm.state_quota) < size + growth
+    if is_above and not (_is_finalizer(tx, owner) or _is_presence(tx, changes)):
         raise ResourceExhausted(
             f"{describe_usage(size, quota)}, and has no room for {growth:,} more bytes",
             hint=ADVICE,
             details={"limit": "state_quota", "maximum": quota},
         )
     return growth
+
+
+def _is_finalizer(tx: Transaction, owner: str) -> bool:
+    """What a finalizer creates is removed together with its object."""
+    resource = tx.get("resource", owner)
+    return resource is not None and bool(resource.pending_delete)
+
+
+def _is_presence(tx: Transaction, changes: Sequence[Change]) -> bool:
+    """Return whether a request has written only small held objects, and their kind."""
+    written = [tx.get("resource", change.id) for change in changes if change.kind != "extension"]
+    return bool(written) and all(
+        resource is not None
+        and tx.get("lock", resource.owner) is not None
+        and STATE_SIZES["resource"](resource) <= PRESENCE_BYTES
+        and tx.count_selected("resource", "owner", resource.owner) <= PRESENCE_OBJECTS
+        for resource in written
+    )
 
 
 def describe_usage(size: int, quota: int) -> str:

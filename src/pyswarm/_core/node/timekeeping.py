@@ -19,6 +19,7 @@ from functools import partial
 from math import inf
 
 from pyswarm._core.node.clock import ClockReading, ClusterClock
+from pyswarm._core.node.expiry import restarts_with
 from pyswarm._core.node.leadership import Leadership
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Store, Transaction
@@ -90,30 +91,33 @@ class Timekeeper:
         self._differs_since = min(self._differs_since, now)
         if now >= self._differs_since + CORRECT_AFTER_S and not self.is_writing:
             self._differs_since = inf
-            self._write(step)
+            self._write(step, now)
 
     def _resume(self, skipped_s: float, now: float) -> None:
         self._clock.skip(skipped_s)
         self._clock.lead(self._store, self._leadership.term, now)
         self._differs_since = -inf  # a time that lies in the future is corrected without delay
         if skipped_s > UNRECORDED_SKIP_MAX_S or self._leadership.timers.due_at is not None:
-            self._write(0.0, skipped_s)
+            self._write(0.0, now, skipped_s)
 
-    def _write(self, step: float, skipped_s: float = 0.0) -> None:
+    def _write(self, step: float, now: float, skipped_s: float = 0.0) -> None:
         def done(_: object, error: SwarmError | None) -> None:
             self.is_writing = False
             if error is not None and not step:  # undo the skip, since it could not be recorded
                 self._clock.skip(-skipped_s)
                 self._clock.is_set = False
+            elif not step:
+                self._leadership.shorten_leases(now)
 
         self.is_writing = True
-        self._leadership.submit_alone(partial(_set_clock, step=step), done)
+        self._leadership.submit_alone(partial(_set_clock, store=self._store, step=step), done)
 
 
-def _set_clock(tx: Transaction, step: float) -> None:
+def _set_clock(tx: Transaction, store: Store, step: float) -> None:
     swarm = replace(
         tx.swarm,
         resumed_at=tx.now,
+        restarts=restarts_with(store, tx.version),
         clock_steps=tx.swarm.clock_steps + step,
         # If tokens followed a step forward, a restore or a recovery that lacks the step would grant
         # lower ones.

@@ -68,6 +68,8 @@ class Work:
     call_id: str = ""
     wants_current: bool = False
     """Whether a retry gets the object in its current state, or None if it was removed."""
+    owner: str = ""
+    """The id of the object or lease on whose behalf the request was made."""
 
 
 @frozen
@@ -137,7 +139,7 @@ def _run(
         value = (yield from result) if result.__class__ is GeneratorType else result
         REQUEST_BYTES.check(tx.size - size)
         if work.request_id:  # the leader's own work has no id
-            growth += check_growth(store, tx.changes_since(savepoint.mark), growth)
+            growth += check_growth(store, tx, tx.changes_since(savepoint.mark), growth, work.owner)
     except SwarmError as refused:
         tx.rollback(savepoint)
         value, error = None, refused

@@ -289,7 +289,7 @@ class Prediction:
             move_format(store, tx)  # as the real swarm would, if a change needs that
             for change in listed:
                 _apply_hypothesis(tx, change, context, make_scheduler)
-            check_growth(store, tx.changes())
+            check_growth(store, tx, tx.changes())
 
         preview.turn(apply_changes)
         self._leaving = tuple(_leaving(preview))

@@ -92,6 +92,7 @@ CODES: dict[str, str] = {
     # locks
     "lock-granted": "the lock was granted",
     "lock-awaited": "the caller waits for the lock, behind {0} in the queue",
+    "object-deadline": "its deadline has passed",
     "object-expired": "it was not written again within its ttl of {0} s",
     "lock-renewed": "the lease was renewed",
     "lock-released": "the holder released the lock",

@@ -91,6 +91,8 @@ WRITES = {
     "Autoscaler.run": lambda w: w.scaler.run(),
     "Objects.create": lambda w: w.keys.create("new", Key()),
     "Objects.apply": lambda w: w.keys.apply("applied", Key()),
+    "Objects.renew": lambda w: w.keys.renew("a", ttl=None),
+    "Objects.remove_all": lambda w: w.keys.remove_all(prefix="none/"),
     "Objects.remove": lambda w: w.keys.remove("a", if_version=w.key.version),
     "ObjectHandle.update": lambda w: w.key.update(Key("b")),
     "ObjectHandle.remove": lambda w: w.key.remove(),

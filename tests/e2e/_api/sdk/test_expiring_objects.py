@@ -90,12 +90,18 @@ async def test_an_invalid_ttl_is_refused(ttl):
         assert [one.spec for one in await members.list()] == [Member()]
 
 
-async def test_a_held_object_cannot_get_a_ttl():
+async def test_a_held_object_can_neither_expire_nor_become_permanent():
     async with one_node() as (swarm, _, members), members.hold("a", Member(), ttl=10) as held:
-        for write in lambda: held.update(ttl=2), lambda: members.apply("a", Member(1), ttl=2):
+        for write in (
+            lambda: held.update(ttl=2),
+            lambda: members.apply("a", Member(1), ttl=2),
+            lambda: held.update(Member(2), ttl=None),
+            lambda: members.apply("a", Member(), ttl=None),
+            lambda: members.renew("a", expires_at=held.created_at + 2),
+        ):
             with pytest.raises(FailedPrecondition, match="Member a is held"):
                 await write()
-        await held.update(Member(2), ttl=None)
+        await held.update(Member(2))
         await swarm.advance(3)
         assert held.is_held
 

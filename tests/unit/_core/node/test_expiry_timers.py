@@ -29,7 +29,7 @@ class Manager:
             self.timers.on_commit(changes, now)
 
     def left_at(self, now):
-        self.commit(now, *self.timers.take_expired(now))
+        self.commit(now, *self.timers.take_expired(now, STAMP + now))
         return [one.id for kind in ("lock", "resource") for one in self.store.all(kind)]
 
 
@@ -73,7 +73,7 @@ def test_the_ttl_counts_from_the_last_renewal(kind, later, due_at):
 def test_a_renewal_that_is_decided_before_the_removal_wins(kind):
     manager = Manager()
     manager.commit(0, write(kind))
-    removals = manager.timers.take_expired(10)
+    removals = manager.timers.take_expired(10, STAMP + 10)
     assert manager.timers.due_at is None
     manager.commit(10, write(kind), *removals)
     assert manager.left_at(19) == ["a"] and manager.left_at(20) == []

@@ -175,7 +175,7 @@ class Member(NodeBackend):
         manager = self.node.machine.manager
         if manager is None:
             return self.now()
-        if manager.leadership is not None or manager.clock.is_set:
+        if manager.clock.is_set:
             return max(manager.clock.at(self.node.clock.monotonic()), manager.store.stamp)
         return max(self.now(), self.store.stamp)
 

@@ -1,0 +1,135 @@
+"""Checks the names and lifetimes that callers give to objects, and converts them for requests."""
+
+from __future__ import annotations
+
+import sys
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import Backend
+from pyswarm._api.sdk.object_requests import EXPIRY_FORMAT, require_current_daemon
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model import Resource
+from pyswarm.model.limits import check_ttl
+from pyswarm.model.object_names import KEYS_FORMAT
+from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import PERMANENT
+
+KEEP: Any = ...
+"""The ``ttl`` or ``expires_at`` of a write that names none. It differs from None, which makes an
+object permanent."""
+
+
+class Expiry(NamedTuple):
+    """The fields of the same names in ``UpdateObject``."""
+
+    ttl: float = 0.0
+    deadline: float = 0.0
+
+
+UNCHANGED, NEVER = Expiry(), Expiry(PERMANENT)
+
+
+def requested_expiry(
+    ttl: float | str | None, expires_at: float | datetime | None, default: object = KEEP
+) -> Expiry:
+    """Convert a caller's keywords, which are ``default`` if they were left out. Raises
+    ``InvalidArgument``."""
+    if expires_at is default:
+        if ttl is default:
+            return UNCHANGED
+        return NEVER if ttl is None else Expiry(_seconds(ttl))
+    if ttl is not default:
+        raise InvalidArgument(
+            "an object cannot have both a ttl and expires_at",
+            hint="pass ttl for a lease that each write renews, or expires_at for a fixed deadline",
+        )
+    return NEVER if expires_at is None else Expiry(deadline=_timestamp(expires_at))
+
+
+def _seconds(ttl: float | str) -> float:
+    try:
+        seconds = parse_duration(ttl)
+    except (InvalidArgument, OverflowError) as error:
+        hint = getattr(error, "hint", "")
+        raise InvalidArgument(f"the ttl {shown(ttl)} is not a duration", hint=hint) from None
+    check_ttl(seconds)
+    return seconds
+
+
+def _timestamp(given: object) -> float:
+    is_aware = isinstance(given, datetime) and given.utcoffset() is not None
+    time = given.timestamp() if isinstance(given, datetime) and is_aware else given
+    if isinstance(time, int | float) and time is not True and 0 < time <= sys.float_info.max:
+        return float(time)
+    raise InvalidArgument(
+        "expires_at must be a positive number of seconds since the Unix epoch, or a date and time "
+        f"with a time zone, not {shown(given)}",
+        hint="use ttl for a duration",
+    )
+
+
+def creation_arguments(
+    backend: Backend, version: int, expiry: Expiry, case_sensitive: bool
+) -> tuple[float, ...]:
+    """Return the arguments of ``ObjectRequests._create`` that follow the labels."""
+    expiry = UNCHANGED if expiry == NEVER else expiry
+    if not (expiry.deadline or case_sensitive):
+        return _earlier_arguments(backend, version, 1, expiry)
+    feature = "a case-sensitive kind" if case_sensitive else "expires_at"
+    require_current_daemon(backend, feature, KEYS_FORMAT)
+    return version, *expiry, case_sensitive
+
+
+def update_arguments(
+    backend: Backend, version: int, expiry: Expiry, stored: Resource, if_version: int = 0
+) -> tuple[float, ...]:
+    """Return the arguments of ``ObjectRequests._update`` that follow the labels."""
+    if expiry.deadline:
+        require_current_daemon(backend, "expires_at", KEYS_FORMAT)
+    if expiry.deadline or stored.edit_stamp:
+        return version, expiry.ttl, if_version, expiry.deadline, stored.edit_stamp
+    if if_version and backend.peer_format >= EXPIRY_FORMAT:
+        return version, expiry.ttl, if_version
+    return _earlier_arguments(backend, version, stored.spec.class_version, expiry)
+
+
+def affects_expiry(expiry: Expiry, stored: Resource) -> bool:
+    """Return whether a write must be sent even if it keeps the spec and the labels."""
+    if expiry == NEVER:
+        return bool(stored.expires_at or stored.owner)  # the leader refuses it for a held object
+    return bool(stored.ttl or expiry.ttl or expiry.deadline not in (0, stored.deadline))
+
+
+def _earlier_arguments(
+    backend: Backend, version: int, stored_version: int, expiry: Expiry
+) -> tuple[float, ...]:
+    """Return the version of the class and the ``ttl``. They are left out if they have the values
+    that earlier releases of pyswarm assume."""
+    if expiry.ttl:
+        require_current_daemon(backend, "an object's ttl", EXPIRY_FORMAT)
+        return version, expiry.ttl
+    if version == stored_version == 1:
+        return ()
+    require_current_daemon(backend, f"version {version} of a class", core.objects.RELEASES_FORMAT)
+    return (version,)
+
+
+def checked_name(name: str, case_sensitive: bool) -> str:
+    """Return the name of an object. An ordinary kind ignores surrounding white space."""
+    if not isinstance(name, str):
+        raise InvalidArgument(
+            f"the name of an object must be a string, not a {type(name).__name__}",
+            hint="pass the name first, then the spec",
+        )
+    return str.__str__(name) if case_sensitive else name.strip()  # an enum gives its value
+
+
+def warn_about_spelling(backend: Backend, kind: str, name: str, given: str) -> None:
+    """Log a write whose object has another spelling than the given name. Its caller may have meant
+    two objects."""
+    if name != given:
+        fields = {"kind": kind, "object": name, "given": given}
+        log_event(backend.log_name, "object.other-spelling", "warning", fields)
