@@ -76,3 +76,11 @@ def test_stored_reservations_are_explained_before_the_first_decision():
     swarm.add("small", 1)
     swarm.scheduler = swarm.rebuilt()
     assert swarm.explain("small.1").behind == ("large",)
+
+
+def test_a_task_is_not_said_to_wait_behind_a_later_one():
+    swarm = SchedulerHarness(a=4)
+    swarm.job("batch", 2)
+    swarm.add("gang", 1, 5, gang=True)
+    swarm.add("large", 4)
+    assert swarm.where("large") == "(a)" and swarm.explain("gang.1").behind == ()

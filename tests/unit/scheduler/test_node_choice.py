@@ -317,3 +317,32 @@ def test_a_waiting_sticky_slot_follows_a_change_of_its_node():
     swarm.add("db", sticky=True, slot_nodes=("b",))
     swarm.service("db", sticky=True, slot_nodes=("a",))
     assert swarm.where("db") == "a"
+
+
+def test_a_service_whose_tasks_are_all_replaced_at_once_keeps_its_limit():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", replicas=3, max_replicas_per_node=1)
+    with swarm.batch():
+        swarm.end("web.1", "web.2")
+        swarm.task("web")
+        swarm.task("web")
+    assert swarm.where("web") == "ab-"
+
+
+def test_a_changed_limit_per_label_applies_to_the_waiting_tasks():
+    swarm = SchedulerHarness(**ZONES)
+    swarm.add("db", replicas=3, max_replicas_per={"rack": 1})
+    swarm.service("db", replicas=3, max_replicas_per={"zone": 1})
+    assert swarm.where("db") == "ac-"
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"), [("node.hostname==a", "-"), ("node.hostname==b", "id")]
+)
+def test_a_renamed_node_is_found_only_by_its_new_name(rule, expected):
+    scheduler = Scheduler()
+    for name in "ab":
+        scheduler.upsert_node(node(name, id="id"))
+    scheduler.remove_node("unknown")
+    scheduler.upsert_task(pending_task(service("web", constraints=[rule])))
+    assert (scheduler.schedule(0)[0].new.node_id or "-") == expected

@@ -5,7 +5,15 @@ import re
 import pytest
 
 from pyswarm import InvalidArgument, NotFound, plan
-from pyswarm.model import Placement, Service, ServiceSpec, TaskSpec, TaskState, replace
+from pyswarm.model import (
+    Placement,
+    ReplicatedJob,
+    Service,
+    ServiceSpec,
+    TaskSpec,
+    TaskState,
+    replace,
+)
 from pyswarm.scheduler import Weighted, parse_plan, pending_task, picture
 from pyswarm.testing.placement import node, service
 
@@ -151,3 +159,28 @@ def test_an_existing_task_has_the_ports_of_its_service_unless_it_lists_others(ke
         "existing": [{"service": "web", "node": "a", **keys}],
     }
     assert len(parse_plan(document).run().pending) == pending
+
+
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [
+        ("10.0.0.1:2377", "10.0.0.1"),
+        ("10.0.0.1/24", "10.0.0.1"),
+        ("fd00::1:2", "fd00::1:2"),
+        ("host", "host"),
+    ],
+)
+def test_a_port_or_prefix_is_dropped_from_a_nodes_address(text, address):
+    assert node("a", addr=text).addr == address
+
+
+def test_tasks_are_counted_by_an_engine_label():
+    nodes = [node("a", engine_labels={"os": "x"}), replace(node("b"), description=None)]
+    assert plan(nodes, [service("web")]).by_label("web", "engine.labels.os") == {"x": 1, "": 0}
+
+
+@pytest.mark.parametrize(
+    ("mode", "count"), [(ReplicatedJob(2), 2), (ReplicatedJob(2, 5), 2), (ReplicatedJob(5, 3), 3)]
+)
+def test_a_job_has_as_many_tasks_as_may_run_at_once(mode, count):
+    assert len(plan(NODES, [ServiceSpec("job", TaskSpec(), mode=mode)]).assignments) == count

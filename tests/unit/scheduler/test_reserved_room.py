@@ -316,7 +316,39 @@ def test_each_task_of_a_global_job_reserves_its_own_node():
     assert swarm.where("sweep") == "(a)(b)"
 
 
+@pytest.mark.parametrize(("gang", "expected"), [(False, "a(a)"), (True, "(a)")])
+def test_a_job_can_wait_for_its_own_tasks_unless_they_must_run_together(gang, expected):
+    swarm = SchedulerHarness(a=1)
+    swarm.job("batch", 1, gang=gang)
+    swarm.task("batch")
+    assert swarm.where("batch") == expected
+
+
+def test_a_task_waits_for_a_job_that_it_must_not_be_beside():
+    swarm = SchedulerHarness(a=2)
+    swarm.job("x", 1)
+    swarm.job("y", 1)
+    swarm.add("web", constraints=["services!=x"])
+    swarm.add("follower", constraints=["services==web"])
+    assert swarm.where("web") == "(a)"
+    swarm.end("x.1")
+    assert swarm.where("web") == swarm.where("follower") == "a"
+
+
 # Kept room
+
+
+@pytest.mark.parametrize(("replicas", "expected"), [(2, "aa"), (3, "aab")])
+def test_successors_return_to_kept_room_that_a_reservation_overlaps(replicas, expected):
+    swarm = SchedulerHarness(a=4, b=1 if replicas == 3 else 0)
+    swarm.service("large", 4)
+    swarm.add("web", 1, on=expected)
+    swarm.task("large", created_at=1.0)
+    with swarm.batch():
+        for slot in range(1, replicas + 1):
+            swarm.update(f"web.{slot}")
+            swarm.end(f"web.{slot}")
+    assert (sorted(swarm.where("web")), swarm.where("large")) == (sorted(expected), "(a)")
 
 
 def test_a_successor_that_moves_frees_its_kept_room_for_an_earlier_task():

@@ -246,3 +246,11 @@ def test_a_plan_places_a_victim_again():
         existing=existing,
     )
     assert made.counts("low") == {"a": 0, "b": 1}
+
+
+def test_a_task_with_a_custom_filter_preempts_once_a_task_loses_priority():
+    swarm = SchedulerHarness(filters=[lambda node, group: not node.tasks], a=1)
+    swarm.add("old")
+    swarm.add("new")
+    swarm.service("old", priority=-1)
+    assert swarm.evicted == ["old.1"]
