@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
 from logging import getLogger
 from typing import Any, Protocol
 
@@ -42,7 +43,7 @@ from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import MARKED_FORMAT, SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.bounded import BoundedStorage, Changes, merge_changes
+from pyswarm.storage.bounded import BYTES_MAX, SPLIT_FORMAT, BoundedStorage, Changes, merge_changes
 from pyswarm.storage.directory import SET_ASIDE, unused_aside_name
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes
@@ -123,7 +124,7 @@ class _EncryptedStorage:
     def _load_key(self, record: bytes, unlock_key: UnlockKey | None) -> None:
         try:
             format, *fields = msgpack.unpackb(record)
-            if format > MARKED_FORMAT:
+            if format > MARKED_FORMAT and format != SPLIT_FORMAT:
                 raise NewerFormat(f"the storage has format {format}, of a newer pyswarm")
             self.version, is_wrapped, data_key = fields
         except (ValueError, TypeError):
@@ -149,8 +150,12 @@ class _EncryptedStorage:
         merged: Changes = {name: value for item in items for name, value in item.items()}
         was_key_stored = self._is_key_stored
         try:
-            for changes in merge_changes(map(self._encrypt_changes, items)):
-                self.storage.write(changes, self._swarm_format)
+            for format, run in groupby(items, _marked_format):
+                if format is not None and format < SPLIT_FORMAT <= self._swarm_format:
+                    self._join_parts(format)
+                for changes in merge_changes(map(self._encrypt_changes, run)):
+                    self.storage.write(changes, self._swarm_format)
+                self._swarm_format = format or self._swarm_format
         except BaseException as error:
             concerns_log = self._has_log or any(name.startswith(LOG) for name in merged)
             self._may_write = not concerns_log and KEY not in merged
@@ -165,9 +170,14 @@ class _EncryptedStorage:
             self._note_stored(merged)
         return self.error
 
+    def _join_parts(self, format: int) -> None:
+        """Store each value whole again, before the mark admits a release that cannot join parts."""
+        for name, value in _current_values(self.storage.load()).items():
+            if len(value) > BYTES_MAX:
+                self.storage.write({name: value}, format)
+
     def _note_stored(self, changes: Mapping[str, bytes | None]) -> None:
-        if MARK in changes:
-            self._swarm_format = int(changes[MARK] or 1)
+        self._swarm_format = _marked_format(changes) or self._swarm_format
         if HARD_STATE in changes:
             self._has_log = changes[HARD_STATE] is not None
 
@@ -176,8 +186,11 @@ class _EncryptedStorage:
             name: None if value is None else _encrypt(self._data_key, name, value)
             for name, value in item.items()
         }
-        if MARK in changes:
-            self._format = FORMAT if changes[MARK] is None else MARKED_FORMAT
+        if (format := _marked_format(item)) is not None:
+            self._format = FORMAT if item[MARK] is None else MARKED_FORMAT
+            # Earlier releases would take parts for damage before they get to read the mark.
+            if format >= SPLIT_FORMAT:
+                self._format = SPLIT_FORMAT
         if MARK in changes or not self._is_key_stored:
             changes[KEY], self._is_key_stored = self._key_record(), True
         return changes
@@ -203,6 +216,11 @@ class _EncryptedStorage:
         self.unlock_key, self.version = unlock_key, version
         if (error := self.write([{KEY: None, **values}])) is not None:
             raise error
+
+
+def _marked_format(changes: Mapping[str, bytes | None]) -> int | None:
+    """Return the storage format that these changes set; None if they leave it as it is."""
+    return int(changes[MARK] or 1) if MARK in changes else None
 
 
 def _bounded(storage: Storage) -> BoundedStorage:

@@ -289,6 +289,39 @@ async def test_an_earlier_format_keeps_its_layout(storage, marks):
     assert len(storage.calls) == len(marks) + 1
 
 
+async def test_a_release_that_cannot_join_parts_refuses_the_key_until_they_are_gone(storage):
+    """A new leader can undo a move to format 8. The storage may crash after any call."""
+    large = snapshot(1, data=bytes(MIB))
+    async with opened(storage) as directory:
+        await save(directory, FORMAT_RECORD, b"8")
+        await write(directory, snapshot=large)
+        image, storage.calls = DictStorage(storage.data), []
+        assert msgpack.unpackb(image.data["key"])[0] == 8
+        directory.disk.run((are_queued := threading.Event()).wait)
+        directory.state.save(FORMAT_RECORD, b"7")
+        directory.log(OWNER).submit(Batch(None, entries(2, 200)), lambda error: None)
+        are_queued.set()
+    for call in storage.calls:
+        image.write(call)
+        assert stored_log(image).snapshot == large
+        format = msgpack.unpackb(image.data["key"])[0]
+        assert format == 8 or not any(".part-" in key or key == "journal" for key in image.data)
+    assert format == 6
+
+
+async def test_a_node_that_leaves_joins_no_parts_and_deletes_its_log_in_small_calls(storage):
+    for leaves in (False, True):
+        set_aside_values(storage, 8)
+        async with opened(storage) as directory:
+            await save(directory, FORMAT_RECORD, b"8")
+            await write(directory, None, entries(2, 200), snapshot(1, data=bytes(MIB)))
+            if leaves:
+                directory.drop_log()
+                directory.state.delete(FORMAT_RECORD)
+    for call in storage.calls:
+        assert len(call) <= 128 and sum(map(len, filter(None, call.values()))) <= MIB
+
+
 # -- failures
 
 
