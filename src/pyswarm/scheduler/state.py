@@ -716,6 +716,8 @@ class ClusterState:
         if (group := self.waiting.get(task_id)) is not None:
             self._leave_group(task_id)
             if group.policy.is_gang:  # its other waiting tasks may fit without this one
+                # Its turn may now be too late for `_must_lift` to lift its own reservations.
+                self.reservations.must_renew |= bool(self.reservations.reserved)
                 for other in [group] if group.tasks else self.groups.values():
                     if other.service_id == group.service_id:
                         self.make_due(other)

@@ -1,13 +1,16 @@
 """Custom filters are asked again when anything that they have read changes."""
 
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 
 import pytest
+import trio
 
+from pyswarm import Blocked
 from pyswarm.model import Service, Task, TaskState, replace
 from pyswarm.scheduler import Scheduler
-from pyswarm.testing import placement
+from pyswarm.testing import LocalSwarm, placement
 
 SERVICES = ("api", "db", "web")
 
@@ -265,3 +268,63 @@ def test_a_task_preempts_what_was_just_placed_unless_its_filter_needs_that(neede
     fleet = placement.fleet([placement.node("n0", cpus=1)], [web], filters=[after_dependency])
     missing = fleet.settled().deploy(db, placement.service("api")).missing
     assert missing == {"db" if evicted else "web": 1}
+
+
+@pytest.mark.parametrize("needs", [after_database_runs, in_the_zone_of_web])
+async def test_a_wait_does_not_give_up_on_a_task_that_its_filter_will_accept(needs):
+    """The filter waits for a task that is starting, or reads a node that frees no room."""
+
+    async def work(task):
+        await trio.sleep(3 if task.service_name == "db" else 3600)
+
+    async def slow(request):
+        await trio.sleep(2)
+        return "payload"
+
+    options = {"images": {"work": work}, "secret_drivers": {"slow": slow}, "filters": [needs]}
+    async with LocalSwarm(1, 1, virtual_time=True, **options) as swarm:
+        leader = await swarm.leader()
+        create = partial(leader.services.create, image="work")
+        await leader.secrets.create("key", driver="slow")
+        if needs is after_database_runs:
+            await create("db", secrets=["key"])
+            api = await create("api")
+        else:
+            cpus = (await leader.nodes.get(leader.node_id)).description.resources.nano_cpus / 1e9
+            fills = {"constraints": ["node.role==manager"], "reserve_cpu": cpus}
+            await create("web", constraints=["node.role==worker"])
+            await create("db", mode="replicated-job", **fills)
+            await trio.sleep(1)
+            api = await create("api", **fills)
+        await api.wait_converged(timeout=10)
+        assert len(await api.running()) == 1
+
+
+async def test_a_wait_gives_up_if_no_task_that_ends_would_satisfy_the_filter():
+    async def work(task):
+        await trio.sleep_forever()
+
+    def after_database(node, group):
+        return group.service_name == "job" or after_database_runs(node, group)
+
+    options = {"images": {"work": work}, "filters": [after_database]}
+    async with LocalSwarm(1, 0, virtual_time=True, **options) as swarm:
+        create = partial((await swarm.leader()).services.create, image="work")
+        await create("job", mode="replicated-job")
+        outcome = await (await create("api")).wait_converged(timeout=10)
+        assert isinstance(outcome, Blocked) and "after_database" in outcome.reason
+
+
+def test_a_gang_that_loses_its_oldest_task_is_not_blocked_by_its_own_reservations():
+    gang = placement.service("db", replicas=2, reserve_cpu=1, gang=True)
+    late = placement.service("api", reserve_cpu=1)
+    for busy in range(3):
+        scheduler = Scheduler()
+        scheduler.upsert_service(gang)
+        for number in range(3):
+            scheduler.upsert_node(placement.node(f"n{number}", cpus=1))
+        running = task_of(late, 9, node_id=f"n{busy}", state=TaskState.RUNNING)
+        waiting = decide(scheduler, running, *(task_of(gang, number) for number in (1, 2, 3)))
+        assert [bool(one.new.reserved_on) for one in waiting] == [True] * 3
+        scheduler.remove_task("t1")
+        assert [one.new.id for one in decide(scheduler) if one.placed] == ["t2", "t3"]

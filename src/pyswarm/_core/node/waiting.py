@@ -17,10 +17,19 @@ from pyswarm._core.orchestrator.address_usage import awaits_subnets
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.moves import is_updating
-from pyswarm._core.orchestrator.task import Outdated, has_stopped, is_starting, is_unplaced
+from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.task import (
+    Outdated,
+    has_stopped,
+    is_starting,
+    is_unplaced,
+    may_hold_node,
+)
 from pyswarm._core.store import Reader
 from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
 from pyswarm.model.policies import policy_of
+from pyswarm.model.replace import replace
+from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.policy import MakeScheduler
 
@@ -134,6 +143,8 @@ def _may_get_node(
 ) -> bool:
     """Return whether the task fits on some node once the tasks that are leaving it are gone."""
     scheduler = make_scheduler()
+    if scheduler.filters:
+        return _may_pass_filters(view, task, leaving, scheduler)
     if (service := view.service(task.service_id)) is not None:
         scheduler.upsert_service(service)
     for attachment in task.networks:
@@ -150,6 +161,33 @@ def _may_get_node(
         if scheduler.rejected_by(scheduler.by_id[node.id], scheduler.group_of(task)) is None:
             return True
     return False
+
+
+def _may_pass_filters(
+    view: Reader, task: Task, leaving: _LeavingTasks, scheduler: Scheduler
+) -> bool:
+    """Answer :func:`_may_get_node` for a scheduler with custom filters. They can read the whole
+    cluster, so a task that leaves or starts on one node may open any other node."""
+    placed = list(filter(may_hold_node, view.tasks()))
+    gone, starting = list(filter(leaving, placed)), list(filter(is_starting, placed))
+    if not gone and not starting:
+        return False
+    load_scheduler(scheduler, view, placed)
+
+    def accepts(node_id: str) -> bool:
+        return scheduler.rejected_by(scheduler.by_id[node_id], scheduler.group_of(task)) is None
+
+    # A gang can wait although some nodes accept its task. Those help only if they gain room.
+    allowed = [id for id in scheduler.by_id if task.node_id in ("", id)]
+    rejecting = [id for id in allowed if not accepts(id)]
+    freed = {other.node_id: None for other in gone}
+    for other in starting:
+        scheduler.upsert_task(replace(other, state=TaskState.RUNNING))
+    if any(map(accepts, rejecting)):
+        return True
+    for other in gone:
+        scheduler.remove_task(other.id)
+    return any(map(accepts, rejecting)) or any(accepts(id) for id in allowed if id in freed)
 
 
 def _may_get_address(view: Reader, task: Task, leaving: _LeavingTasks) -> bool:
