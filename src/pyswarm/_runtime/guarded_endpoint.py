@@ -23,6 +23,7 @@ PLUGIN = "the transport"
 SERVE_AGAIN_S = 1.0
 LOG_EVERY_S = 10.0  # a leader sends many messages in a second
 BLOCKING_S = 0.02  # a slower ``send`` takes a large share of the time between Raft's heartbeats
+PEER_FORGET_S = 15.0  # a node that still needs a peer sends to it again within this time
 
 
 class GuardedEndpoint:
@@ -33,6 +34,7 @@ class GuardedEndpoint:
         self._faults = faults
         self._node_name = node_name
         self._logged_at = -inf
+        self._failing_peers: dict[str, tuple[float, float]] = {}  # the first and last exception
 
     @property
     def addr(self) -> str:
@@ -44,6 +46,8 @@ class GuardedEndpoint:
             result: object = self._endpoint.send(addr, message, node_id)
         except Exception as error:
             self._note_exception("send", error)
+            first, _ = self._failing_peers.get(addr, (began, began))
+            self._failing_peers[addr] = first, began
             return True
         if inspect.iscoroutine(result):
             result.close()
@@ -53,8 +57,17 @@ class GuardedEndpoint:
         elif self._faults.now() - began >= BLOCKING_S:  # not logged: the host may have stalled
             self._faults.note_failure(PLUGIN, "send() blocks the node's event loop", "send")
         else:
-            self._faults.clear(PLUGIN, "send")
+            self._note_sent(addr, began)
         return result is None or bool(result)
+
+    def _note_sent(self, addr: str, now: float) -> None:
+        """End the failure of ``send``, unless it goes on for another peer. No further message may
+        test that peer, so its failure counts only for as long again as it has lasted."""
+        for peer, (_, last) in list(self._failing_peers.items()):
+            if peer == addr or now - last >= PEER_FORGET_S:
+                del self._failing_peers[peer]
+        if not any(now - last < last - first for first, last in self._failing_peers.values()):
+            self._faults.clear(PLUGIN, "send")
 
     @asynccontextmanager
     async def serving(self, on_broken: OnBroken) -> AsyncIterator[None]:

@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import TypeAlias
+from weakref import WeakValueDictionary
 
 import attrs
 import trio
@@ -38,9 +39,10 @@ logger: logging.Logger = logging.getLogger("pyswarm.drivers")
 DRIVER_SECONDS_MAX = 4.0
 """The timeout of one call of a driver."""
 
-CALLS_MAX = 32
-"""The concurrent calls of one driver, limited so that a large service does not flood a vault. A
-call's timeout begins when it is its turn."""
+CALLS_MAX, DRIVER_CALLS_MAX = 32, 48
+"""The concurrent calls for one secret or config, and of one driver. A large service thus does not
+flood a vault, and a secret that hangs leaves room for the others. A call's timeout begins when it
+is its turn."""
 
 WATCH_EVERY_S = 2.0  # how often to check whether a failure still matters
 
@@ -112,7 +114,8 @@ class SecretDrivers:
         self._is_watching = False
         self._post = post
         self._functions: dict[str, DriverFunction] = {}
-        self._limits: dict[str, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CALLS_MAX))
+        self._limits = defaultdict[str, trio.Semaphore](lambda: trio.Semaphore(DRIVER_CALLS_MAX))
+        self._source_limits = WeakValueDictionary[str, trio.Semaphore]()
         self._nursery: trio.Nursery | None = None
 
     def register(self, name: str, function: DriverFunction) -> None:
@@ -159,7 +162,8 @@ class SecretDrivers:
         placeholder, machine = answers[index], self._machine
         assert isinstance(placeholder.payload, Driven)
         driver = placeholder.payload.driver.name
-        async with self._limits[driver]:
+        source_limit = self._source_limits.setdefault(placeholder.id, trio.Semaphore(CALLS_MAX))
+        async with source_limit, self._limits[driver]:
             request = _request(machine.store, placeholder, task_id) if machine.is_leader else None
             if request is None:
                 data, error = b"", f"{placeholder.kind} {placeholder.name} not found"

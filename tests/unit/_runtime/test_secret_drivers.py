@@ -121,6 +121,21 @@ async def test_a_hanging_driver_delays_no_other_task_driver_or_stop():
         assert len(vault.asked) == CALLS_MAX  # the queued calls were dropped with their tasks
 
 
+async def test_a_secret_that_hangs_for_many_tasks_delays_no_other_secret_of_its_driver():
+    async def driver(request):
+        await trio.sleep(3600 if request.name == "key" else 0)
+        return "other"
+
+    async with swarm_with(vault := Vault(), workers=0) as (swarm, leader):
+        leader.secrets.register_driver("vault", driver)
+        await leader.secrets.create("other", driver="vault")
+        await leader.services.create("web", replicas=2 * CALLS_MAX, **WEB)
+        await swarm.advance(0.5)
+        await leader.services.create("other", image="app", secrets=["other"])
+        await swarm.advance(0.5)
+        assert list(vault.received.values()) == [{"other"}]
+
+
 async def test_a_former_leader_drops_its_queued_calls():
     async with swarm_with(vault := Vault(delay=3600), managers=2) as (swarm, leader):
         await leader.services.create("web", replicas=CALLS_MAX + 1, **ON_WORKER)
