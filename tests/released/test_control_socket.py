@@ -23,6 +23,7 @@ from released.releases import FORMATS
 from support.calling_styles import daemon
 from support.credentials import Report
 from support.mixed_versions import PEER, RELEASED, Lives, program, release as release
+from support.object_caches import Flag
 from support.object_filters import change_some, check_lists
 from support.swarms import until
 
@@ -117,8 +118,8 @@ async def test_a_quota_needs_a_daemon_of_this_release(release, tmp_path) -> None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first_call", ["list", "watch"])
-async def test_filters_survive_a_change_to_an_older_daemon(release, first_call, tmp_path) -> None:
+@pytest.mark.parametrize("first_call", ["list", "watch", "apply"])
+async def test_calls_survive_a_change_to_an_older_daemon(release, first_call, tmp_path) -> None:
     if FORMATS[release.name] < 3:
         pytest.skip("this release has no objects")
     (tmp_path / "new").mkdir()
@@ -142,6 +143,10 @@ async def test_filters_survive_a_change_to_an_older_daemon(release, first_call, 
         # The first call is encoded for the newer daemon.
         reports, expected = cluster.objects(Report), [name for name in stored if name[0] == "B"]
         read = {"list": reports.list, "watch": lambda **where: reports.watch(**where).take(99)}
+        if first_call == "apply":
+            for value in 1, 2:
+                assert (await cluster.objects(Flag).apply("flag", Flag(value))).generation == value
+            return
         assert [one.name for one in await read[first_call](prefix="b")] == expected
         for _ in range(20):
             await check_lists(reports, stored, rng)

@@ -21,6 +21,7 @@ from pyswarm.model.object_codec import TYPES_KEY
 
 OUTLINE_CHARACTERS_MAX = 8192  # every request carries one, and the leader parses it
 DEPTH_MAX = 8  # classes may be recursive
+VALUES_MAX = 10_000  # a spec with more values is left to its writer, since the leader would pause
 
 
 @lru_cache(maxsize=4096)
@@ -41,6 +42,10 @@ def can_replace(stored: bytes, payload: bytes, outline: str) -> bool:
     """
     if stored == payload:
         return True
+    if max(stored.count(b","), payload.count(b",")) > VALUES_MAX:
+        return False
+    if len(outline) > OUTLINE_CHARACTERS_MAX:
+        return False
     try:
         old, new, known = json.loads(stored), json.loads(payload), json.loads(outline)
         if type(old) is type(new) is dict:

@@ -283,6 +283,11 @@ class CreateObject:
     """The fixed time at which the object expires, in place of a ``ttl``."""
     case_sensitive: bool = attrs.field(default=False, metadata=since(8))
     """What the caller's class declares. It must agree with the kind."""
+    known_fields: str = attrs.field(default="", repr=False, metadata=since(8))
+    """The outline of the caller's class. With it, an existing object is updated, unless that would
+    drop stored fields. ``ttl`` and ``deadline`` then mean what they do in :class:`UpdateObject`."""
+    keeps_labels: bool = attrs.field(default=False, metadata=since(8))
+    """Whether such an existing object keeps its labels."""
 
 
 PERMANENT = -1.0  # the `ttl` of an update after which the object no longer expires

@@ -338,6 +338,7 @@ METHODS: Mapping[str, Permission] = {
     "objects._wait_changed": Permission(_by_id("read"), is_by_id=True),
     "objects._is_permanent": Permission(_by_id("read"), is_by_id=True),
     "objects._create": Permission(_creation),
+    "objects._apply": Permission(_creation),
     "objects._update": Permission(_update),
     "objects._renew": Permission(_write_name),
     "objects._remove_together": Permission(_removals),

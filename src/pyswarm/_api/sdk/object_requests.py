@@ -16,11 +16,13 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, forwards, supports
+from pyswarm._api.sdk.handles import is_final
 from pyswarm._api.sdk.operations import ApiObject, reads, streams, writes
-from pyswarm._api.sdk.streams import Stream
+from pyswarm._api.sdk.streams import PushingSource, Stream
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import (
+    AlreadyExists,
     Cancelled,
     DeadlineExceeded,
     FailedPrecondition,
@@ -37,6 +39,7 @@ from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.requests import (
+    PERMANENT,
     CreateObject,
     RecordOutcomes,
     RemoveObject,
@@ -47,6 +50,7 @@ from pyswarm.model.requests import (
 )
 
 if TYPE_CHECKING:
+    from pyswarm._core.node.listeners import Interest
     from pyswarm._core.store import Store
 
 T = TypeVar("T")
@@ -208,6 +212,54 @@ class ObjectRequests(ApiObject, target="objects"):
         return await self._write(body)
 
     @writes(in_any_loop=True)
+    async def _apply(
+        self,
+        kind: str,
+        name: str,
+        payload: bytes,
+        labels: Mapping[str, str] | None,
+        version: int,
+        ttl: float,
+        deadline: float,
+        case_sensitive: bool,
+        known_fields: str,
+    ) -> tuple[bool, Resource | None]:
+        """Create or replace an object, and return True with it. If the caller has to compare or
+        merge the specs itself, return False with the current object."""
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        creation = kind, name, payload, labels or {}, version, ttl, deadline, case_sensitive
+        body = CreateObject(*creation, known_fields, labels is None)
+        guess = None
+        with suppress(KeyError, RuntimeError):  # the node's thread may be changing the index
+            guess = core.objects.find_object(member.store, kind, name, case_sensitive)
+        # Only a read may decide against the write. It is linearizable, and in a repeated call it
+        # does not show that call's own write.
+        if not self._is_worth_sending(body, guess):
+            stored = await self._find(kind, name, False, case_sensitive)
+            if not self._is_worth_sending(body, stored):
+                return False, stored
+        try:
+            return True, await self._write(body)
+        except AlreadyExists as error:
+            if is_final(error):
+                raise
+        return False, await self._find(kind, name, False, case_sensitive)
+
+    def _is_worth_sending(self, body: CreateObject, stored: Resource | None) -> bool:
+        """Return whether the leader can apply a request, and would change something. Otherwise a
+        read is cheaper, because it needs no log entry."""
+        if not has_format(self._store_backend, KEYS_FORMAT):
+            return False
+        if stored is None:
+            return True
+        has_labels = body.keeps_labels or body.labels == stored.spec.labels
+        is_renewal = stored.ttl or body.ttl not in (0, PERMANENT)
+        if body.payload == stored.spec.payload and has_labels and not is_renewal:
+            return self._is_fenced or body.deadline not in (0, stored.deadline)
+        return core.objects.can_apply(body, stored)
+
+    @writes(in_any_loop=True)
     async def _update(
         self,
         id: str,
@@ -367,7 +419,7 @@ async def register_finalizers(backend: Backend) -> None:
         await ObjectRequests(backend)._set_finalizer(kind, True)
 
 
-class _StoreUpdates:
+class _StoreUpdates(PushingSource["core.Update"]):
     """The updates of one kind in this node's store."""
 
     def __init__(
@@ -382,6 +434,7 @@ class _StoreUpdates:
         self._store_backend = member
         self._cursor = cursor
         self._origin: object = None
+        self._declined: Sequence[core.Update] = ()  # what `_offer` has left for the waiting task
         self._is_rule_checked = is_builtin
 
     async def open(self) -> None:
@@ -398,8 +451,16 @@ class _StoreUpdates:
         return self._store_backend.replaced, self._store_backend.epoch
 
     async def take(self) -> Sequence[core.Update] | None:
+        return await self.push(None)
+
+    async def push(
+        self, accept: Callable[[Sequence[core.Update]], bool] | None
+    ) -> Sequence[core.Update] | None:
         member = self._store_backend
         while not member.has_stopped:
+            if declined := self._declined:
+                self._declined = ()
+                return declined
             member.check_manager()
             if self._origin != self._current_origin():
                 try:
@@ -417,10 +478,30 @@ class _StoreUpdates:
             elif updates := cursor.take(store, member.epoch):
                 return updates
             elif interest := cursor.interest(store):
+                if accept is not None and self._is_rule_checked:
+                    interest = interest._replace(
+                        handle=partial(self._offer, store, member.epoch, accept)
+                    )
                 cursor.skip_to(await member.wait_changed(interest) - 1)
             else:
                 await member.wait_changed()
         return None
+
+    def _offer(
+        self,
+        store: Store,
+        epoch: int,
+        accept: Callable[[Sequence[core.Update]], bool],
+        version: int,
+    ) -> Interest | None:
+        """Pass on the updates from ``version`` on; see ``Interest.handle``. Whatever replaces the
+        store or its epoch wakes the task instead."""
+        self._cursor.skip_to(version - 1)
+        while updates := self._cursor.take(store, epoch):
+            if not accept(updates):
+                self._declined = updates
+                return None
+        return self._cursor.interest(store)
 
     def close(self) -> None:
         self._cursor.close()

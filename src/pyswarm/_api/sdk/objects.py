@@ -19,7 +19,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
 from pyswarm._api.sdk.callbacks import arguments_for
 from pyswarm._api.sdk.deadlines import limited_block
-from pyswarm._api.sdk.handles import retry_on_conflict
+from pyswarm._api.sdk.handles import is_final, retry_on_conflict
 from pyswarm._api.sdk.holds import Claim, Holds
 from pyswarm._api.sdk.locks import RETRY_S
 from pyswarm._api.sdk.object_arguments import (
@@ -66,12 +66,15 @@ from pyswarm.errors import (
     LeaseLost,
     NotFound,
     OutOfSequence,
+    PermissionDenied,
+    SwarmError,
     Unavailable,
     UndecodableObject,
     shown,
 )
 from pyswarm.model import Resource
 from pyswarm.model.immutable import is_immutable
+from pyswarm.model.known_fields import known_fields
 from pyswarm.model.labels import LabelFilter
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
@@ -552,15 +555,45 @@ class Objects(ApiObject, Generic[S]):
 
         async def attempt() -> ObjectHandle[S]:
             requests = self._requests
-            if resource := await requests._find_to_write(self.kind, name, self._case_sensitive):
-                with suppress(NotFound):
+            is_applied, resource = await self._apply_or_find(name, spec, labels, expiry)
+            if resource is not None and is_applied:
+                handle = self._wrap(resource)
+                warn_about_spelling(self._backend, self.kind, handle.name, name)
+                return handle
+            if resource is not None:
+                try:
                     return await update(self._wrap(resource))
+                except NotFound as error:
+                    if is_final(error):
+                        raise
             # NotFound from a creation is not caught: it means that the owner is gone.
             return self._wrap(await requests._create(*self._creation(name, spec, labels, expiry)))
 
         if if_version is not None:
             return await update(await self._get_at_version(name, if_version))
         return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
+
+    async def _apply_or_find(
+        self, name: str, spec: S, labels: Mapping[str, str] | None, expiry: Expiry
+    ) -> tuple[bool, Resource | None]:
+        """Do what ``ObjectRequests._apply`` does, with a server of any release. A class with a
+        downgrade always reads first, because the form that it writes depends on the stored one."""
+        backend, codec, is_exact = self._backend, self._codec, self._case_sensitive
+        if backend.peer_format >= KEYS_FORMAT and codec.kind.downgrade is None:
+            labels = None if labels is None else dict(labels)
+            change = codec.encode(spec), labels, codec.written_version, expiry.ttl, expiry.deadline
+            try:
+                return await self._requests._apply(
+                    self.kind, name, *change, is_exact, known_fields(type(spec))
+                )
+            except PermissionDenied as error:  # a caller that may only read can apply an equal spec
+                if is_final(error):
+                    raise
+            except SwarmError as error:
+                has_failed_over = backend.peer_format < KEYS_FORMAT and "release" in error.details
+                if not has_failed_over:
+                    raise
+        return False, await self._requests._find_to_write(self.kind, name, is_exact)
 
     @local(in_any_loop=True, may_write=True)
     async def renew(
@@ -690,7 +723,9 @@ class Objects(ApiObject, Generic[S]):
         """
         name = None if name is None else checked_name(name, self._case_sensitive)
         changes = _ChangeSource(self, self._filter(label, name=name, prefix=prefix))
-        return Stream(self._backend.loop, changes, opens_on_entry=True)
+        stream = Stream(self._backend.loop, changes, opens_on_entry=True)
+        stream._reads_ahead = True
+        return stream
 
     def cache(
         self,
@@ -729,8 +764,8 @@ class Objects(ApiObject, Generic[S]):
 
 
 APPLY_ATTEMPTS = 1000
-"""The limit is high because many writers may apply the same object at once, and only one of them
-succeeds in each round."""
+"""The limit is high because many writers may have to read and merge the same object at once, and
+only one of them succeeds in each round."""
 
 
 class _ChangeSource(Generic[S]):

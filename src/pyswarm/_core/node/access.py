@@ -285,9 +285,9 @@ def _steps(access: Access, body: Any) -> tuple[Any, ...]:
 def _check_step(view: Reader, access: Access, step: Any) -> None:
     """Check one request. If an id does not exist, the request's handler reports that."""
     match step:
-        case requests.CreateObject():
+        case requests.CreateObject(known_fields=""):
             access.check_write(step.kind, step.name, step.case_sensitive)
-        case requests.RenewObject():
+        case requests.CreateObject() | requests.RenewObject():
             access.check_write(step.kind, step.name, step.case_sensitive)
             if named := find_object(view, step.kind, step.name, step.case_sensitive):
                 _check_expiry(view, access, named, step.ttl, step.deadline)

@@ -9,7 +9,8 @@ store.
 
 A leader appends one entry at a time, and only from this module: either a turn (a batch of requests,
 see :mod:`pyswarm._core.node.turn`) or a membership change. The version of a turn is therefore known
-when it opens: it is the next log index.
+when it opens: it is the next log index. The exception is :mod:`pyswarm._core.node.chained_turns`,
+whose entries are appended together with the turn that they follow.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from pyswarm._core.node import control, replacement, voters
 from pyswarm._core.node.access import run_limited
 from pyswarm._core.node.admission import Admission
 from pyswarm._core.node.calls import Done
+from pyswarm._core.node.chained_turns import chain_turns
 from pyswarm._core.node.clock import ClusterClock, Timings, earlier
 from pyswarm._core.node.config import NodeConfig
 from pyswarm._core.node.context import Context
@@ -49,6 +51,7 @@ from pyswarm._core.node.membership import (
 )
 from pyswarm._core.node.networks import create_predefined
 from pyswarm._core.node.nodes import drop_replica
+from pyswarm._core.node.objects import applied_name
 from pyswarm._core.node.outbox import Outbox
 from pyswarm._core.node.plugins import scheduler_for
 from pyswarm._core.node.reconcilers import concerns_reconcilers
@@ -194,6 +197,7 @@ class Leadership:
         self._has_unused_copy = False  # whether that is what the backup location holds
         self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
+        self._chained: deque[Turn] = deque()  # the proposed turns that follow `_turn`
         self._membership_index: int | None = None
         self._role_changes = ChangeProposer(replica, config.tick_s)
         self._vote_changes = ChangeProposer(replica, config.tick_s)
@@ -345,6 +349,7 @@ class Leadership:
                 request.call_id,
                 wants_current=isinstance(body, JoinNode),  # a joining node needs its current role
                 owner="" if scope is None else scope.owner,
+                applies=applied_name(body),
             )
         )
 
@@ -545,16 +550,24 @@ class Leadership:
         else:
             self._deciding = deciding
             return False
-        self._report_bugs(turn)
         if not entry:
+            self._report_bugs(turn)
             if not deciding.works:
                 self._quiet_until = turn.tx.now + self._config.tick_s
             self._answer(turn)
             return True
         self._turn = turn  # set first, so that `close` answers the callers if `propose` raises
+        self._propose(turn, entry)
+        if self._queue and self._queue[0].applies:
+            self._chained.extend(chain_turns(self._store, turn, self._queue))
+            for chained in self._chained:
+                self._propose(chained, self._store.encode(chained.tx))
+        return False
+
+    def _propose(self, turn: Turn, entry: bytes) -> None:
+        self._report_bugs(turn)
         index = self._replica.propose(entry)
         assert index == turn.tx.version, f"proposed at {index}, decided for {turn.tx.version}"
-        return False
 
     def _queue_expiries(self, now: float, cluster_now: float) -> None:
         """Queue the next removals behind the waiting requests, which may renew their objects.
@@ -657,7 +670,7 @@ class Leadership:
     def on_commit(self, commit: Commit, now: float) -> None:
         """Answer the callers of the turn that was just installed, and notify the affected nodes."""
         self._now = now
-        turn, self._turn = self._turn, None
+        turn, self._turn = self._turn, self._chained.popleft() if self._chained else None
         assert turn is not None and turn.tx.version == commit.version
         if self.dispatcher is None and self._store.has_swarm:
             self._start_components(now)
@@ -802,8 +815,9 @@ class Leadership:
 
     def close(self, reason: str) -> None:
         """End the leadership, and fail all waiting requests."""
-        turn, self._turn = self._turn, None
-        if turn is not None:
+        proposed = [] if self._turn is None else [self._turn, *self._chained]
+        self._turn, self._chained = None, deque()
+        for turn in proposed:
             error = Unavailable(reason, outcome="unknown", hint="retry with the same request id")
             for answer in turn.answers:
                 answer.work.done(None, error)

@@ -12,7 +12,7 @@ application sees no change twice and misses no removal.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -119,15 +119,13 @@ class ObjectCursor:
                     version = commit.version
         return log, version
 
-    def interest(
-        self, store: Store, handle: Callable[[int], Interest | None] | None = None
-    ) -> Interest | None:
+    def interest(self, store: Store) -> Interest | None:
         """Return the commits of ``store`` for which a cursor without updates must be woken, or None
         for all of them."""
         if self._owned or self._table != "resource" or store is not self._store:
             return None
         accepts = None if self.search.is_whole else self._is_reported
-        return Interest(self._topic, accepts, self._reported, handle)
+        return Interest(self._topic, accepts, self._reported)
 
     def skip_to(self, version: int) -> None:
         """Pass over the commits up to ``version``, which were not of interest. They may have left

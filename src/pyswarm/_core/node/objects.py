@@ -2,7 +2,7 @@
 
 An object is a ``Resource`` named ``Kind/name``, which makes names unique within a kind. The kind is
 an ``Extension``, registered with its first object. Specs and statuses are JSON that managers store
-without reading it, so managers need the application's classes only for admission.
+without decoding it, so managers need the application's classes only for admission.
 
 Updates are checked against an object's ``generation`` rather than its version, so that a status
 that a controller has written meanwhile causes no conflict.
@@ -36,6 +36,7 @@ from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, repl
 from pyswarm.model.code import has_code
 from pyswarm.model.formats import check_within
 from pyswarm.model.kinds import RESERVED_PREFIX as RESERVED_PREFIX, check_kind as check_kind
+from pyswarm.model.known_fields import can_replace
 from pyswarm.model.limits import (
     LOCK_NAME_CHARACTERS,
     NAME_CHARACTERS,
@@ -178,7 +179,8 @@ def object_problem(resource: Resource, now: float) -> str:
 
 
 def create_object(tx: Transaction, request: CreateObject, context: Context) -> Resource:
-    """Create an object, and register its kind if that is new."""
+    """Create an object, and register its kind if that is new. For ``apply``, update the existing
+    object if possible."""
     kind, name, case_sensitive = request.kind, request.name, request.case_sensitive
     NAME_CHARACTERS.check(len(name))
     if not name or not (case_sensitive or name.isprintable()):
@@ -193,6 +195,11 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     if existing is not None and existing.deadline:
         expire_at_deadline(tx, existing.id, tx.now)
         existing = tx.get("resource", existing.id)
+    if existing is not None and can_apply(request, existing):
+        labels = existing.spec.labels if request.keeps_labels else request.labels
+        change = request.payload, labels, request.class_version, request.ttl
+        update = UpdateObject(existing.id, 0, *change, deadline=request.deadline)
+        return update_object(tx, update, context)
     if existing is not None:
         hint = "it is being removed; wait for its finalizer" if existing.pending_delete else ""
         raise AlreadyExists(
@@ -206,6 +213,20 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     if expiry := _expiry_fields(tx, resource, request, context):
         resource = replace(resource, **expiry)
     return tx.create(resource, Reason("create-object", (full_name(spec),)))
+
+
+def can_apply(request: CreateObject, stored: Resource) -> bool:
+    """Return whether a request may replace the spec of an object that its caller has not read."""
+    if not request.known_fields or stored.spec.class_version != (request.class_version or 1):
+        return False
+    return can_replace(stored.spec.payload, request.payload, request.known_fields)
+
+
+def applied_name(request: object) -> str:
+    """Return the stored name of the object of an ``apply``, or "" for any other request."""
+    if type(request) is not CreateObject or not request.known_fields:
+        return ""
+    return stored_name(request.kind, request.name, request.case_sensitive)
 
 
 def update_object(tx: Transaction, request: UpdateObject, context: Context) -> Resource:

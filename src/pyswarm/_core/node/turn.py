@@ -70,6 +70,8 @@ class Work:
     """Whether a retry gets the object in its current state, or None if it was removed."""
     owner: str = ""
     """The id of the object or lease on whose behalf the request was made."""
+    applies: str = ""
+    """For an ``apply``, its object's stored name; see :mod:`~pyswarm._core.node.chained_turns`."""
 
 
 @frozen
@@ -77,6 +79,8 @@ class WorkResult:
     work: Work
     value: Any
     error: SwarmError | None
+    growth: int = 0
+    """By how many bytes this request and the uncommitted ones before it grow the state."""
 
 
 @attrs.define
@@ -88,22 +92,23 @@ class Turn:
 
 
 def run_requests(
-    store: Store, tx: Transaction, works: Sequence[Work]
+    store: Store, tx: Transaction, works: Sequence[Work], growth: int = 0
 ) -> Generator[None, None, list[WorkResult]]:
     """Run ``works`` in order until the turn is full; return the answers of the works that ran.
 
     Large requests pause occasionally; ``store`` must not change until the turn is decided.
+    ``growth`` is that of the requests which ``tx`` has already.
     """
     answers: list[WorkResult] = []
     acknowledged: dict[tuple[str, str], None] = {}  # the objects written so far, by kind and id
-    size, growth = tx.size, 0
+    size = tx.size
     for work in works:
         if work.request_id and (record := tx.get("request", work.request_id)) is not None:
             first = recorded_answer(store, tx, record, wants_current=work.wants_current)
-            answers.append(WorkResult(work, *first))
+            answers.append(WorkResult(work, *first, growth))
             continue
         savepoint = tx.savepoint()
-        answer, growth = yield from _run(store, tx, work, savepoint, size, growth)
+        answer = yield from _run(store, tx, work, savepoint, size, growth)
         if len(works) > 1:
             written = {(change[0], change.id): None for change in tx.changes_since(savepoint.mark)}
             if not acknowledged.keys().isdisjoint(written):
@@ -111,7 +116,7 @@ def run_requests(
                 break
             if work.request_id:
                 acknowledged |= written
-        size = tx.size
+        size, growth = tx.size, answer.growth
         if answers and size > REQUEST_BYTES.maximum:
             tx.rollback(savepoint)  # the request is deferred, and will fit into a turn of its own
             break
@@ -128,10 +133,9 @@ def reserve_for_reconcilers(tx: Transaction) -> None:
 
 def _run(
     store: Store, tx: Transaction, work: Work, savepoint: Savepoint, size: int, growth: int
-) -> Generator[None, None, tuple[WorkResult, int]]:
+) -> Generator[None, None, WorkResult]:
     """Run one request, from a savepoint at which ``tx`` has ``size`` bytes, and grows the state by
-    ``growth``. Return the result and the new growth. Of a refused request, only its record is
-    written."""
+    ``growth``. Of a refused request, only its record is written."""
     value, error = None, None
     tx.caller = work.caller
     try:
@@ -150,12 +154,12 @@ def _run(
         # A bug in one request: nothing of it is written, not even its record. The other requests
         # continue.
         tx.rollback(savepoint)
-        return WorkResult(work, None, internal_error(bug)), growth
+        return WorkResult(work, None, internal_error(bug), growth)
     finally:
         tx.caller = None
     if work.request_id:
         _record(tx, work, value, error)
-    return WorkResult(work, value, error), growth
+    return WorkResult(work, value, error, growth)
 
 
 def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -> None:
