@@ -5,12 +5,19 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
+from pyswarm import kind
 from pyswarm.testing import LocalSwarm
 
 
 @dataclass
 class Member:
     load: int = 0
+
+
+@kind("Session", case_sensitive=True)
+@dataclass(frozen=True)
+class Session:
+    user: str = ""
 
 
 @asynccontextmanager

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 
 import pytest
 from click.testing import CliRunner
@@ -127,3 +128,23 @@ def test_only_a_write_of_the_spec_or_labels_counts_as_an_update():
                     break
         assert change.updated_at == updated_at > orders.created_at
         assert change.updated_by.node_id == cluster.node_id
+
+
+def test_the_commands_follow_a_kinds_rule_for_names_and_its_deadlines(cluster, run):
+    def apply(name, **fields):
+        document = {"kind": "Key", "name": name, "spec": {}} | fields
+        return run("apply", "-f", "-", input=json.dumps(document))
+
+    end = round(cluster.now()) + 900
+    apply("aB", case_sensitive=True, expires_at=datetime.fromtimestamp(end, UTC).isoformat())
+    assert "created" in apply("Ab", ttl=900, labels={"team": "shop"})
+    assert "\x1b" not in apply("ab\x1b ") + run("ls")
+    printed = json.loads(run("get", "Key", "aB"))
+    assert printed["expires_at"] == end and "unchanged" in apply(**printed)
+    assert "renewed" in run("renew", "Key", "Ab", "--ttl", "1h")
+    assert "aB" not in run("ls", "Key", "-l", "team in (shop)")
+    run("rm", "Key", "--prefix", "", code=2)
+    run("rm", "Key", "ab", code=1)
+    run("rm", "Key", "aB")
+    assert "removed 1 object" in run("rm", "Key", "--prefix", "a", "-l", "!team")
+    assert "Ab" in run("ls")

@@ -78,7 +78,20 @@ async def test_a_ttl_can_be_added_shortened_and_ended():
         assert await names(members) == ["ended", "again"]
 
 
-@pytest.mark.parametrize("ttl", [0, -1, "0s", "soon", True, float("nan"), float("inf"), 1.8e9])
+@pytest.mark.parametrize(
+    "ttl",
+    [
+        0,
+        -1,
+        "0s",
+        "soon",
+        True,
+        float("nan"),
+        float("inf"),
+        1.8e9,
+        pytest.param(10**400, id="huge"),
+    ],
+)
 async def test_an_invalid_ttl_is_refused(ttl):
     async with one_node() as (_, _, members):
         kept = await members.create("kept", Member())

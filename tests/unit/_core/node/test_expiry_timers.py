@@ -3,6 +3,7 @@
 import pytest
 
 from pyswarm._base.machine import Reason
+from pyswarm._core.node import expiry
 from pyswarm._core.node.expiry import EXPIRIES_PER_TURN, ExpiryTimers
 from pyswarm._core.store import Store
 from pyswarm.model import Lock, Resource, ResourceSpec, Swarm, replace
@@ -27,6 +28,12 @@ class Manager:
         changes = self.store.install(tx).changes
         if not in_snapshot:
             self.timers.on_commit(changes, now)
+
+    def restart(self, now):
+        restarts = expiry.restarts_with(self.store, self.store.version + 1)
+        self.commit(now, lambda tx: tx.change(tx.swarm, WHY, resumed_at=tx.now, restarts=restarts))
+        self.timers = ExpiryTimers()
+        self.timers.sync_with_store(self.store, now, STAMP + now)
 
     def left_at(self, now):
         self.commit(now, *self.timers.take_expired(now, STAMP + now))
@@ -149,3 +156,98 @@ def test_many_expiring_objects_do_not_delay_a_lock():
     manager.commit(0, *objects, write("lock"))
     [left] = manager.left_at(10)
     assert left != "a" and manager.left_at(10) == []
+
+
+def fix(id="a", at=10.0, **fields):
+    """Create an object with a deadline, or move it."""
+
+    def step(tx):
+        new = Resource(id, ResourceSpec(id, "note"), deadline=at and STAMP + at, **fields)
+        return tx.update(new, WHY) if tx.get("resource", id) else tx.create(new, WHY)
+
+    return step
+
+
+@pytest.mark.parametrize("in_snapshot", [False, True])
+@pytest.mark.parametrize(
+    ("later", "deadline"),
+    [
+        (fix(at=5), STAMP + 5),
+        (fix(at=15), STAMP + 15),
+        (fix(at=0.0), None),
+        (fix(pending_delete=True), None),
+        (delete("resource"), None),
+    ],
+)
+def test_the_timer_follows_a_deadline(later, deadline, in_snapshot):
+    manager = Manager()
+    manager.commit(0, fix())
+    manager.commit(1, later, in_snapshot=in_snapshot)
+    if in_snapshot:
+        manager.timers.sync_with_store(manager.store, 2)
+    assert manager.timers.deadline == deadline
+
+
+def test_a_restart_keeps_a_deadline_and_an_extension_wins_over_its_removal():
+    manager = Manager()
+    manager.commit(0, fix("a"), fix("b"))
+    manager.restart(9)
+    assert manager.left_at(9.9) == ["a", "b"]
+    removals = manager.timers.take_expired(10, STAMP + 10)
+    assert manager.timers.deadline is None
+    manager.commit(10, fix("a", 20), *removals)
+    assert manager.left_at(10) == ["a"]
+
+
+def test_an_object_gets_one_ttl_of_running_time_from_its_first_restart():
+    manager = Manager()
+    manager.commit(0, write("resource", "old"), write("lock", "lock"))
+    manager.restart(100)
+    manager.commit(104, write("resource", "new"))
+    manager.restart(200)
+    manager.commit(203, change_swarm)
+    manager.restart(300)
+    assert [seconds for _, seconds in manager.store.swarm.restarts] == [7, 3]
+    for id, due_at in ("old", 303), ("new", 307), ("lock", 310):
+        assert id in manager.left_at(due_at - 0.01) and id not in manager.left_at(due_at)
+    manager.commit(310, write("resource", ttl=0))
+    manager.restart(400)
+    assert manager.store.swarm.restarts == ()
+
+
+def change_swarm(tx):
+    tx.change(tx.swarm, WHY, keys_version=tx.version)
+
+
+def test_the_shortest_run_is_forgotten_when_there_are_too_many_restarts(monkeypatch):
+    monkeypatch.setattr(expiry, "RESTARTS_MAX", 3)
+    manager = Manager()
+    for number, ran_s in enumerate([0, 4, 1, 2]):
+        manager.commit(100 * number + ran_s, write("resource", f"o{number}"))
+        manager.restart(100 * number + 100)
+    assert [seconds for _, seconds in manager.store.swarm.restarts] == [7, 2, 0]
+
+
+@pytest.mark.parametrize("end", [write("resource", ttl=900), delete("resource")])
+def test_checkpoints_become_rarer_and_end_with_the_last_object_that_needs_them(end):
+    manager = Manager()
+    manager.commit(0, write("resource", ttl=900))
+    manager.restart(100)
+    manager.commit(100, write("resource", "later", ttl=800))
+    for now, records, due_at in (100.4, 0, 100.5), (100.5, 1, 101), (228, 2, 230):
+        manager.left_at(now)
+        assert (manager.store.count("request"), manager.timers.due_at) == (records, due_at)
+    manager.timers.sync_with_store(manager.store, 292, STAMP + 292)  # an election
+    assert manager.timers.due_at == 295
+    manager.commit(293, end)
+    assert manager.timers.due_at == 900 and not manager.timers.take_expired(300, STAMP + 300)
+
+
+@pytest.mark.parametrize("create", [lambda id: write("resource", id, 0.5), lambda id: fix(id, 0.5)])
+def test_a_backlog_shrinks_however_many_objects_are_created(create, monkeypatch):
+    monkeypatch.setattr(expiry, "EXPIRIES_PER_TURN", 2)
+    manager, left = Manager(), []
+    for turn in range(5):
+        manager.commit(turn, *(create(f"{turn}/{number}") for number in range(7)))
+        left.append(len(manager.left_at(turn + 1)))
+    assert left == [5, 3, 1, 0, 5]

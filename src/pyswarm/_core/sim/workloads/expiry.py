@@ -1,7 +1,7 @@
-"""Objects with a ``ttl`` that are renewed, changed and abandoned, while wall clocks jump.
+"""Expiring objects that are renewed, changed and abandoned, while wall clocks jump.
 
 This is the workload ``expiry``. It measures by the world's true time, from the moment at which a
-write was sent, as an application does.
+write was sent, as an application does. Fixed deadlines are measured by cluster time.
 """
 
 from __future__ import annotations
@@ -13,15 +13,17 @@ from typing import Any
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.objects import objects_of
+from pyswarm._core.node.objects import object_name, objects_of
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.locks import ExpiryTimers
 from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Change, Commit, Store
-from pyswarm.model.requests import PERMANENT, CreateObject, UpdateObject
+from pyswarm.model.requests import PERMANENT, CreateObject, RenewObject, UpdateObject
 
 KIND = "Session"
+FIXED_KIND = "Token"  # a case-sensitive kind whose objects have deadlines
+FIXED_NAMES = ("ab", "aB", "Ab", "ab ")
 OBJECTS_MAX = 8
 TTLS = (1.0, 3.0, 8.0, 20.0)
 
@@ -47,6 +49,9 @@ class ExpiryWorkload(Workload):
     def unsettled(self, store: Store) -> list[str]:
         """Also return the objects that have yet to expire."""
         waiting = [obj.spec.name for obj in objects_of(store, KIND) if obj.ttl]
+        waiting += [
+            obj.spec.name for obj in objects_of(store, FIXED_KIND) if obj.deadline < store.stamp
+        ]
         return super().unsettled(store) + [f"{name} has not expired" for name in waiting]
 
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
@@ -55,7 +60,7 @@ class ExpiryWorkload(Workload):
         self._timers.running.clear()
 
     def _request_makers(self) -> tuple[RequestMaker, ...]:
-        return self._create, self._update, self._update
+        return self._create, self._update, self._update, self._renew, self._fix
 
     def _create(self, store: Store) -> CreateObject:
         name = f"session-{self._rng.below(OBJECTS_MAX)}"
@@ -67,6 +72,16 @@ class ExpiryWorkload(Workload):
         payload = b"%d" % self.asked if self._rng.chance(0.3) else obj.spec.payload
         ttl = self._rng.choice((*TTLS, PERMANENT)) if self._rng.chance(0.3) else 0.0
         return UpdateObject(obj.id, obj.generation, payload, ttl=ttl)
+
+    def _renew(self, store: Store) -> RenewObject:
+        return RenewObject(KIND, object_name(self._choose(objects_of(store, KIND))))
+
+    def _fix(self, store: Store) -> CreateObject | RenewObject:
+        """Create an object with a deadline, or move its deadline."""
+        name, deadline = self._rng.choice(FIXED_NAMES), store.stamp + self._rng.choice(TTLS)
+        if self._rng.chance(0.3):
+            return RenewObject(FIXED_KIND, name, deadline=deadline, case_sensitive=True)
+        return CreateObject(FIXED_KIND, name, b"0", deadline=deadline, case_sensitive=True)
 
     def _submit(self, host: SimulatedHost, body: Any) -> None:
         self.asked: int = self.asked + 1
@@ -82,8 +97,17 @@ class ExpiryWorkload(Workload):
         for change in commit.changes:
             if change.kind == "resource" and (change.new or change.old).spec.kind == KIND:
                 self._check_change(change, self._world.now)
+            elif change.kind == "resource" and change.old and change.old.spec.kind == FIXED_KIND:
+                self._check_deadline(change, commit.stamp)
         for id in self._timers.overdue():
             self._violate("objects expire", f"{id} exists long after its last write")
+
+    def _check_deadline(self, change: Change, stamp: float) -> None:
+        _, old, new, _ = change
+        if new is None and stamp < old.deadline - 1e-6:  # the timer may round
+            self._violate("no early expiry", f"{old.spec.name} expired before its deadline")
+        if new is not None and stamp >= old.deadline:
+            self._violate("objects expire", f"{old.spec.name} was written after its deadline")
 
     def _check_change(self, change: Change, now: float) -> None:
         _, old, new, _ = change

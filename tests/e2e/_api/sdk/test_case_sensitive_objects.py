@@ -1,0 +1,147 @@
+"""Kinds whose names are compared exactly, and the trimming of names in other kinds."""
+
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+import pyswarm
+from pyswarm import Cluster, FailedPrecondition, Grants, PermissionDenied
+from support.held_objects import Member, Session, names, one_node
+
+NAMES = ["aB", "Ab", "ab", "ab ", " ab", "a@B", "a\0", "a\n", "É", "é", "a\u200db", "\U0010ffff"]
+
+
+@dataclass
+class Part:
+    pass
+
+
+async def test_every_name_is_its_own_object_for_every_reader():
+    async with one_node() as (swarm, cluster, _):
+        sessions, events = cluster.objects(Session), cluster.events(kinds=["resource"])
+        async with (
+            sessions.cache() as cache,
+            sessions.watch(prefix="A") as by_prefix,
+            sessions.watch(name="ab ") as by_name,
+        ):
+            for name in NAMES:
+                await sessions.apply(name, Session())
+                await sessions.apply(name, Session(name))
+            await cache.sync()
+            assert dict(cache) == {name: Session(name) for name in NAMES}
+            assert "AB" not in cache and cache.get("AB") is cache.snapshot().get("aB ") is None
+            assert {change.name for change in await by_prefix.take(9)} == {"Ab"}
+            assert {change.name for change in await by_name.take(9)} == {"ab "}
+        assert (await anext(events)).name == "Session/aB"
+        cluster = await swarm.restart(await swarm.crash(cluster))
+        sessions = cluster.objects(Session)
+        for name in NAMES:
+            await (handle := await sessions.get(name)).refresh()
+            assert handle.name == handle.spec.user == name
+            following = [one.name for one in await sessions.list(after=name)]
+            assert following == sorted(other for other in NAMES if other > name)
+        assert await sessions.remove_all(prefix="ab") == 2
+
+
+@pytest.mark.parametrize("classes", [(Session, Member), (Member, Session)])
+async def test_a_class_with_another_rule_than_the_first_object_is_refused(classes):
+    async with one_node() as (_, cluster, _):
+        first, other = (cluster.objects(cls, kind="Key") for cls in classes)
+        async with other.watch() as earlier:
+            await first.create("ab", classes[0](), ttl=60)
+            with pytest.raises(FailedPrecondition, match="case-sensitive"):
+                await anext(earlier)
+        for call in (
+            lambda: other.get("ab"),
+            lambda: other.apply("ab", classes[1]()),
+            lambda: other.create("new", classes[1]()),
+            lambda: other.renew("ab"),
+            lambda: other.remove_all(prefix="a"),
+            lambda: other.cache().start(),
+            lambda: other.hold("new", classes[1]()).start(),
+        ):
+            with pytest.raises(FailedPrecondition, match="case-sensitive"):
+                await call()
+        await first.remove("ab")
+        with pytest.raises(FailedPrecondition):
+            await other.create("ab", classes[1]())
+
+
+async def test_controllers_admission_and_holds_tell_names_apart():
+    admitted, finalized = [], []
+
+    async def reconcile(session, cluster):
+        await cluster.objects(Part).apply(session.id, Part())
+        return {"members": await names(members)}
+
+    async def finalize(session, cluster):
+        finalized.append(session.name)
+
+    async def selector(member):
+        return ["A"]
+
+    admission = [pyswarm.admit(Session, lambda spec, request: admitted.append(request.name))]
+    async with (
+        one_node(admission=admission) as (swarm, cluster, members),
+        cluster.controller(Session, reconcile, finalize=finalize, watches={Member: selector}),
+    ):
+        sessions = cluster.objects(Session)
+        async with sessions.hold("a", Session()) as kept:
+            async with sessions.hold("A", Session(), timeout=0):
+                await swarm.advance(1)
+                await members.create("m", Member())
+                await swarm.advance(1)
+                assert [one.status["members"] for one in await sessions.list()] == [[], ["m"]]
+            await swarm.advance(1)
+            assert (admitted, finalized) == (["a", "A"], ["A"])
+            assert await names(cluster.objects(Part)) == [kept.id]
+
+
+@pytest.mark.parametrize(
+    ("write", "mine", "other"),
+    [({Session: "a*"}, "a1", "A1"), ({Session: "A*"}, "A1", "a1"), (["Session:A1"], "A1", "a1")],
+)
+async def test_a_grant_covers_only_its_own_spelling(write, mine, other):
+    send, receive = trio.open_memory_channel(1)
+
+    async def connect(task):
+        async with Cluster.connect() as cluster:
+            await send.send(cluster)
+            await trio.sleep_forever()
+
+    async with one_node(images={"connect": connect}) as (_, cluster, members):
+        grants = Grants(read=["Member:EU-*"], write=write)
+        await cluster.services.create("s", image="connect", grants=grants)
+        sessions = (limited := await receive.receive()).objects(Session)
+        await cluster.objects(Session).create(other, Session(), labels={"k": "v"}, ttl=60)
+        for call in (
+            lambda: sessions.get(other),
+            lambda: sessions.apply(other, Session()),
+            lambda: sessions.renew(other),
+            lambda: sessions.hold(other, Session()).start(),
+        ):
+            with pytest.raises(PermissionDenied, match=other):
+                await call()
+        async with sessions.hold(mine, Session()):
+            assert await names(sessions) == [mine]
+        async with limited.transaction() as tx:
+            tx.objects(Session).create(mine, Session(), labels={"k": "v"}, ttl=60)
+        await sessions.renew(mine)
+        assert await sessions.remove_all(label="k in (v)") == 1
+        assert await names(cluster.objects(Session)) == [other]
+        await members.create("eu-1", Member())
+        with pytest.raises(PermissionDenied):
+            await limited.objects(Member).remove_all(prefix="eu")
+        assert await names(limited.objects(Member)) == ["eu-1"]
+
+
+async def test_an_ordinary_kind_trims_names_everywhere_and_warns(caplog):
+    async with one_node() as (_, _, members):
+        await members.create(name := " red shoes\u00a0", Member())
+        [record] = [one for one in caplog.records if one.event == "object.other-spelling"]
+        assert record.fields == {"kind": "Member", "object": "red shoes", "given": name}
+        assert await members.list(prefix=" red ") == [await members.get(name)]
+        assert await members.remove_all(prefix=" ") == 0
+        async with members.cache() as cache:
+            assert name in cache and cache[name] == cache.get(name) == cache.snapshot()[name]

@@ -1,0 +1,39 @@
+"""Label selectors in the syntax of Kubernetes."""
+
+import pytest
+
+from pyswarm import InvalidArgument
+from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model.labels import label_matcher
+from pyswarm.model.object_filter import ObjectFilter
+
+LABELS = {"team": "shop", "size": "10", "dn": "cn=a,ou=b", "hosts": "a,b"}
+
+
+@pytest.mark.parametrize(
+    ("matching", "other"),
+    [
+        ("team==shop", "team==mail"),
+        ("team = shop", "team = mail"),
+        ("team!=mail", "team!=shop"),
+        ("stage!=test", "stage==test"),
+        ("team in (mail, shop)", "team in (mail)"),
+        ("stage notin (a)", "team notin (mail,shop)"),
+        ("!stage", "!team"),
+        ("team in (shop,mail), size", "team=shop,stage"),
+        ("size>9,size<11", "size>10"),
+        ("dn=cn=a,ou=b", "dn=cn=a"),
+        ("hosts=a,b", "hosts=a"),
+    ],
+)
+def test_a_selector_selects_and_literal_values_still_match(matching, other):
+    resource = Resource("id", ResourceSpec("Key/a", "Key", labels=LABELS))
+    for text in matching, other:
+        assert label_matcher(text)(LABELS) == (text == matching)
+        assert ObjectFilter.of(text).matches(resource) == (text == matching)
+
+
+@pytest.mark.parametrize("text", ["a in (b", "a in ()", "a not in (b)", "a in ['b']", "a>=1"])
+def test_a_selector_with_a_mistake_is_refused(text):
+    with pytest.raises(InvalidArgument, match="invalid condition"):
+        ObjectFilter.of(text)
