@@ -35,7 +35,7 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Resource
-from pyswarm.model.formats import needs_newer_release
+from pyswarm.model.formats import needs_newer_format, needs_newer_release
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.requests import (
@@ -280,7 +280,16 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _renew(
         self, kind: str, name: str, ttl: float, deadline: float, case_sensitive: bool
     ) -> Resource:
-        return await self._write(RenewObject(kind, name, ttl, deadline, case_sensitive))
+        body = RenewObject(kind, name, ttl, deadline, case_sensitive)
+        try:
+            return await self._write(body)
+        except FailedPrecondition as error:
+            if "format" not in error.details:
+                raise
+            # The refusal names the request's first field, which means nothing to the caller.
+            refusal = needs_newer_format("renew()", error.details["format"])
+            refusal.hint = error.hint
+            raise refusal from None
 
     def _version_condition(self, version: int) -> int:
         """Return 0 in place of ``version`` while some managers can check only a generation."""

@@ -77,9 +77,18 @@ class ExpiryTimers:
             if self._arrivals is not None and new is not None:
                 self._arrivals += 1
 
-    def sync_with_store(self, view: Reader, now: float, cluster_now: float | None = None) -> None:
+    def sync_with_store(
+        self,
+        view: Reader,
+        now: float,
+        cluster_now: float | None = None,
+        *,
+        is_recovered: bool = False,
+    ) -> None:
         """Prepare the timers for leading. A renewal that this manager applied late, as after a
-        restart, counts from its stamp. If ``cluster_now`` is not known, it gets a full ``ttl``."""
+        restart, counts from its stamp. If ``cluster_now`` is not known, it gets a full ``ttl``.
+        Earlier restarts do not count if the swarm ``is_recovered``, since renewals may be lost."""
+        restarts = view.swarm.restarts if view.has_swarm and not is_recovered else ()
         self._fixed, self.deadline, self._arrivals, self._survivors = Deadlines(), None, None, {}
         for resource in view.all("resource"):
             if resource.deadline:
@@ -93,7 +102,7 @@ class ExpiryTimers:
                 if cluster_now is None:
                     continue
                 age = cluster_now - max(_renewed_at(obj), view.swarm.resumed_at)
-                if kind == "resource" and (restart := _next_restart(view.swarm.restarts, obj)):
+                if kind == "resource" and (restart := _next_restart(restarts, obj)):
                     age += restart[1]
                     self._survivors[id] = None
                 deadlines.advance(id, now + obj.ttl - age)

@@ -385,7 +385,10 @@ class Leadership:
 
     def shorten_leases(self, now: float) -> None:
         """Count each ttl from the stamp of its last renewal, now that cluster time is certain."""
-        self.timers.sync_with_store(self._store, now, self.clock.at(now))
+        # A recovery that is not recorded yet will clear `Swarm.restarts`.
+        store, epoch = self._store, self._replica.configuration.epoch
+        is_recovered = any(node.manager and node.manager.epoch != epoch for node in store.nodes())
+        self.timers.sync_with_store(store, now, self.clock.at(now), is_recovered=is_recovered)
 
     def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
         """Queue the leader's own write as the next turn, which no other work will share."""

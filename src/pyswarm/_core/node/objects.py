@@ -64,6 +64,8 @@ if TYPE_CHECKING:  # clients use this module's checks, and must not load the sch
 
 RELEASES_FORMAT = 5  # the format that introduced versions of classes, and ranks of controllers
 
+DEADLINE_MAX = 1e11  # in the year 5138; a larger number is probably in milliseconds
+
 EXACT_MARK = "="  # follows a case-sensitive kind in the name of a `hold_queue`
 
 STUCK_S = 600.0
@@ -333,9 +335,9 @@ def _check_expiry(ttl: float, deadline: float, now: float) -> None:
         check_ttl(ttl)
     elif ttl:
         raise InvalidArgument("an object cannot have both a ttl and a deadline")
-    elif not (deadline > 0 and abs(deadline - now) <= OBJECT_SECONDS.maximum):
+    elif not max(now - OBJECT_SECONDS.maximum, 0) < deadline < DEADLINE_MAX:
         raise InvalidArgument(
-            f"expires_at must be within ten years of the swarm's time, {now:.0f}, not {deadline:g}",
+            f"expires_at is {deadline:g}, which is too far from the swarm's time of {now:.0f}",
             hint="give seconds since the Unix epoch, rather than a duration or milliseconds",
         )
 

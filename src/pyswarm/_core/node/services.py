@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm._base.machine import Caller, Reason
+from pyswarm._core.node.access import for_older_managers
 from pyswarm._core.node.batch import resolve_references
 from pyswarm._core.node.context import Context
 from pyswarm._core.node.lookup import find
@@ -382,6 +383,8 @@ def _run_admission(
     is_rollback: bool = False,
 ) -> ServiceSpec:
     """Run the admission functions on a valid spec, and validate and return their result."""
+    if (grants := spec.task.grants) and (usable := for_older_managers(tx, grants)) != grants:
+        spec = replace(spec, task=replace(spec.task, grants=usable))
     admitted = context.admission.admit(tx, spec, old, is_rollback=is_rollback)
     if admitted is spec:
         return spec

@@ -185,7 +185,7 @@ async def test_a_restore_keeps_names_and_deadlines_and_refuses_older_handles(tmp
         await sessions.create("a", Session(), ttl=3600)
     async with Cluster.open(tmp_path / "old") as cluster:
         mine = await cluster.objects(Session).create("A", Session(), expires_at=end)
-        [restart] = (await cluster.swarm()).restarts
+        assert (await cluster.swarm()).restarts
         await cluster.backup(tmp_path / "backup")
         await mine.update(Session("lost"))
     await restore(tmp_path / "backup", tmp_path / "new")
@@ -193,7 +193,9 @@ async def test_a_restore_keeps_names_and_deadlines_and_refuses_older_handles(tmp
         sessions = cluster.objects(Session)
         theirs = await sessions.apply("A", Session("theirs"))
         assert (theirs.generation, theirs.expires_at) == (mine.generation, end)
-        assert (await cluster.swarm()).restarts[0][0] > restart[0]  # the ttl has started over
+        # The backup may lack a renewal, so the ttl has started over.
+        timers = cluster._backend.node.machine.manager.leadership.timers
+        assert not (await cluster.swarm()).restarts and not timers._survivors
         mine = sessions._wrap(mine._resource)  # as in a client that has reconnected
         for call in mine.update, lambda: mine.remove(if_unchanged=True):
             with pytest.raises(OutOfSequence):

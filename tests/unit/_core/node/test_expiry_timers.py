@@ -215,6 +215,13 @@ def test_an_object_gets_one_ttl_of_running_time_from_its_first_restart():
     assert manager.store.swarm.restarts == ()
 
 
+def test_a_recovery_gives_a_whole_ttl_again():
+    manager = Manager(resumed_at=STAMP + 100, restarts=((9, 7.0),))
+    manager.commit(0, write("resource"), in_snapshot=True)
+    manager.timers.sync_with_store(manager.store, 100, STAMP + 100, is_recovered=True)
+    assert manager.timers.due_at == 110
+
+
 def change_swarm(tx):
     tx.change(tx.swarm, WHY, keys_version=tx.version)
 
