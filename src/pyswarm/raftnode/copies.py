@@ -22,6 +22,7 @@ from pyswarm._io.ioutil.paths import make_directory, sync_data, sync_directory
 T = TypeVar("T")
 Part: TypeAlias = tuple[bytes, bytes | None]
 
+COPY_PREFIX = "raft-copy-"
 PARTS_MAX = 64  # each file of a piece costs the receiver one sync
 COMMANDS_MAX = 1024  # the receiver applies the commands of a piece without answering its peers
 _COMMAND = Struct(">QI")  # the index and the size
@@ -40,8 +41,9 @@ class Workspace:
 
     async def clear(self) -> None:
         """Remove the copies that a crash has left."""
-        if self._root is not None and self._root.exists():
-            await self.remove(self._root)
+        if self._root is not None:
+            for directory in list(self._root.glob(f"{COPY_PREFIX}*")):
+                await self.remove(directory)
 
     async def remove(self, directory: Path) -> None:
         """Remove ``directory``, even if the task is cancelled."""
@@ -54,7 +56,7 @@ class Workspace:
         """Provide an empty directory with mode 0700. Raises ``OSError``."""
         if self._root is not None:
             make_directory(self._root)
-        directory = Path(tempfile.mkdtemp(prefix="raft-copy-", dir=self._root))
+        directory = Path(tempfile.mkdtemp(prefix=COPY_PREFIX, dir=self._root))
         try:
             yield directory
         finally:

@@ -15,6 +15,7 @@ but no index. A machine that was restored from it counts as empty until its next
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -112,11 +113,14 @@ class DiskState:
                 "or keep it and start a new group with force_new_cluster=True",
             )
 
-    def _read_index(self) -> None:
+    def _read_index(self, highest: float = inf) -> None:
+        """Ask the machine for its index. A value that is too low would repeat commands, and one
+        above ``highest`` would skip some."""
         with machine_errors(self.machine, "applied_index"):
             index = self.machine.applied_index()
-        if type(index) is not int or index < self.index:
-            what = f"returned {index!r}, but must return an integer of at least {self.index}"
+        if type(index) is not int or not self.index <= index <= highest:
+            expected = self.index or "0 or more"
+            what = f"returned {index!r}, but must return the last command's index ({expected})"
             raise MachineFailed(self.machine, "applied_index", what) from ValueError(what)
         self.index = index if index >= self.full_index else 0
 
@@ -127,19 +131,19 @@ class DiskState:
             value = self.machine.apply(command, index)
         except Exception as error:
             refusal = self._refusals.check(error, index)
-            self._read_index()  # the machine may have stored the index nevertheless
+            self._read_index(index)  # the machine may have stored the index nevertheless
             return None, refusal
         self.index = index
         if not self._has_applied:  # a machine that stores no index fails at its first command
             self._has_applied = True
-            self._read_index()
+            self._read_index(index)
         return value, None
 
     def sync(self) -> None:
         """Make the state durable up to ``self.index``."""
         with machine_errors(self.machine, "sync"):
             self.machine.sync()
-        self._read_index()
+        self._read_index(max(self.index, self.full_index))
 
     def restore_from(self, directory: Path, index: int) -> None:
         """Install a copy that a peer began to write when its machine was at ``index``."""
@@ -147,6 +151,7 @@ class DiskState:
         with machine_errors(self.machine, "restore_from"):
             self.machine.restore_from(directory)
         self.index = self.full_index = 0
+        self._read_index()
         self.sync()
         if self.index < index:
             what = f"left the state at index {self.index}, but snapshot_to() was called at {index}"

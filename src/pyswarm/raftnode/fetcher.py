@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from pathlib import Path
 from typing import Any
 from zlib import crc32
 
@@ -17,7 +18,7 @@ import msgpack
 import trio
 
 from pyswarm._io.ioutil.waiter import RepeatingEvent, Waiter
-from pyswarm.errors import SwarmError, Unavailable, exception_text
+from pyswarm.errors import MachineFailed, SwarmError, Unavailable, exception_text
 from pyswarm.raft import MemberID, Replica
 from pyswarm.raft.configuration import is_count
 from pyswarm.raft.message import AppendEntries, InstallSnapshot, Message
@@ -85,7 +86,8 @@ class Download:
 
 
 class Fetcher:
-    """Decides when the state must be fetched, and fetches it. ``notify`` wakes the member."""
+    """Decides when the state must be fetched, and fetches it. ``notify`` wakes the member, and
+    ``stop`` stops it."""
 
     def __init__(
         self,
@@ -95,10 +97,11 @@ class Fetcher:
         workspace: Workspace,
         keep_bytes: int,
         notify: Callable[[], None],
+        stop: Callable[[MachineFailed], None],
     ) -> None:
         self._disk, self._replica, self._peers, self._workspace = disk, replica, peers, workspace
         self._backlog_max = 2 * keep_bytes  # a restart alone can load 1.5 times `keep_bytes`
-        self._notify = notify
+        self._notify, self._stop = notify, stop
         self._wanted = disk.required
         self._postponed: InstallSnapshot | None = None
         self._needed = RepeatingEvent()
@@ -218,8 +221,7 @@ class Fetcher:
             async with workspace.machine_files():
                 # Another leader's log or full snapshot may have taken the machine further.
                 if disk.index < content and disk.full_index <= content:
-                    disk.restore_from(directory, content)
-                    self._notify()
+                    self._restore(directory, content)
         while kind != Piece.LAST_COMMANDS:
             kind, content = await download.next_piece()
             for index, command in content:
@@ -227,6 +229,15 @@ class Fetcher:
                     disk.apply(command, index)
         self._log("state.fetched", "info", peer=download.source, index=disk.index)
         return None
+
+    def _restore(self, directory: Path, index: int) -> None:
+        try:
+            self._disk.restore_from(directory, index)
+        except MachineFailed as failure:
+            # The machine may hold either state. It must get no command while the copy is removed.
+            self._stop(failure)
+            raise
+        self._notify()
 
     def _resign_to(self, id: MemberID) -> None:
         """Pass the leadership to a member that has the state. A member without it must be able to

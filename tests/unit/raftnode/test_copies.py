@@ -34,6 +34,14 @@ async def test_a_tree_arrives_whole_private_and_synced(tmp_path, monkeypatch, si
     assert not os.listdir(tmp_path / "root")
 
 
+async def test_only_copies_are_cleared_even_in_a_linked_directory(tmp_path):
+    for name in ("raft-copy-left", "other"):
+        (tmp_path / "large-disk" / name).mkdir(parents=True)
+    (tmp_path / "root").symlink_to(tmp_path / "large-disk")
+    await Workspace(tmp_path / "root").clear()
+    assert os.listdir(tmp_path / "root") == ["other"]
+
+
 @pytest.mark.parametrize("data", [b"x", None])
 @pytest.mark.parametrize("name", ["../out", "d/../../out", "{}/out", "..", "", "a\0b"])
 def test_no_name_leads_out_of_the_copy(tmp_path, name, data):

@@ -113,7 +113,16 @@ async def test_a_state_beyond_the_groups_log_stops_its_member(size):
 
 
 @virtual_time
-@pytest.mark.parametrize(("index", "writes"), [(lambda n: 0, 1), (lambda n: min(n, 5), 20)])
+@pytest.mark.parametrize(
+    ("index", "writes"),
+    [
+        (lambda n: 0, 1),
+        (lambda n: min(n, 5), 20),
+        (lambda n: n and float(n), 1),
+        (lambda n: n and n + 1, 1),  # the next command would be skipped
+        (lambda n: n + (n > 5), 20),
+    ],
+)
 async def test_a_machine_that_does_not_store_its_index_stops(index, writes):
     class Forgetful(Rows):
         def applied_index(self):
@@ -171,12 +180,12 @@ def test_a_state_is_lost_only_if_no_machines_and_logs_lead_to_it(members, lost):
 
 async def test_a_log_on_disk_gets_small_segments_and_loses_the_copies_of_a_crash(tmp_path):
     directory = FileDirectory.open(tmp_path)
-    (tmp_path / "raft-transfer/left").mkdir(parents=True)
+    (tmp_path / "raft-transfer/raft-copy-left").mkdir(parents=True)
     parts = Rows(Host(None, 1, "a")), directory.log(Identity("g", "1")), MemoryTransport({}, "a")
     async with run_raft(RaftNode(*parts, id=1, founders={1: "a"}, tick_seconds=0.001)) as node:
         await node.propose(b"x", timeout=60)
         assert max(file.stat().st_size for file in tmp_path.glob("raft/*")) == 4 * 1024**2
-        assert not (tmp_path / "raft-transfer/left").exists()
+        assert not (tmp_path / "raft-transfer/raft-copy-left").exists()
     await directory.aclose()
 
 

@@ -154,6 +154,23 @@ async def test_a_restore_that_misses_the_copys_index_stops_the_member():
         assert "restore_from() left the state at index 3" in str(host.error)
 
 
+@pytest.mark.parametrize("point", ["restored", "sync"])
+async def test_a_machine_gets_no_command_after_a_failed_restore(point):
+    async with disk_group() as group:
+        await group.write(1)
+        leader, host, third = await group.roles()
+        host.crash()
+        third.crash()
+        await third.start(keep_log_bytes=10**6)
+        await group.write(20)
+        group.thread_seconds, host.hooks[point] = 0.4, fail  # removing the copy takes that long
+        await host.start()
+        await until(lambda: host.calls["restored"])
+        await leader.node.transfer_leadership(third.id)  # its log reaches back far enough
+        await until(lambda: host.error)
+        assert host.rows == leader.rows
+
+
 async def test_a_copy_never_replaces_a_later_state():
     async with disk_group() as group:
         await group.write(1)
