@@ -14,8 +14,6 @@ from pyswarm.raftnode.transport import MemoryTransport
 from pyswarm.storage import DiskFull, MemoryStorage
 from support.raft_nodes import TICK, Group, Log, group, until
 
-pytestmark = pytest.mark.long
-
 
 async def lost_majority(swarm: Group) -> int:
     """Commit two entries, crash all three members, and return the former leader's id."""

@@ -1,0 +1,386 @@
+"""How a member drives its replica, its disk and its callers."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import msgpack
+import pytest
+import trio
+from trio.testing import MockClock
+
+from pyswarm._base.env import Rng
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from pyswarm.raft import AddMember, RemoveMember
+from pyswarm.raftnode import RaftNode, run_raft
+from pyswarm.raftnode.peers import Frame
+from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
+from pyswarm.storage import DiskFull, MemoryStorage, WriteFailed
+from support.disk_machines import disk_group
+from support.raft_nodes import Log, group, until
+
+
+@pytest.mark.virtual_time
+async def test_sync_metrics_are_absent_without_a_disk() -> None:
+    async with group() as swarm:
+        assert (await swarm.leader()).metrics().syncs is None
+
+
+@pytest.mark.virtual_time
+async def test_calls_on_a_removed_member_raise_unavailable() -> None:
+    async with group() as swarm:
+        leader = await swarm.leader()
+        other = next(node for node in swarm.nodes.values() if node is not leader)
+        await leader.change(RemoveMember(other.replica.id))
+        with pytest.raises(Unavailable, match="stopped"), trio.fail_after(100):
+            await other.propose(b"x", timeout=60.0)
+
+
+@pytest.mark.virtual_time
+async def test_large_state_is_snapshotted_in_proportion_to_log_growth() -> None:
+    class Large(Log):
+        taken = 0
+
+        def snapshot(self) -> bytes:
+            self.taken += 1
+            return super().snapshot() + b" " * 100_000
+
+    node = RaftNode(
+        Large(),
+        MemoryStorage(),
+        MemoryTransport({}, "a"),
+        id=1,
+        founders={1: "a"},
+        tick_seconds=0.01,
+        snapshot_entries=10,
+        rng=Rng("large"),
+    )
+    async with run_raft(node):
+        for number in range(300):
+            await node.propose(b"%d" % number)
+    assert node.machine.taken == 1  # the next one when the log has grown by 100,000 bytes, too
+
+
+@pytest.mark.virtual_time
+async def test_state_machine_error_stops_the_member() -> None:
+    class Failing(Log):
+        def snapshot(self) -> bytes:
+            raise RuntimeError("no state")
+
+    node = RaftNode(
+        Failing(),
+        MemoryStorage(),
+        MemoryTransport({}, "a"),
+        id=1,
+        founders={1: "a"},
+        tick_seconds=0.01,
+        snapshot_entries=3,
+    )
+    with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="no state")):
+        async with run_raft(node):
+            with pytest.raises(Unavailable, match="stopped"):
+                for _ in range(10):
+                    await node.propose(b"x")
+            await trio.sleep_forever()
+
+
+@pytest.mark.virtual_time
+async def test_followers_learn_of_a_commit_without_another_proposal() -> None:
+    async with group(tick_seconds=0.05) as swarm:
+        leader = await swarm.leader()
+        others = [node for node in swarm.nodes.values() if node is not leader]
+        await leader.propose(b"1")
+        began = trio.current_time()
+        await until(lambda: all(node.machine.commands == ["1"] for node in others))
+        assert trio.current_time() - began < 10.0
+        configuration = await leader.change(AddMember(b"d"))
+        newcomer = await swarm.start(max(configuration.ids), address="d")
+        await leader.promote(newcomer.replica.id)
+        await until(lambda: newcomer.machine.commands == ["1"])
+        assert newcomer.replica.id in leader.replica.committed_configuration.voters
+        with pytest.raises(NotFound):
+            await leader.promote(99)
+
+
+class FailingDisk(MemoryStorage):
+    """Fails every write while ``error`` is set."""
+
+    error: Exception | None = None
+
+    def submit(self, batch, done, *, prompt=False) -> None:
+        if self.error is None:
+            super().submit(batch, done)
+        else:
+            trio.lowlevel.current_trio_token().run_sync_soon(done, self.error)
+
+
+def alone_on(disk: MemoryStorage) -> RaftNode:
+    transport = MemoryTransport({}, "a")
+    return RaftNode(Log(), disk, transport, id=1, founders={1: "a"}, tick_seconds=0.01)
+
+
+@pytest.mark.virtual_time
+async def test_disk_failure_stops_the_member() -> None:
+    disk = FailingDisk()
+    with pytest.raises(WriteFailed, match="broken"):
+        async with run_raft(alone_on(disk)) as node:
+            await node.propose(b"1")
+            disk.error = WriteFailed("broken")
+            with pytest.raises(Unavailable):
+                await node.propose(b"2")
+            await trio.sleep_forever()
+
+
+@pytest.mark.virtual_time
+async def test_member_resumes_after_a_full_disk_is_freed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyswarm.raft.pipeline.RETRY_SECONDS", 0.05)
+    disk = FailingDisk()
+    async with run_raft(alone_on(disk)) as node:
+        assert await node.propose(b"1") == 1
+        disk.error = DiskFull("full")
+        with pytest.raises(Unavailable):
+            await node.propose(b"2", timeout=0.2)
+        assert not node.is_leader
+        disk.error = None
+        assert await node.propose(b"3") == len(node.machine.commands)
+        assert node.machine.commands[-1] == "3"
+
+
+class SlowDisk(MemoryStorage):
+    """Holds back writes while ``is_held`` is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waiting: list = []
+        self.is_held = False
+
+    def submit(self, batch, done, *, prompt=False) -> None:
+        if self.is_held:
+            self.waiting.append((batch, done))
+        else:
+            super().submit(batch, done)
+
+
+def test_late_write_failure_does_not_cause_a_duplicate_write() -> None:
+    """Repeating the write after later ones would truncate entries that were already
+    acknowledged."""
+    trio.run(refused_late, SlowDisk(), clock=MockClock(autojump_threshold=0))
+
+
+async def refused_late(disk: SlowDisk) -> None:
+    async with run_raft(alone_on(disk)) as node, trio.open_nursery() as nursery:
+
+        async def propose(command: bytes) -> None:
+            with suppress(Unavailable):
+                await node.propose(command)
+
+        await propose(b"0")
+        disk.is_held = True
+        for command in (b"1", b"2", b"3"):
+            nursery.start_soon(propose, command)
+            await until(lambda: command in map(data_of, disk.waiting))  # noqa: B023
+        (_, answer), *others = disk.waiting
+        disk.waiting = []
+        answer(DiskFull("full"))
+        await trio.sleep(1.5)
+        assert disk.waiting  # all writes were resubmitted
+        for _, answer in others:
+            answer(DiskFull("full"))  # late failures of the first attempt
+        while disk.waiting:
+            batch, answer = disk.waiting.pop(0)
+            disk._write(batch)
+            answer(None)
+            await until(lambda: disk.waiting or node.is_leader)
+        nursery.start_soon(propose, b"4")
+        await until(lambda: disk.waiting)
+        await trio.sleep(5.0)
+        assert len(disk.waiting) == 1
+        nursery.cancel_scope.cancel()
+
+
+def data_of(write) -> bytes:
+    batch, _ = write
+    return batch.entries[-1].data if batch.entries else b""
+
+
+@pytest.mark.virtual_time
+async def test_no_call_waits_for_a_tick():
+    async with disk_group() as members:
+        hosts = await members.roles()
+        leader, began = hosts[0].node, trio.current_time()
+        for host in hosts[:2]:
+            await host.node.propose(b"alone")
+            async with trio.open_nursery() as nursery:
+                for _ in range(12):
+                    nursery.start_soon(host.node.propose, b"together")
+            await host.node.propose(b"alone")
+            await host.node.read()
+        await leader.add_member("new")
+        assert trio.current_time() == began
+        assert (leader.metrics().proposals, leader._reading) == (15, {})
+        await leader.transfer_leadership()
+        assert trio.current_time() - began < 0.011
+
+
+@pytest.mark.virtual_time
+async def test_an_entry_counts_only_once_it_is_on_a_majority_of_disks():
+    async with disk_group() as members:
+        leader, *followers = await members.roles()
+        for host in followers:
+            host.write_seconds = 0.73
+        began = trio.current_time()
+        await leader.node.propose(b"x")
+        assert trio.current_time() - began == pytest.approx(0.73)
+        with pytest.raises(Unavailable, match="no answer in time"):
+            await leader.node.propose(b"y", timeout="200ms")
+        assert trio.current_time() - began == pytest.approx(0.93, abs=0.05)  # one tick
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("role", [0, 1])
+@pytest.mark.parametrize("reason", ["leader was lost", "has stopped"])
+async def test_a_pending_proposal_ends_with_an_unknown_outcome(role, reason):
+    async with disk_group() as members:
+        host = (await members.roles())[role]
+        members.drop(lambda *_: True)
+        if reason == "has stopped":
+            members.later(0.1, host.crash)
+        with pytest.raises(Unavailable, match=reason) as raised:
+            await host.node.propose(b"x")
+        assert raised.value.outcome == "unknown"
+
+
+@pytest.mark.virtual_time
+async def test_only_a_refusal_at_the_leaders_address_hastens_the_election():
+    async with disk_group() as members:
+        leader, *followers = await members.roles()
+        await members.write(1)
+        leader.crash()
+        for address in ("elsewhere", leader.address):
+            assert followers[0].node.leader == leader.id
+            for host in followers:
+                host.node._on_refused(address)
+            await trio.sleep(0.4)
+        assert any(host.node.is_leader for host in followers)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("machine", [None, lambda host: Log()])
+async def test_malformed_and_unexpected_frames_are_dropped(machine):
+    async with disk_group(1, **({"machine": machine} if machine else {})) as members:
+        (host,) = await members.roles()
+        frames = [("peer", Frame.HANDSHAKE, (1, False, 2, b""))]
+        for content in (None, (), (5, None, None), (5, 0, 9, 0)):
+            frames += [("peer", kind, content) for kind in range(10)]
+        host.node.receive([b"\xc1", *map(msgpack.packb, frames)])
+        await members.write(1)
+
+
+@pytest.mark.virtual_time
+async def test_a_peer_cannot_speak_for_another_member():
+    async with disk_group() as members:
+        leader, follower, third = await members.roles()
+
+        def route(source, target, frame):
+            if (source, target) == (follower, leader):
+                relabelled = msgpack.packb((third.address, *msgpack.unpackb(frame)[1:]))
+                members.later(0, lambda: leader.node.receive([relabelled]))
+            return [0] * (source is leader)
+
+        members.route = route
+        with pytest.raises(Unavailable):
+            await leader.node.propose(b"x", timeout=0.2)
+
+
+CALLS = {
+    "propose": (b"x",),
+    "read": (),
+    "leadership": (),
+    "add_member": ("b",),
+    "promote": (2,),
+    "transfer_leadership": (),
+}
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_a_call_from_another_event_loop_needs_run_raft(name):
+    with pytest.raises(FailedPrecondition, match="not running"):
+        getattr(alone_on(MemoryStorage()), name)(*CALLS[name]).send(None)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("name", ["propose", "read", "leadership", "add_member"])
+async def test_a_call_fails_at_once_after_a_fork_or_the_end(name, monkeypatch):
+    async with run_raft(alone_on(MemoryStorage())) as node:
+        await node.leadership()
+        with monkeypatch.context() as patch, pytest.raises(FailedPrecondition, match="fork"):
+            patch.setattr(node, "_pid", -1)
+            await getattr(node, name)(*CALLS[name])
+    with trio.fail_after(0.01), pytest.raises(Unavailable, match=r"has stopped(;|$)"):
+        await getattr(node, name)(*CALLS[name])
+
+
+def test_asyncio_reaches_a_member_in_its_thread():
+    async def main():
+        async with run_raft(alone_on(MemoryStorage())) as node:
+            assert await node.propose(b"x", timeout=60) == 1
+            assert node.status().applied_index == 3
+        assert node.metrics().proposals == 1
+        with pytest.raises(Unavailable, match="has stopped"):
+            await node.read()
+
+    asyncio.run(main())
+
+
+@pytest.mark.virtual_time
+async def test_arguments_are_checked_before_anything_is_sent():
+    transport = TcpTransport("127.0.0.1:1")
+    with pytest.raises(InvalidArgument, match="not the path"):
+        RaftNode(Log(), "directory", transport, id=1)
+    node = RaftNode(Log(), MemoryStorage(), transport, id=1)
+    assert (node.notes, transport._on_refused) == ((), node._on_refused)
+    with pytest.raises(InvalidArgument, match="host:port"):
+        await node.add_member("host")
+    with pytest.raises(InvalidArgument, match="earlier result"):
+        await node.leadership(after=1)
+
+
+class QuietDisk(MemoryStorage):
+    """Reports a finished write only when it is polled, unless ``notifies`` is set."""
+
+    notifies = True
+
+    def __init__(self):
+        soon = trio.lowlevel.current_trio_token().run_sync_soon
+        super().__init__(lambda flush: None)
+        self._notify = lambda: soon(lambda: self.notifies and self.poll())
+
+    def submit(self, batch, done, *, prompt=False):
+        super().submit(batch, done)
+        self._notify()
+
+    def poll(self):
+        self._flusher.flush()
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("size", [1, 2])
+async def test_a_polled_disk_delays_no_commit(size):
+    async with disk_group(size) as members:
+        for host in members.hosts.values():
+            host.crash()
+        for host in members.hosts.values():
+            host.log = QuietDisk()
+            await host.start()
+        leader, *_ = await members.roles()
+        began = trio.current_time()
+        for _ in range(2):
+            await leader.node.propose(b"x")
+        assert trio.current_time() == began
+        members.drop(lambda *_: True)
+        members.nursery.start_soon(leader.node.propose, b"y")
+        await trio.sleep(0.001)
+        assert leader.log.notifies == (size == 1)
+        await trio.sleep(0.2)
+        assert leader.node.replica.stable_index == leader.node.replica.last_index
