@@ -15,6 +15,7 @@ class Gateway:
         self.open_connections = 0
         self._forgotten = {"in": 0, "out": 0}
         self._held = {}
+        self._allowance = {}
 
     def forget(self, *directions):
         """Drop the data of the open connections from now on, by default "in" and "out"."""
@@ -25,13 +26,22 @@ class Gateway:
         self._held[number] = trio.Event()
         return self._held[number]
 
+    def slow_down(self, direction):
+        """Pass 100 bytes in this direction for each ``release()`` of the returned semaphore."""
+        self._allowance[direction] = trio.Semaphore(0)
+        return self._allowance[direction]
+
     async def serve(self, outer):
         async def copy(source, sink, direction):
             with suppress(trio.BrokenResourceError):
                 async for data in source:
                     if number in self._held:
                         await self._held[number].wait()
-                    if number > self._forgotten[direction]:
+                    if direction in self._allowance:
+                        for start in range(0, len(data), 100):
+                            await self._allowance[direction].acquire()
+                            await sink.send_all(data[start : start + 100])
+                    elif number > self._forgotten[direction]:
                         await sink.send_all(data)
             if number > self._forgotten[direction]:
                 nursery.cancel_scope.cancel()

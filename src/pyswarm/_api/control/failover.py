@@ -106,6 +106,7 @@ class Replica:
     address: Address
     description: Description
     frames: Frames
+    channel: Channel | None = None  # a task's connection has none
 
 
 class Failover(ABC):
@@ -198,7 +199,10 @@ class Failover(ABC):
         def silence() -> float:
             """Return for how long the replica has been silent, without its pauses while idle."""
             expected_at = replica.frames.received_at + self._idle_pulse_s - PULSE_S
-            return trio.current_time() - min(expected_at, replica.frames.unanswered_at)
+            since = min(expected_at, replica.frames.unanswered_at)
+            if replica.channel is not None:
+                since = max(since, replica.channel.partial_record_at)
+            return trio.current_time() - since
 
         def is_silent() -> bool:
             return silence() > (RELAYED_SEARCH_AFTER_S if self._is_relayed else SEARCH_AFTER_S)
@@ -356,7 +360,7 @@ class UrlFailover(Failover):
             if description is None:
                 self._note_removal(channel.peer_certificate)
                 raise Unavailable(WRONG_SECRET)
-            return Replica(address, description, frames)
+            return Replica(address, description, frames, channel)
         except BaseException:
             channel.close()
             raise

@@ -13,6 +13,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 
 import trio
 
@@ -31,7 +32,17 @@ class Channel:
     it.
     """
 
-    __slots__ = ("ended", "failure", "incoming", "outgoing", "pending", "sock", "tls", "wire")
+    __slots__ = (
+        "ended",
+        "failure",
+        "incoming",
+        "outgoing",
+        "partial_record_at",
+        "pending",
+        "sock",
+        "tls",
+        "wire",
+    )
 
     def __init__(
         self,
@@ -44,6 +55,7 @@ class Channel:
         self.pending: bytes = b""  # bytes that the kernel has not taken yet
         self.failure: OSError | None = None  # why sending failed; `drain` raises it
         self.ended: bool = False  # the peer has closed its side of TLS, or of the connection
+        self.partial_record_at: float = -inf  # when `receive` last read only part of a TLS record
         self.wire: memoryview = memoryview(bytearray(READ_BYTES))
         self.incoming: ssl.MemoryBIO = ssl.MemoryBIO()
         self.outgoing: ssl.MemoryBIO = ssl.MemoryBIO()
@@ -154,12 +166,17 @@ class Channel:
             data = self._decrypt_records(self.tls)
         while not data and not self.ended:
             await self._wait_readable()
-            data = self.receive_now()
+            if not (data := self.receive_now()):
+                self.partial_record_at = trio.current_time()
         return data
 
     async def pass_on(self, take: Callable[[bytes], None]) -> None:
         """Call ``take`` with each chunk that :meth:`receive` would return, until the stream ends.
-        This saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises."""
+        This saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises.
+
+        The chunk is empty if only part of a TLS record has arrived. That shows that the peer is
+        alive, while a whole record can take seconds on a slow link.
+        """
         if (
             self.tls is not None
             and self.incoming.pending
@@ -168,7 +185,7 @@ class Channel:
             take(data)  # it came with the handshake
         while not self.ended:
             await trio.lowlevel.wait_readable(self.sock.fileno())
-            if data := self.receive_now():
+            if (data := self.receive_now()) or not self.ended:
                 take(data)
 
     def receive_now(self) -> bytes:

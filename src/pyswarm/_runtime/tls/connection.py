@@ -38,7 +38,8 @@ seconds of silence."""
 
 CHECKS_PER_KEEPALIVE = 6
 TRANSFER_BYTES = 4096
-"""A read of this size is part of a transfer, behind which the peer's probe may be waiting."""
+"""A read of this size, or of an incomplete TLS record, is part of a transfer. The peer's probe may
+be waiting behind it."""
 
 STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
 IDLE_S = 300.0
@@ -224,7 +225,8 @@ class PeerConnection:
         def feed(data: bytes) -> None:
             now = self.last_received_at = trio.current_time()
             self.silence.on_received()
-            if len(data) >= TRANSFER_BYTES and now - self.last_sent_at > PROBE_AFTER_S / 2:
+            is_transfer = not data or len(data) >= TRANSFER_BYTES
+            if is_transfer and now - self.last_sent_at > PROBE_AFTER_S / 2:
                 self.put(Ping())
             messages = self._reader.feed(data)
             for number, message in enumerate(messages, 1):

@@ -509,7 +509,8 @@ class TlsEndpoint:
         was_silent = node_link.silence.is_suspect
         connection.silence = node_link.silence
         connection.silence.on_received()
-        if was_silent and previous is not None and previous.addr:  # its last messages are lost
+        # Its last messages may be lost, also if only the peer has noticed the silence.
+        if previous and previous.addr and (was_silent or _was_given_up(previous, connection)):
             self._on_broken(SessionBroken(previous.addr, node_id=node_id))
         return node_link
 
@@ -522,8 +523,8 @@ class TlsEndpoint:
         assert connection.identity is not None
         if connection.dialed is previous.dialed or previous.retired:
             return True
-        if connection.opened_at - previous.established_at > PROBE_AFTER_S:
-            return True  # one side has given up the previous connection
+        if _was_given_up(previous, connection):
+            return True
         if connection.leaf != previous.leaf:
             return True  # the peer's role may have changed: the new certificate counts
         if connection.hello.addr != previous.hello.addr:
@@ -704,6 +705,13 @@ class TlsEndpoint:
     def _refuse(self, reason: str, **fields: Any) -> None:
         self.refused[reason] += 1
         self.on_refused(reason, fields)
+
+
+def _was_given_up(previous: PeerConnection, connection: PeerConnection) -> bool:
+    """Return whether one side has opened ``connection`` because ``previous`` no longer worked,
+    rather than at the same time or to present a new certificate."""
+    is_later = connection.opened_at - previous.established_at > PROBE_AFTER_S
+    return is_later and connection.leaf == previous.leaf
 
 
 def _notify_of_removal(connection: PeerConnection, session_id: str) -> None:

@@ -12,7 +12,7 @@ import trio
 from pyswarm._api.control import failover
 from pyswarm._runtime.tls import connection
 from support.gateway import gateway_to
-from support.replicas import connect, replicas, until_voters
+from support.replicas import connect, replicas, running, until_voters
 from support.swarms import WAIT_S
 
 pytestmark = pytest.mark.long
@@ -37,3 +37,16 @@ async def test_writes_continue_under_the_same_lease(tmp_path, monkeypatch, count
                     await cluster.configs.create(f"after-{number}", "x")
             assert len(await client.configs.list()) == count + 1
         await swarm.stop(*range(count))
+
+
+async def test_a_client_keeps_a_connection_that_delivers_only_parts_of_a_tls_record(tmp_path):
+    async with running(tmp_path, 1) as swarm, gateway_to(swarm.addrs[0]) as gateway:
+        await swarm.running[0].configs.create("large", "x", labels={"text": "x" * 4000})
+        async with connect(gateway.addr) as client, trio.open_nursery() as nursery:
+            allowance = gateway.slow_down("out")
+            nursery.start_soon(client.configs.list)
+            for _ in range(35):
+                allowance.release()
+                await trio.sleep(failover.SEARCH_AFTER_S / 20)
+            assert nursery.child_tasks  # it has not been repeated over a direct connection
+            nursery.cancel_scope.cancel()

@@ -60,3 +60,17 @@ def test_the_wait_doubles_while_new_connections_do_not_help():
 
 def test_separate_failures_are_all_repaired_quickly():
     assert waits_of_silences([3] * 5) == [1] * 5
+
+
+@pytest.mark.parametrize(("answered_after", "wait"), [(0.25, 1.0), (0.5, 1.5)])
+def test_a_longer_wait_lasts_only_while_probes_are_answered_late(answered_after, wait):
+    detector = SilenceDetector()
+    for began in 0.0, 1.0:
+        detector.on_sent(began, "request")
+        detector.on_reconnected(time_of(Remedy.RECONNECT, detector, began))
+        detector.on_received()
+    detector.on_sent(20.0, "request")
+    assert detector.poll(time_of(Remedy.PROBE, detector, 20.0) + answered_after) is None
+    detector.on_received()
+    detector.on_sent(40.0, "request")
+    assert time_of(Remedy.RECONNECT, detector, 40.0) == 40.0 + wait

@@ -82,3 +82,24 @@ async def test_the_recipient_of_a_transfer_answers_without_a_probe(monkeypatch):
         await deliver(a, gateway.addr, b, "x" * 50_000)
         await until(lambda: not a.door._by_node["b"].is_watched)
         assert a.broken == []
+
+
+async def test_part_of_a_tls_record_is_a_sign_of_life_for_both_ends_of_a_slow_link():
+    async with peers(Peer("a"), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        await until(lambda: not a.door._by_node["b"].is_watched)
+        gateway.hold(gateway.connections + 1)
+        allowance = gateway.slow_down("in")
+        a.door.send(gateway.addr, note("x" * 50_000), "b")
+        await until(lambda: a.door._by_node["b"].silence.is_suspect)
+        allowance.release()
+        await until(lambda: not a.door._by_node["b"].is_watched)
+
+
+async def test_a_node_that_still_heard_its_peer_learns_that_its_own_messages_were_lost():
+    async with peers(Peer("a"), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        await until(lambda: not a.door._by_node["b"].is_watched)
+        gateway.forget("in")
+        b.say(a, note("the answer to this is lost"))
+        await until(lambda: bool(a.broken))
