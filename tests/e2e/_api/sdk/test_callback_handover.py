@@ -441,6 +441,28 @@ def test_a_loop_that_has_swallowed_its_cancellation_is_cancelled_again_after_one
     in_virtual_time(place, case)
 
 
+@each("nesting", directly, in_task_group)
+def test_a_loop_that_retries_after_every_cancellation_ends_and_may_clean_up(nesting):
+    async def retry(replicas):
+        replicas.history.append("old began")
+        try:
+            for _ in range(5):
+                try:
+                    await forever()
+                except BaseException:
+                    await asyncio.sleep(1)
+            replicas.history.append("gave up")
+        finally:
+            await asyncio.sleep(TTL)
+            replicas.history.append("old ended")
+
+    async def case(replicas):
+        await replicas.hand_over(partial(nesting, partial(retry, replicas)))
+        assert replicas.history == IN_TURN
+
+    in_virtual_time(singleton, case)
+
+
 @each_place
 def test_a_function_whose_task_cannot_be_created_has_failed(place):
     async def case(replicas):

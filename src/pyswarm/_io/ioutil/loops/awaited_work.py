@@ -189,6 +189,8 @@ class Follower:
         self._position: object = None  # where the task is suspended, once the work is cancelled
         self._cancelled_at: object = None  # where the last request arrived
         self._insists = False
+        self._times_ignored = 0
+        self._cancels_handler = False  # whether the next request is followed by another
 
     @property
     def is_orphan(self) -> bool:
@@ -245,7 +247,11 @@ class Follower:
                 return
             self._cancelled_at = self._cancelled_at or before
         self._received = self.task.cancelling()
-        self._cancel_if_ignored()
+        if self._cancels_handler:
+            self._cancels_handler = False
+            self.cancel()
+        else:
+            self._cancel_if_ignored()
 
     def expect_cancellation(self) -> None:
         """Prepare for the cancellation, which the task's parent may be the one to pass on."""
@@ -277,6 +283,9 @@ class Follower:
         # A task that is back at the `await` where it was cancelled has gone on with its loop.
         if self._insists and self._cancelled_at and self._position == self._cancelled_at:
             self._insists = False
+            self._times_ignored += 1
+            # A loop that catches every exception can only be left from an `await` in its handler.
+            self._cancels_handler = self._times_ignored > 1
             self.cancel()
 
     def close(self) -> None:
