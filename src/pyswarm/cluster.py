@@ -635,7 +635,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         of replicas unless they specify one.
         """
         block = sdk.scaling.autoscale(self.services, service, rule, min, max, cooldown, every)
-        return limited_block(self._backend, "Autoscaler", block)
+        return limited_block(self._backend, "Autoscaler", block, ends_with_lease=True)
 
     @checks_keywords
     def lock(
@@ -662,7 +662,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
         failure, error = f"lock {name} was not acquired", pyswarm.Lease._closed_error
-        lock = limited_block(self._backend, "Lease", block, timeout, failure, if_closed=error)
+        lock = limited_block(
+            self._backend, "Lease", block, timeout, failure, if_closed=error, ends_with_lease=True
+        )
         lock._advice = sdk.locks.USAGE
         return lock
 
@@ -695,7 +697,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         work = sdk.singletons.work_of(function, command)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         block = sdk.singletons.singleton(self, name, work, seconds)._taking_part()
-        return limited_block(self._backend, "Singleton", block)
+        return limited_block(self._backend, "Singleton", block, ends_with_lease=True)
 
     @checks_keywords
     def partitions(
@@ -720,7 +722,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         check_function("the function of partitions", function, "partition", "lease")
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         block = pyswarm.Partitions(self, name, count, function, seconds)._taking_part()
-        return limited_block(self._backend, "Partitions", block)
+        return limited_block(self._backend, "Partitions", block, ends_with_lease=True)
 
     def controller(
         self,
@@ -761,7 +763,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
         seconds = sdk.locks.checked_ttl(self, options.lock, ttl)
         block = sdk.controllers.controller(self, options, seconds)
-        return limited_block(self._backend, "Controller", block)
+        return limited_block(self._backend, "Controller", block, ends_with_lease=True)
 
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``

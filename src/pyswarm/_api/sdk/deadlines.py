@@ -96,12 +96,20 @@ def limited_block(
     *,
     if_closed: Callable[[T], SwarmError | None] | None = None,
     has_tasks: bool = True,
+    ends_with_lease: bool = False,
 ) -> Startable[T]:
-    """Return a ``Startable`` in the backend's loop, which starts within :func:`limit_for`."""
+    """Return a ``Startable`` in the backend's loop, which starts within :func:`limit_for`.
+
+    With ``ends_with_lease``, what its ``start()`` begins ends with any lease of the backend. It
+    could no longer write then, and would only keep the next holder from taking its place.
+    """
     failure = failure or f"the {noun} block did not start"
     if (limit := limit_for(backend, failure, timeout)) is not None:
         block = (_start_within if has_tasks else _enter_within)(limit, block)
-    return Startable(noun, block, backend.loop, if_closed=if_closed)
+    startable = Startable(noun, block, backend.loop, if_closed=if_closed)
+    if ends_with_lease:
+        startable._parents = backend.started_blocks
+    return startable
 
 
 @asynccontextmanager

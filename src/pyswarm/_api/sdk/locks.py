@@ -30,7 +30,7 @@ from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import lease_clock, simulated_clock
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.startable import HostedBlock
+from pyswarm._io.ioutil.startable import HostedBlock, StartedBlocks
 from pyswarm._io.ioutil.stop_signal import StopSignal
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
 from pyswarm._io.ioutil.waiter import checked_timeout
@@ -269,6 +269,7 @@ class Lease(ApiObject):
         self._release_error = ""  # the failure that the release reports
         self._block = trio.CancelScope()  # the code that the loss cancels
         self._hosted: HostedBlock[Any] | None = None  # its block, which `start()` sets
+        self._started_blocks = StartedBlocks()
         self._renewing = trio.CancelScope()
         self._call: trio.CancelScope | None = None  # the function of a singleton or a partition
         self._lost = trio.Event()  # set once the loss has been noticed
@@ -340,6 +341,7 @@ class Lease(ApiObject):
         else:
             self._is_released, self._block.deadline = True, inf
             self._renewing.cancel()
+            self._started_blocks.end()
             await release(self, waits_for_retries=True)
 
     @property
@@ -368,6 +370,7 @@ class Lease(ApiObject):
         outer = backend.scope or RequestScope()
         scope = RequestScope((*outer.fences, self._fence), outer.owner if owner is None else owner)
         cluster = self._cluster._view(backend.scoped(scope))
+        cluster._backend.started_blocks = (*backend.started_blocks, self._started_blocks)
         self._fenced_backends.add(cluster._backend)
         return cluster
 
@@ -432,6 +435,7 @@ class Lease(ApiObject):
         self._is_lost = True
         self._ended.set()
         self._block.cancel()
+        self._started_blocks.end(self._lost_error)
         if not self._lost.is_set():
             self._lost.set()
             self._on_loss()
@@ -555,6 +559,7 @@ async def hold_lease(lease: Lease, *, releases_later: bool = False) -> AsyncIter
             lease._renewing.cancel()  # lets that task end while the release is being committed
             is_lost = lease._has_expired()
             lease._ended.set()
+            lease._started_blocks.end(lease._lost_error if is_lost else None)
             if is_lost:
                 # The lock is not released, because a caller in another thread may still be in its
                 # block. The swarm frees the lock when the lease expires there.

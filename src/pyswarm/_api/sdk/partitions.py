@@ -146,6 +146,7 @@ class _Share:
                 await self._lease._lost.wait()
                 for lease in self._leases.values():
                     lease._ended.set()
+                    lease._started_blocks.end(self._lease._lost_error)
 
     async def _follow(self, calls: trio.Nursery) -> None:
         known = None
@@ -236,6 +237,8 @@ class _Share:
         finally:
             lease._ended.set()
             lease._refuse_writes()
+            error = self._lease._lost_error if lease._has_expired() else None
+            lease._started_blocks.end(error)
             del self._leases[partition]
             self._changed.set()
 

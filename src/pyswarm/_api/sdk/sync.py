@@ -206,7 +206,7 @@ class Startable(SyncProxy, Generic[T]):
         """
         started = self.__enter__()
         assert self._hosted is not None
-        self._hosted.exit_with_interpreter()
+        self._hosted.detach()
         if isinstance(self._wrapped, Started):
             self._wrapped._hosted = self._hosted
         return started

@@ -363,7 +363,7 @@ async def transaction(backend: Backend) -> AsyncIterator[ClusterTransaction]:
     finally:
         tx._is_open = False
     changes = [await _with_payload(write) for write in tx._writes]
-    if changes:
+    if changes or tx._is_fenced:  # a former holder learns of its loss even without changes
         await backend.wait_cleaned_up()
         if any(write[:2] == ("remove", "object") for write in changes):
             await register_finalizers(backend)

@@ -58,7 +58,6 @@ ERROR_CHARACTERS_MAX = 1024
 """The maximum length of a singleton's error message in an event."""
 
 TOKEN_FLOOR_FORMAT = 5  # the format that introduced `Swarm.token_floor`
-DEPENDENTS_FORMAT = 8  # the format that introduced `Lock.depends_on`
 
 RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease or an object's ``ttl``. Events and watches do not
@@ -106,7 +105,7 @@ def acquire_lock(
     )
     if request.is_singleton:
         lock = replace(lock, is_singleton=True)
-    if is_for_job and context.scope is not None and tx.format >= DEPENDENTS_FORMAT:
+    if is_for_job and context.scope is not None:
         depends_on = tuple(
             (fence.name, fence.token, WHOLE if fence.partition is None else fence.partition)
             for fence in context.scope.fences

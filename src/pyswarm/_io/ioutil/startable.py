@@ -17,6 +17,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, runtime_checkable
 
@@ -78,6 +79,8 @@ class HostedBlock(Generic[T_co]):
         self.loop: TrioLoop = loop
         self.on_failure: Callable[[], object] | None = None
         """Called in the block's loop if the block fails before it is left."""
+        self.parents: tuple[StartedBlocks, ...] = ()
+        """The groups that the block joins in :meth:`detach`."""
         self._if_closed = if_closed
         self._scope = trio.CancelScope()
         self._entered, self._leaving, self._ended = trio.Event(), trio.Event(), trio.Event()
@@ -142,6 +145,12 @@ class HostedBlock(Generic[T_co]):
             thread.stop()
         return self._outcome(cause)
 
+    def detach(self) -> None:
+        """Let the block run without a body, until it is left, or a parent or the process ends."""
+        self.exit_with_interpreter()
+        for parent in self.parents:
+            self.loop.soon(partial(parent.add, self))
+
     def exit_with_interpreter(self) -> None:
         """Leave the block when the interpreter exits, unless it was left before."""
         atexit.register(self._exit_with_interpreter)
@@ -190,6 +199,14 @@ class HostedBlock(Generic[T_co]):
     def _abort(self) -> None:
         self._scope.cancel()
         self._leaving.set()
+
+    def _end_with_parent(self, error: Callable[[], SwarmError] | None) -> None:
+        if self._leaving.is_set():
+            return
+        if error is not None and self._if_closed is not None:  # a singleton raises nothing
+            self._failure = error()
+        atexit.unregister(self._exit_with_interpreter)
+        self._abort()
 
     async def _enter(self) -> T_co:
         if self._leaving.is_set():  # the caller was interrupted, and its exit has run first
@@ -248,6 +265,8 @@ class HostedBlock(Generic[T_co]):
         self._has_outcome = True
         if self.has_failed and self._values and not self._leaving.is_set() and self.on_failure:
             self.on_failure()
+        for parent in self.parents:
+            parent.discard(self)
         self._entered.set()
         self._ended.set()
         self._stop_thread_if_left()
@@ -255,6 +274,32 @@ class HostedBlock(Generic[T_co]):
     def _stop_thread_if_left(self) -> None:
         if self._thread is not None and self._leaving.is_set():
             self._thread.stop(wait=False)
+
+
+class StartedBlocks:
+    """The blocks that ``start()`` has begun under one lease. Use this in their loop."""
+
+    def __init__(self) -> None:
+        self._blocks: dict[HostedBlock[Any], None] = {}
+        self._has_ended = False
+        self._error: Callable[[], SwarmError] | None = None
+
+    def add(self, block: HostedBlock[Any]) -> None:
+        """Make a block end with this group, or at once if the group has ended."""
+        if self._has_ended:
+            block._end_with_parent(self._error)
+        elif not block._ended.is_set():
+            self._blocks[block] = None
+
+    def discard(self, block: HostedBlock[Any]) -> None:
+        """Forget a block that has ended."""
+        self._blocks.pop(block, None)
+
+    def end(self, error: Callable[[], SwarmError] | None = None) -> None:
+        """Cancel the blocks. Those that can be lost raise ``error()`` when they are closed."""
+        self._has_ended, self._error = True, error
+        for block in self._blocks:
+            block._end_with_parent(error)
 
 
 async def _wait_for_unwinding_blocks(loop: TrioLoop) -> None:
@@ -337,6 +382,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         """
         self._noun = noun
         self._advice = ""  # added to the error for an attribute that this object lacks
+        self._parents: tuple[StartedBlocks, ...] = ()
         self._block = block
         self._loop = loop
         self._own_thread = own_thread
@@ -354,7 +400,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         """
         hosted = self._host(current_loop())
         value = await hosted.aenter()
-        hosted.exit_with_interpreter()
+        hosted.detach()
         if isinstance(value, Started):
             value._hosted = hosted
         return value
@@ -384,6 +430,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         """Return the block, hosted for a caller in the loop ``owner`` (None: blocking code)."""
         self._claim()
         self._hosted = HostedBlock(self._block, self._loop or default, owner, self._if_closed)
+        self._hosted.parents = self._parents
         return self._hosted
 
     def _interrupt(self) -> None:

@@ -169,6 +169,16 @@ def test_closing_the_cluster_removes_the_jobs_of_calls_in_progress(tmp_path, pla
         assert reopened.services.list() == reopened.secrets.list() == []
 
 
+def test_a_call_ends_with_the_lease_that_started_it(cluster) -> None:
+    with ThreadPoolExecutor() as pool:
+        with cluster.lock("outer") as lease:
+            result = pool.submit(lease.cluster.call, "time:sleep", WAIT_S)
+            wait_for_a_task(cluster)
+        assert cluster.services.list() == []
+        with pytest.raises(LeaseLost, match="abandoned, because lock outer"):
+            result.result()
+
+
 def test_closing_a_daemons_client_removes_its_jobs(tmp_path) -> None:
     with blocking.Cluster.open_or_init(tmp_path, shared=True) as cluster:
         url = f"unix://{tmp_path}/control.sock"

@@ -1,6 +1,6 @@
 """How a lease is released without a block, and what ends together with it."""
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import dataclass
 
 import pytest
@@ -75,6 +75,10 @@ async def test_a_function_that_releases_its_lease_ends_before_it_runs_again(part
 
 
 def test_a_write_that_changes_nothing_is_refused_through_an_ended_lease(caller):
+    async def commit_nothing(cluster):
+        async with entered(cluster.transaction()):
+            pass
+
     async def behaviour(cluster):
         async with entered(cluster.lock("primary")) as lease:
             notes, services = lease.cluster.objects(Note), lease.cluster.services
@@ -86,6 +90,7 @@ def test_a_write_that_changes_nothing_is_refused_through_an_ended_lease(caller):
                 lambda: notes.apply("note", Note(), if_version=note.version),
                 lambda: services.apply("web", image="greeter", replicas=0),
                 lambda: web.scale(0),
+                lambda: commit_nothing(lease.cluster),
                 note.update,
                 node.activate,
                 node.promote,
@@ -130,6 +135,66 @@ async def test_a_job_is_stopped_when_the_next_holder_gets_its_lock(ending, error
                 assert await leader.services.list() == []
                 await swarm.advance(0.1)
                 assert stops
+
+
+def test_a_lock_that_was_started_through_a_lease_is_released_with_it(caller):
+    async def behaviour(cluster):
+        async with entered(cluster.lock("outer")) as outer:
+            inner = await done(outer.cluster.with_timeout(60).lock("inner", ttl=600).start())
+        async with entered(cluster.lock("inner", timeout=10)):
+            assert not inner.is_held
+        await done(inner.release())
+
+    caller.run(behaviour)
+
+
+async def idle(*arguments):
+    await trio.sleep_forever()
+
+
+async def start_blocks(cluster):
+    await cluster.singleton("singleton", idle).start()
+    await cluster.partitions("partitions", 1, idle).start()
+    await cluster.controller(Note, idle).start()
+    return await cluster.lock("inner").start()
+
+
+@pytest.mark.parametrize("ending", ["release", "loss", "before"])
+async def test_what_was_started_through_a_lease_ends_with_it(ending):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        with pytest.raises(LeaseLost) if ending == "loss" else nullcontext():
+            async with cluster.lock("outer") as outer:
+                if ending == "before":
+                    await outer.release()
+                    inner = await outer.cluster.lock("inner").start()
+                else:
+                    inner = await start_blocks(outer.cluster)
+                    await (cluster.locks.release("outer") if ending == "loss" else outer.release())
+                with trio.CancelScope(shield=True):
+                    await swarm.advance(4)
+                    remaining = await cluster.locks.list()
+        assert remaining == [] and not inner.is_held
+        with pytest.raises(LeaseLost, match="outer") if ending == "loss" else nullcontext():
+            await inner.release()
+
+
+async def test_a_lock_that_a_partition_has_started_lasts_until_its_function_has_ended():
+    history = []
+
+    async def work(partition, lease):
+        inner = await lease.cluster.lock("inner").start()
+        history.append("began")
+        if len(history) == 1:
+            with trio.CancelScope(shield=True):
+                await lease.release()
+                await trio.sleep(1)
+            history.append(inner.is_held)
+
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        async with swarm.managers[0].partitions("work", 1, work):
+            await swarm.advance(3)
+        assert history == ["began", True, "began"]
 
 
 async def test_views_share_one_lease_for_their_holds_but_keep_their_own_limits():

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from pyswarm._core.node.suspects import Suspects
     from pyswarm._core.store import Store
     from pyswarm._io.dataplane.mesh import Mesh
+    from pyswarm._io.ioutil.startable import StartedBlocks
     from pyswarm._runtime.backup import Image
     from pyswarm._runtime.log_broker import LogSource
     from pyswarm._runtime.secret_drivers import SecretDrivers
@@ -116,6 +117,8 @@ class Backend(Protocol):
     process, which rejoins as a new node if its disk is refused."""
     scope: RequestScope | None = None
     """The fences and the owner that are sent with every request."""
+    started_blocks: tuple[StartedBlocks, ...] = ()
+    """For each of those fences, the blocks that end with its lease."""
     is_limited: bool = False
     """Whether the caller has only the grants of a credential or task."""
     if TYPE_CHECKING:  # a slot gets its default from `__new__`
