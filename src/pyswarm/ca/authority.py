@@ -43,7 +43,12 @@ def initial_state(
 
 
 def current_root(state: RootCAState) -> RootCA:
-    return RootCA.load(state.cert, state.key or None)
+    return _stored_root(state)
+
+
+def _stored_root(stored: RootCAState | RootRotation) -> RootCA:
+    """The key was checked before it was stored, and that is too slow to repeat for each request."""
+    return attrs.evolve(RootCA.load(stored.cert), key_pem=stored.key or None)
 
 
 def signer(state: RootCAState) -> RootCA:
@@ -57,8 +62,7 @@ def running_rotation(state: RootCAState) -> Rotation | None:
     rotation = state.rotation
     if rotation is None:
         return None
-    target = RootCA.load(rotation.cert, rotation.key or None)
-    return Rotation(current_root(state), target, rotation.cross_signed)
+    return Rotation(current_root(state), _stored_root(rotation), rotation.cross_signed)
 
 
 def apply_rotation_request(

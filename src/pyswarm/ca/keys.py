@@ -48,8 +48,9 @@ def dump_key(key: PrivateKey) -> bytes:
     )
 
 
-def load_key(key_pem: bytes) -> PrivateKey:
-    """Parse a PEM key (PKCS#8 or an older form).
+def load_key(key_pem: bytes, *, is_known: bool = False) -> PrivateKey:
+    """Parse a PEM key (PKCS#8 or an older form). ``is_known`` skips the test of an RSA key's
+    factors, for a key that has passed it before.
 
     Raises:
         InvalidCertificate: it is malformed or of an unsupported kind.
@@ -58,16 +59,23 @@ def load_key(key_pem: bytes) -> PrivateKey:
         key = serialization.load_pem_private_key(
             as_bytes("the key", key_pem), None, unsafe_skip_rsa_key_validation=True
         )
-        if isinstance(key, rsa.RSAPrivateKey) and not _is_consistent(key.private_numbers()):
-            raise InvalidCertificate("the private key is damaged: its RSA parameters do not match")
+        if isinstance(key, rsa.RSAPrivateKey):
+            _check_rsa_key(key.private_numbers(), is_known)
     check_public_key(key.public_key())
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
     return key
 
 
+def _check_rsa_key(key: rsa.RSAPrivateNumbers, is_known: bool) -> None:
+    """Check what OpenSSL checks, but with Fermat's primality test. OpenSSL's own test holds the GIL
+    for about 0.3 s with 4096 bits, so even in a thread it would stall a leader."""
+    if not _is_consistent(key):
+        raise InvalidCertificate("the private key is damaged: its RSA parameters do not match")
+    if not is_known and any(pow(3, factor - 1, factor) != 1 for factor in (key.p, key.q)):
+        raise InvalidCertificate("the private key is invalid: one of its RSA factors is not prime")
+
+
 def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
-    """Check an RSA key as OpenSSL does, except for testing that its factors are prime. That test
-    can take longer than an election timeout, and a damaged factor fails these checks too."""
     public = key.public_numbers
     return (
         key.p * key.q == public.n

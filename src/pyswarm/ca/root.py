@@ -362,7 +362,7 @@ class RootCA:
     def _key(self) -> PrivateKey:
         if self.key_pem is None:
             raise FailedPrecondition("the swarm's root key is not available: an external CA has it")
-        return load_key(self.key_pem)
+        return load_key(self.key_pem, is_known=True)
 
     def _signer(self) -> x509.Certificate:
         return load_bundle(self.signing_cert_pem or self.cert_pem)[0]
@@ -414,10 +414,10 @@ class Rotation:
     @property
     def signer(self) -> RootCA:
         """The authority that signs until the rotation ends."""
-        return RootCA.load(
+        return RootCA(
             self.current.cert_pem,
             self.target.key_pem,
-            signing_cert_pem=self.target.signing_cert_pem,
+            signing_cert_pem=self.target.signing_cert_pem or self.target.cert_pem,
             intermediates_pem=self.target.intermediates_pem
             + self.cross_signed_pem
             + self.current.intermediates_pem,

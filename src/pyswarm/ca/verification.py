@@ -56,8 +56,9 @@ _NOT_COPIED = (
     ExtensionOID.POLICY_MAPPINGS,
 )
 
-_OTHER_NAMES = x509.DirectoryName | x509.UniformResourceIdentifier
-"""The kinds of names for which cryptography does not implement name constraints."""
+_OTHER_NAMES = x509.DirectoryName | x509.UniformResourceIdentifier | x509.DNSName
+"""The kinds of names whose constraints cryptography lacks, or applies differently from OpenSSL: it
+refuses DNS names with an underscore, and the common constraint ``.example.com``."""
 
 
 def verify_chain(
@@ -148,7 +149,7 @@ def _check_strength(path: Sequence[x509.Certificate]) -> None:
 
 
 def _check_other_names(path: Sequence[x509.Certificate]) -> None:
-    """Check the name constraints on subjects and URIs."""
+    """Check the name constraints on subjects, DNS names and URIs."""
     below: list[x509.GeneralName] = []
     for depth, certificate in enumerate(path):
         if (limits := extension(certificate, x509.NameConstraints)) is not None:
@@ -169,11 +170,18 @@ def _matches(name: x509.GeneralName, subtrees: Iterable[x509.GeneralName] | None
     bases = [tree.value for tree in subtrees or () if type(tree) is type(name)]
     if isinstance(name, x509.DirectoryName):
         return [_parts(name.value)[: len(base.rdns)] == _parts(base) for base in bases]
+    if isinstance(name, x509.DNSName):
+        return [_is_in_domain(name.value.lower(), base.lower()) for base in bases]
     host = re.split("[:/]", name.value.lower().partition("://")[2])[0]
     return [
         host.endswith(base) if base.startswith(".") else host == base
         for base in map(str.lower, bases)
     ]
+
+
+def _is_in_domain(name: str, domain: str) -> bool:
+    """A domain with a leading dot has only its subdomains, and an empty one has every name."""
+    return not domain or name == domain or name.endswith("." + domain.removeprefix("."))
 
 
 def _parts(name: x509.Name) -> list[str]:
@@ -205,6 +213,7 @@ def _check_constraints(path: Sequence[x509.Certificate]) -> None:
     except VerificationError as error:
         reason = str(error).removeprefix("validation failed: ")
         reason = reason.replace("candidates exhausted: ", "")
+        reason = reason.partition(" (encountered processing")[0]  # the rest names a copy
         raise CertificateRejected(f"the certificate chain is invalid: {reason}") from None
 
 
@@ -221,8 +230,6 @@ def _copied_extensions(
             yield x509.BasicConstraints(value.ca, length), False
         elif isinstance(value, x509.NameConstraints):
             permitted = _subtrees(value.permitted_subtrees)
-            if x509.DNSName("") in permitted:  # it permits every DNS name
-                permitted = [tree for tree in permitted if not isinstance(tree, x509.DNSName)]
             if (excluded := _subtrees(value.excluded_subtrees)) or permitted:
                 yield x509.NameConstraints(permitted or None, excluded or None), False
         elif isinstance(value, x509.SubjectAlternativeName):
@@ -232,10 +239,5 @@ def _copied_extensions(
 
 
 def _subtrees(subtrees: Iterable[x509.GeneralName] | None) -> list[x509.GeneralName]:
-    """Return the constraints that cryptography checks. It refuses the leading dot in
-    ``.example.com``, which is common although RFC 5280 does not allow it."""
-    return [
-        x509.DNSName(tree.value.removeprefix(".")) if isinstance(tree, x509.DNSName) else tree
-        for tree in subtrees or ()
-        if not isinstance(tree, _OTHER_NAMES)
-    ]
+    """Return the constraints that cryptography checks."""
+    return [tree for tree in subtrees or () if not isinstance(tree, _OTHER_NAMES)]

@@ -83,6 +83,11 @@ def test_accept_keeps_only_the_certificates_below_the_root():
     assert NEW.load().accept(as_saved, CSR.decode(), MANAGER, NOW) == leaf + lower.chain
 
 
+def test_accept_ends_although_two_intermediates_sign_each_other():
+    chain = ISSUING.leaf() + (lower := ISSUING.child("lower")).chain + lower.certify(ISSUING).pem
+    assert NEW.load().accept(chain, CSR, MANAGER, NOW) == chain
+
+
 def test_a_root_in_the_answer_does_not_hide_its_cross_signed_copy():
     rotation, answer = OLD.load().rotate(NOW, to=NEW.load()), ISSUING.leaf() + ISSUING.chain
     chain = rotation.signer.accept(answer + NEW.pem, CSR, MANAGER, NOW)
@@ -194,8 +199,10 @@ def test_a_root_for_exactly_a_year_is_accepted():
         (OLD.certify(NEW, x509.SubjectKeyIdentifier(b"another")).pem, "would refuse"),
         (OLD.certify(NEW, x509.BasicConstraints(False, None)).pem, "is not the new root's"),
         (OLD.certify(NEW).pem + LAST.pem, "is not the new root's"),
+        (OLD.child("new").pem, "is not the new root's"),
+        (LAST.certify(NEW).pem, "is not the new root's"),
     ],
-    ids=["expired", "other key identifier", "no CA", "two certificates"],
+    ids=["expired", "other key identifier", "no CA", "two certificates", "other key", "other CA"],
 )
 def test_an_unusable_cross_signed_certificate_is_refused(cross_signed, reason):
     with pytest.raises(InvalidCertificate, match=reason):
@@ -224,6 +231,17 @@ def test_a_switch_is_refused_if_the_old_root_forbids_the_longer_chain():
     switch(shallow, NEW, NEW.leaf())
     with pytest.raises(InvalidCertificate, match="path length"):
         switch(shallow, NEW, ISSUING.leaf() + ISSUING.chain)
+
+
+def test_an_unbridged_switch_is_refused_if_the_new_certificates_are_unusable():
+    with pytest.raises(InvalidCertificate, match="serverAuth"):
+        switch(LAST, NEW, NEW.leaf(purposes(CLIENT)))
+
+
+def test_repeating_a_switch_changes_nothing():
+    wish = {"cert_pem": NEW.pem, "external": True, "now": NOW}
+    state = apply_rotation_request(initial_state(OLD.load()), **wish)
+    assert apply_rotation_request(state, **wish) == state
 
 
 def test_a_switch_is_refused_if_tls_could_not_tell_the_roots_apart():

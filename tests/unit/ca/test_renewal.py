@@ -95,3 +95,28 @@ def test_a_pause_begins_at_once_and_lasts_at_most_an_hour() -> None:
     renewal.failed(0.0, forced=False)
     assert not renewal.is_due(0.0, forced=False)
     assert longest_pause(DAYS_90) == 3600
+
+
+@pytest.mark.parametrize("forced", [False, True])
+def test_nodes_that_fail_together_do_not_retry_together(forced: bool) -> None:
+    renewals = [Renewal(Rng(seed)) for seed in range(20)]
+    for renewal in renewals:
+        renewal.failed(0.0, forced=forced)
+    assert {renewal.is_due(4.0, forced=forced) for renewal in renewals} == {True, False}
+
+
+def test_the_pause_after_a_forced_attempt_is_short() -> None:
+    renewal = after_many_failures(now := 0.9 * DAYS_90)
+    renewal.failed(now, forced=True)
+    assert renewal.is_due(now + 5, forced=False)
+
+
+def test_a_new_certificate_ends_the_pause() -> None:
+    renewal = after_many_failures(now := 0.9 * DAYS_90)
+    renewal.issued(now, now + DAYS_90)
+    assert renewal.is_due(now, forced=True)
+
+
+def test_no_delay_exceeds_an_hour() -> None:
+    rng = Rng(1)
+    assert max(retry_delay(99, rng) for _ in range(5000)) <= 3600

@@ -17,7 +17,7 @@ from pyswarm.ca.keys import dump_key, hash_for, is_signature_of, load_key, sign_
 from pyswarm.ca.request import asks_only_for, csr_for, load_csr
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Rng
-from support.pki import MANAGER, NODE_KEY, NOW, WORKER, name, path_length
+from support.pki import MANAGER, NODE_KEY, NOW, WORKER, Authority, name, path_length, usages
 
 ROOT, KEY = RootCA.create(NOW), dump_key(NODE_KEY)
 CSR = create_csr(KEY)
@@ -88,6 +88,16 @@ def test_a_damaged_rsa_key_is_refused(damaged):
         load_key(first + encodebytes(der) + last)
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_consistent_rsa_key_with_a_composite_factor_is_refused(order):
+    p, q = (2**1279 - 1, (2**521 - 1) * (2**607 - 1))[::order]  # made of Mersenne primes
+    public, d = rsa.RSAPublicNumbers(65537, p * q), pow(65537, -1, (p - 1) * (q - 1))
+    numbers = rsa.RSAPrivateNumbers(p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), public)
+    root = Authority.root().child(key=numbers.private_key(unsafe_skip_rsa_key_validation=True))
+    with pytest.raises(InvalidCertificate, match="not prime"):
+        RootCA.load(root.pem, root.key_pem)
+
+
 @pytest.mark.parametrize("key", [NODE_KEY, RSA_KEY])
 def test_a_signature_covers_its_data(key):
     signature = sign_bytes(dump_key(key), b"data")
@@ -98,3 +108,33 @@ def test_a_signature_covers_its_data(key):
 def test_the_hash_is_as_wide_as_the_curve():
     keys = map(ec.generate_private_key, (ec.SECP256R1(), ec.SECP384R1(), ec.SECP521R1()))
     assert [hash_for(key).digest_size for key in (RSA_KEY, *keys)] == [32, 32, 48, 64]
+
+
+@pytest.mark.parametrize(
+    ("issue", "is_ca", "allowed"),
+    [
+        (lambda: RootCA.create(NOW).cert_pem, True, ["key_cert_sign", "crl_sign"]),
+        (lambda: ROOT.cross_sign(Authority.root().pem), True, ["key_cert_sign", "crl_sign"]),
+        (lambda: ROOT.sign(CSR, WORKER, NOW), False, ["digital_signature", "key_encipherment"]),
+    ],
+    ids=["root", "cross-signed", "node"],
+)
+def test_the_limits_of_a_key_are_its_only_critical_extensions(issue, is_ca, allowed):
+    critical = {entry.value for entry in load_bundle(issue())[0].extensions if entry.critical}
+    assert critical == {x509.BasicConstraints(is_ca, None), usages(*allowed)}
+
+
+def test_a_serial_number_is_never_zero():
+    assert load_bundle(ROOT.sign(CSR, WORKER, NOW, entropy=bytes))[0].serial_number > 0
+
+
+def test_a_certificate_can_span_the_epoch_and_the_last_date():
+    (leaf,) = load_bundle(ROOT.sign(CSR, WORKER, 0, 253_402_300_799))
+    assert (leaf.not_valid_before_utc.year, leaf.not_valid_after_utc.year) == (1969, 9999)
+
+
+def test_a_root_from_the_constructor_signs_with_its_own_certificate():
+    new = Authority.root()
+    plain = RootCA(new.pem, new.key_pem)
+    for signer in (plain, ROOT.rotate(NOW, to=plain).signer):
+        assert new.load().verify(signer.sign(CSR, WORKER, NOW), NOW).identity == WORKER

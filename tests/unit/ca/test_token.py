@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 from pyswarm._base.env import Rng
+from pyswarm._base.ids import base36
 from pyswarm.ca import (
     FingerprintMismatch,
     InvalidJoinToken,
@@ -71,6 +72,7 @@ def test_fips_token_uses_version_2_and_survives_rotation() -> None:
         "",
         "SWMTKN",
         "SWMTKN-1",
+        "SWMTKN-2",
         "SWMTKN-1-bad",
         f"SWMTKN-1-{DIGEST}",
         f"SWMTKN-1-{DIGEST}-{SECRET}-",
@@ -130,3 +132,8 @@ def test_tokens_compare_and_hash_by_value() -> None:
     assert token == JoinToken.parse(str(token))
     assert hash(token) == hash(JoinToken.parse(str(token)))
     assert token != str(token)
+
+
+def test_a_digest_can_be_any_number_of_256_bits() -> None:
+    for digest in (base36(0, 50), base36(2**256 - 1, 50)):
+        assert JoinToken.parse(f"SWMTKN-1-{digest}-{SECRET}").digest == digest

@@ -27,6 +27,7 @@ from pyswarm.ca import CertificateRejected, RootCA, create_csr
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import dump_key
 from pyswarm.ca.request import csr_for
+from pyswarm.ca.verification import _check_strength
 from support.pki import (
     CLIENT,
     DAY,
@@ -150,6 +151,11 @@ def test_rules_for_a_ca_apply_to_intermediates_and_to_roots(reason, extensions, 
     [
         (True, permits(DNSName(".example.com")), DNSName("a.example.com")),
         (False, excludes(DNSName(".example.com")), DNSName("a.example.com")),
+        (False, permits(DNSName(".example.com")), DNSName("example.com")),
+        (True, excludes(DNSName(".example.com")), DNSName("example.com")),
+        (True, permits(DNSName("Example.com")), DNSName("a_b.example.COM")),
+        (False, permits(DNSName("example.com")), DNSName("anexample.com")),
+        (False, excludes(NETWORK), x509.IPAddress(ip_address("10.0.0.1"))),
         (True, permits(DNSName("")), DNSName("node1")),
         (True, permits(DNSName(""), DNSName("other"), NETWORK), DNSName("node1")),
         (False, permits(DNSName(""), NETWORK), x509.IPAddress(ip_address("11.0.0.1"))),
@@ -199,6 +205,9 @@ def test_a_plain_certificate_from_the_openssl_command_needs_a_strong_hash(digest
     assert tls_accepts(leaf, ROOT.pem) == (digest == "sha256")
     with pytest.raises(CertificateRejected) if digest == "sha1" else nullcontext():
         ROOT.load().verify(leaf, time.time())
+    if digest == "sha1":  # the rule must not depend on cryptography's own refusal
+        with pytest.raises(CertificateRejected, match="sha1, which is too weak"):
+            _check_strength(load_bundle(leaf))
 
 
 def test_only_a_ca_can_be_an_issuer():
@@ -207,6 +216,12 @@ def test_only_a_ca_can_be_an_issuer():
         ROOT.child(without=[x509.BasicConstraints]),
     ):
         expect("chain is invalid", issuing.leaf() + issuing.chain)
+
+
+def test_an_error_names_no_certificate_that_the_chain_lacks():
+    issuing = ROOT.child(critical=[UNKNOWN])
+    for chain in (issuing.leaf() + issuing.chain, ROOT.leaf(critical=[UNKNOWN])):
+        assert "depth" not in verdict(chain, ROOT.pem)
 
 
 def test_a_matching_name_does_not_replace_a_signature():
@@ -246,6 +261,18 @@ def test_the_first_current_certificate_of_a_reissued_intermediate_is_used():
     expect("clientAuth", leaf + ROOT.certify(ISSUING, purposes(SERVER), days=5).pem + ISSUING.pem)
 
 
+def test_an_issuer_is_current_at_both_ends_of_its_period():
+    future = ROOT.certify(ISSUING, begin=NOW + 5 * DAY, days=3000).pem
+    chain = ISSUING.leaf() + future + ROOT.certify(ISSUING, begin=NOW, days=1).pem
+    assert ROOT.load().verify(chain, NOW) == ROOT.load().verify(chain, NOW + DAY)
+
+
+def test_a_node_with_the_name_of_its_issuer_is_not_exempt_from_constraints():
+    twin = Authority(load_bundle(ROOT.leaf())[0].subject, new_key())
+    issuing = ROOT.certify(twin, excludes(DNSName("node1")))
+    expect("name constraint", issuing.leaf() + issuing.chain)
+
+
 def test_a_certificate_can_name_its_issuer_by_serial_number():
     serial = load_bundle(ISSUING.pem)[0].serial_number
     leaf = ISSUING.leaf(AuthorityKeyIdentifier(None, [DirectoryName(ROOT.subject)], serial))
@@ -270,6 +297,8 @@ def test_a_chain_can_have_eight_certificates():
     for depth in range(7):
         issuing = issuing.child(f"level {depth}")
     expect("", issuing.leaf() + issuing.chain)
+    signer = RootCA.load(ROOT.pem, intermediates_pem=issuing.chain)
+    assert signer.verify(issuing.leaf() + issuing.chain, NOW).identity == MANAGER
     with pytest.raises(CertificateRejected, match="too long"):
         ROOT.load().verify(issuing.leaf() + issuing.chain + ROOT.pem, NOW)
 
