@@ -65,6 +65,7 @@ from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
 from pyswarm._runtime.ipam_drivers import checked_drivers
 from pyswarm._runtime.location import (
     Location,
+    awaits_certificate,
     check_addresses,
     check_not_moved,
     first_credentials,
@@ -756,7 +757,9 @@ def _with_former_addresses(
     again, and any address that was not given defaults to its value in the node's last run. With
     port 0, a manager that cannot move gets the port that was picked for it before."""
     network = settings.network
-    if isinstance(network, DefaultNetwork) and disk.certificates.load() is not None:
+    if isinstance(network, DefaultNetwork) and (
+        awaits_certificate(disk) or disk.certificates.load()
+    ):
         network = TlsNetwork()
     if not isinstance(network, TlsNetwork):
         return settings

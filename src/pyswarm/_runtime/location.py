@@ -27,11 +27,13 @@ from pyswarm.errors import (
     InvalidArgument,
     ManagerMoved,
     SwarmError,
+    Unavailable,
 )
 from pyswarm.model import Identity, NodeDescription, Swarm
 
 NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory network"
 ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
+UNSIGNED = "unsigned"  # the name of the blob that marks a restored manager without a certificate
 
 
 @attrs.frozen
@@ -59,6 +61,8 @@ class Location:
         """
         if not isinstance(self.network, NodeNetwork):
             return
+        if log is not None and awaits_certificate(disk):
+            await self._sign_restored(disk, record, log)
         credentials, now = disk.certificates.load(), SystemClock().realtime()
         if credentials is None:
             raise FailedPrecondition(NO_CERTIFICATE, hint="join the swarm with a token")
@@ -79,6 +83,17 @@ class Location:
                     hint="nothing was changed; check this host's clock, and that the swarm's "
                     "external CA works and is passed as TlsNetwork(external_ca=…)",
                 ) from None
+
+    async def _sign_restored(self, disk: Disk, record: NodeRecord, log: RecoveredLog) -> None:
+        swarm = (await trio.to_thread.run_sync(expiry.replay_log, log)).swarm
+        try:
+            self.use_credentials(disk, await first_credentials(self, swarm, record.identity))
+        except Unavailable as problem:
+            raise FailedPrecondition(
+                f"the restored manager cannot get a certificate: {problem.message}",
+                hint="start it again with the swarm's external CA, once that works",
+            ) from None
+        disk.save(UNSIGNED, None)
 
     def save_addresses(self, disk: Disk, data_path: str) -> None:
         """Store the node's addresses for :func:`former_addresses`."""
@@ -223,4 +238,18 @@ async def issue_credentials(
     key, csr = joining.new_key_and_csr(identity)
     external = signing_function(external, swarm.spec.ca, None)
     chain = await issue(swarm, csr, identity, now=SystemClock().realtime(), external=external)
-    return Credentials(key, chain, swarm.root_ca.cert)
+    return Credentials(key, chain, *swarm.root_ca.trusted)
+
+
+async def certify_restored(disk: Disk, swarm: Swarm, identity: Identity) -> None:
+    """Store the credentials of a restored manager. If they need an external CA, leave them to its
+    first start, which has the signing function."""
+    if (swarm.root_ca.rotation or swarm.root_ca).key:
+        disk.certificates.put(await issue_credentials(swarm, identity, None))
+    else:
+        disk.save(UNSIGNED, b"1")
+
+
+def awaits_certificate(disk: Disk) -> bool:
+    """Return whether :func:`certify_restored` has left the credentials to this start."""
+    return disk.directory.state.load(UNSIGNED) is not None

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import ssl
 import threading
+import time
 from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
-from pyswarm import Cluster, Grants, TlsNetwork
+from pyswarm import BackupPolicy, Cluster, Grants, TlsNetwork, new_secret, restore
 from pyswarm._api.control.authentication import is_manager_of
 from pyswarm._api.sdk.backends.local import clients, startup
 from pyswarm._core.node.messages import JoinRequest
@@ -18,6 +19,7 @@ from pyswarm.ca import RootCA, create_key
 from pyswarm.errors import (
     DeadlineExceeded,
     ExternalCAFailed,
+    FailedPrecondition,
     InvalidCertificate,
     PermissionDenied,
     Unavailable,
@@ -205,3 +207,45 @@ async def test_a_join_without_a_session_names_the_cause(monkeypatch):
         monkeypatch.setattr(Credentials, "client_context", lambda *_, **__: distrusting)
         with pytest.raises(DeadlineExceeded, match=r"did not become a member.*certificate"):
             await (await joined(manager)).start()
+
+
+async def test_a_node_with_a_slow_clock_joins_through_a_ca_that_does_not_backdate(monkeypatch):
+    dates = {}
+
+    def sign(request):
+        return ISSUING.sign_verbatim(request, **dates)
+
+    async with Cluster.init(root_cert=ROOT.pem, **options(sign)) as manager:
+        dates["begin"] = time.time()
+        monkeypatch.setattr(joining, "wall_time", lambda: time.time() - 600)
+        async with await joined(manager):
+            assert len(await manager.nodes.list()) == 2
+
+
+@pytest.mark.long
+async def test_a_restored_manager_gets_its_certificate_from_the_signing_function(tmp_path):
+    backup, sign = BackupPolicy(tmp_path / "backup", secret=new_secret()), ISSUING.sign_verbatim
+    founding = {"state_dir": tmp_path / "lost", "root_cert": ROOT.pem, "backup": backup}
+    async with Cluster.init(**founding, **options(sign)) as manager:
+        await manager.configs.create("precious", b"1")
+    await trio.to_thread.run_sync(restore, backup, tmp_path / "copy")
+    with pytest.raises(FailedPrecondition, match="has no external CA to sign with"):
+        async with Cluster.open(tmp_path / "copy", executor=executor()):
+            pass
+    network = TlsNetwork(external_ca=sign)
+    async with Cluster.open(tmp_path / "copy", network=network, executor=executor()) as restored:
+        await restored.wait_ready(timeout=WAIT_S)
+        async with await joined(restored):
+            assert await (await restored.configs.get("precious")).data() == b"1"
+
+
+@pytest.mark.long
+async def test_a_backup_from_the_middle_of_an_unbridged_rotation_is_restored(tmp_path):
+    backup = BackupPolicy(tmp_path / "backup", secret=new_secret())
+    founding = {"state_dir": tmp_path / "lost", "root_cert": ISSUING.pem, "backup": backup}
+    async with Cluster.init(**founding, **options(ISSUING.sign_verbatim)) as manager:
+        rotation = await manager.rotate_ca()
+    await trio.to_thread.run_sync(restore, backup, tmp_path / "copy")
+    async with Cluster.open(tmp_path / "copy", executor=executor()) as restored:
+        await restored.wait_ready(timeout=WAIT_S)
+        assert (await restored.ca_rotation()).cert == rotation.cert

@@ -42,6 +42,7 @@ from pyswarm._runtime.tls.endpoint import describe_failure
 from pyswarm._runtime.tls.exchange import Hello, RootRequest, RootResponse
 from pyswarm._runtime.tls.external import wait_until_valid, with_csr
 from pyswarm.ca import FingerprintMismatch, JoinToken, create_csr, create_key
+from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.ca.request import csr_for
 from pyswarm.errors import (
     ClockRefused,
@@ -208,16 +209,21 @@ async def _join_through(
         credentials = Credentials(
             key_pem, response.chain, response.root, response.coming, response.as_of
         )
-        check_issued(credentials, response.node_id, peer.swarm_id)
+        # The node has been added by now. A clock that `check_clock` has accepted must not fail the
+        # join just because the CA does not backdate.
+        check_issued(credentials, response.node_id, peer.swarm_id, early_s=BACKDATE_S)
         if response.swarm_id != peer.swarm_id or credentials.identity.role is not response.role:
             raise Unauthenticated("the certificate is not the one that the manager reported")
         return response, credentials
 
 
-def check_issued(credentials: Credentials, node_id: str, swarm_id: str) -> None:
+def check_issued(
+    credentials: Credentials, node_id: str, swarm_id: str, *, early_s: float = 0.0
+) -> None:
     """Raise ``Unauthenticated`` unless the certificate belongs to that node and matches the key in
-    ``credentials``."""
-    credentials.check(wall_time())
+    ``credentials``. It must be valid now, or become valid within ``early_s`` seconds."""
+    now = wall_time()
+    credentials.check(min(max(now, credentials.certificate.not_before), now + early_s))
     try:
         credentials.client_context()
     except ssl.SSLError:

@@ -32,7 +32,7 @@ from pyswarm._runtime.backup_clone import (
 )
 from pyswarm._runtime.backup_restore import new_reader
 from pyswarm._runtime.expired_root import with_valid_root
-from pyswarm._runtime.location import issue_credentials
+from pyswarm._runtime.location import certify_restored
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.object_store import BackupLocation, as_policy
 from pyswarm._runtime.recovery import resuming
@@ -252,7 +252,7 @@ async def _write_directory(
         disk, _ = open_disk(staged, unlock_key=unlock_key)
         async with aclosing(disk):
             if has_certificate:
-                disk.certificates.put(await issue_credentials(swarm, record.identity, None))
+                await certify_restored(disk, swarm, record.identity)
             await disk.install(record, log)
     return record.identity.node_id
 
