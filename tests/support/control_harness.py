@@ -37,7 +37,7 @@ class ControlHarness:
         self.now = 1000.0
         self.admission = Admission()
         self._rng = Rng("desk")
-        root = RootCAState(worker_token="worker token", manager_token="manager token")
+        root = RootCAState(key=b"key", worker_token="worker token", manager_token="manager token")
         self.put(Swarm(id="swarm", root_ca=root, spec=SwarmSpec(), **swarm))
         tx = self.store.begin(self.store.version + 1, self.now)
         create_predefined(tx, self._context(tx))

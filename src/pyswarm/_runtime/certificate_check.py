@@ -21,6 +21,7 @@ from pyswarm.ca.certificate import find_path, load_bundle, to_datetime, to_secon
 from pyswarm.model import Swarm
 from pyswarm.model.faults import CERTIFICATE, CERTIFICATE_EXPIRING, ROTATION_STUCK
 from pyswarm.model.strings import abridged
+from pyswarm.model.trust import uses_cfssl
 
 DAY_S = 86_400.0
 ROOT_WARNING_S = 90 * DAY_S  # enough to get a new root approved
@@ -151,7 +152,9 @@ class CertificateCheck:
                 self._observe("certificate.problem", level, {"code": code, "reason": message})
 
     def _log_unused_ca(self, swarm: Swarm) -> None:
-        signs_itself = swarm.root_ca.key and swarm.root_ca.rotation is None
+        signs_itself = swarm.root_ca.rotation is None and not uses_cfssl(
+            swarm.root_ca, swarm.spec.ca
+        )
         if swarm.spec.ca.external_cas and signs_itself and not self._has_logged_unused_ca:
             self._has_logged_unused_ca = True
             self._observe("external-ca.unused", "warning", {"reason": UNUSED_CA})

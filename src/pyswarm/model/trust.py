@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.model.specs import CAConfig
 from pyswarm.model.states import Role
-from pyswarm.model.value import numbered, value
+from pyswarm.model.value import numbered, since, value
 
 DEMOTIONS_FORMAT = 6  # the format that introduced ``Swarm.demoted``
+DELEGATION_FORMAT = 8  # the format that introduced ``RootCAState.is_delegated``
 
 
 @value
@@ -62,6 +64,8 @@ class RootCAState:
     issuer_subject: bytes = b""
     issuer_public_key: bytes = b""
     rotation: RootRotation | None = None
+    is_delegated: bool = attrs.field(default=False, metadata=since(DELEGATION_FORMAT))
+    """Whether an external CA has been used under this root, even if the swarm has the key."""
 
     @property
     def tls(self) -> TLSInfo:
@@ -89,6 +93,21 @@ class RootCAState:
         if tls is None or not tls.trust_root:
             return "Unknown"
         return "Ready" if tls == self.tls else "Needs Rotation"
+
+
+def has_external_certificates(root: RootCAState) -> bool:
+    """Return whether an external CA may have issued certificates that ``root`` accepts. The swarm
+    has not chosen their dates."""
+    return root.is_delegated or not (root.key and (root.rotation or root).key)
+
+
+def uses_cfssl(root: RootCAState, ca: CAConfig) -> bool:
+    """Return whether the servers in ``ca`` sign in place of the swarm. Those that releases before
+    1.1 stored beside the key do not."""
+    is_external = (
+        has_external_certificates(root) if root.rotation is None else not root.rotation.key
+    )
+    return bool(ca.external_cas) and is_external
 
 
 @value

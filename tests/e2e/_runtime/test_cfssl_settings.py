@@ -14,9 +14,10 @@ from pyswarm._api.sdk.swarm import replace_settings
 from pyswarm._core.node import settings
 from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm.ca import RootCA
+from pyswarm.ca.authority import apply_rotation_request, initial_state
 from pyswarm.ca.keys import load_key
 from pyswarm.errors import ExternalCAFailed
-from pyswarm.model import CAConfig, ExternalCA, Identity, Role, SwarmSpec
+from pyswarm.model import CAConfig, ExternalCA, Identity, Role, Swarm, SwarmSpec
 from pyswarm.model.requests import UpdateSwarm
 from support import pki
 from support.expiring import DAY_S, with_key
@@ -76,9 +77,27 @@ async def is_asked_for_a_join(cfssl, cluster):
         return any(body["subject"]["CN"] == worker.node_id for body in cfssl.requests)
 
 
+@pytest.mark.parametrize("rotates", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_an_update_keeps_the_key_so_that_leaving_needs_no_server(cfssl, rotates):
+    async with founded(**with_key(ROOT)) as cluster:
+        assert (await change(cluster, cfssl.setting)).root_ca.key == ROOT.key_pem
+        assert await is_asked_for_a_join(cfssl, cluster)
+        cfssl.requests.clear()
+        await (cluster.rotate_ca() if rotates else change(cluster))
+        assert not await is_asked_for_a_join(cfssl, cluster)
+        assert not cfssl.requests
+
+
+async def test_an_update_cannot_take_the_key_from_a_running_rotation(cfssl):
+    root = apply_rotation_request(initial_state(ROOT), force=True, now=time.time())
+    ca = CAConfig(external_cas=(cfssl.setting,))
+    with pytest.raises(FailedPrecondition, match="until the running rotation has ended"):
+        await Signers().apply_servers(ca, root, Swarm("swarm", root_ca=root))
+
+
 async def test_a_server_takes_the_place_of_the_key_until_the_key_returns(cfssl):
     async with founded(**with_key(ROOT)) as cluster:
-        swarm = await change(cluster, cfssl.setting)
+        swarm = await change(cluster, cfssl.setting, signing_ca_cert=ROOT.cert_pem)
         assert not swarm.root_ca.key and swarm.spec.ca.node_cert_expiry == 365 * DAY_S
         assert await is_asked_for_a_join(cfssl, cluster)
         assert {body["profile"] for body in cfssl.requests} == {"node"}
@@ -144,7 +163,8 @@ async def test_a_new_swarm_gets_its_root_from_the_server(cfssl):
 async def test_the_server_cross_signs_the_way_back_and_is_then_forgotten(cfssl):
     async with founded(**with_key(ROOT)) as cluster:
         spare = ExternalCA(f"{cfssl.url}/spare")
-        first, _ = (await change(cluster, cfssl.setting, spare)).spec.ca.external_cas
+        swarm = await change(cluster, cfssl.setting, spare, signing_ca_cert=ROOT.cert_pem)
+        first, _ = swarm.spec.ca.external_cas
         assert (await change(cluster, first)).spec.ca.external_cas == (first,)
         own = RootCA.create(time.time())
         with pytest.raises(InvalidArgument, match="rotate to a generated root first"):

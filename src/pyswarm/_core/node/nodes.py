@@ -9,8 +9,9 @@ membership.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import islice
+from typing import TypeVar
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
@@ -47,10 +48,17 @@ from pyswarm.model.requests import (
     UpdateNode,
 )
 from pyswarm.model.stopping import STOPPED, is_ending_tasks
+from pyswarm.model.trust import Demotion, has_external_certificates
 from pyswarm.scheduler.rebalance import has_local_data
 
 REVOKED_FOR_S = 7 * 24 * 3600.0
 """How long a removed node's certificate stays on the revocation list after it has expired."""
+
+EXTERNAL_ENTRIES_KEPT = 4_096
+"""An external CA may issue certificates for longer than requested, so this many entries of a deny
+list are kept whatever their age. There is a limit because every node receives the lists."""
+
+Denial = TypeVar("Denial", RevokedCertificate, Demotion)
 
 OUTAGE_PERIODS = 6
 """The number of heartbeat periods for which a node keeps its tasks during an outage of its
@@ -164,10 +172,19 @@ def _delete_node(tx: Transaction, node: Node) -> None:
     orphan_tasks(tx, node.id, is_removed=True)
     swarm = tx.swarm
     expiry = max(tx.now + swarm.spec.ca.node_cert_expiry, swarm.certificates_until)
-    kept = tuple(entry for entry in swarm.revoked if entry.expires_at + REVOKED_FOR_S > tx.now)
-    revoked = (*kept, RevokedCertificate(node.id, expiry))
+    revoked = (*still_needed(tx, swarm.revoked), RevokedCertificate(node.id, expiry))
     tx.update(replace(swarm, revoked=revoked), Reason("revoke", (node.id,)))
     tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))
+
+
+def still_needed(tx: Transaction, entries: Sequence[Denial]) -> list[Denial]:
+    """Return the entries of a deny list whose certificates may still be valid."""
+    newest = EXTERNAL_ENTRIES_KEPT if has_external_certificates(tx.swarm.root_ca) else 0
+    return [
+        entry
+        for index, entry in enumerate(entries)
+        if entry.expires_at + REVOKED_FOR_S > tx.now or index >= len(entries) - newest
+    ]
 
 
 def register_node(tx: Transaction, request: RegisterNode, context: Context) -> Node:

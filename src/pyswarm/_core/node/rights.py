@@ -16,12 +16,12 @@ from math import inf
 import attrs
 
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.nodes import REVOKED_FOR_S
+from pyswarm._core.node.nodes import still_needed
 from pyswarm._core.store import Transaction
 from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.model import Demotion, Identity, Node, Role, Swarm, replace
 from pyswarm.model.session import Trust
-from pyswarm.model.trust import DEMOTIONS_FORMAT
+from pyswarm.model.trust import DEMOTIONS_FORMAT, has_external_certificates
 
 DEMOTIONS_MAX = 4_096
 """How many former managers a swarm remembers; the oldest are forgotten first. Each replica that
@@ -79,15 +79,10 @@ def _record_demotion(tx: Transaction, node_id: str) -> None:
     swarm = tx.swarm
     # The swarm backdates its certificates. A date in the middle of that period tolerates clocks
     # that are wrong in either direction. An external CA may not backdate at all.
-    signer = swarm.root_ca.rotation or swarm.root_ca
-    margin = BACKDATE_S / 2 if signer.key and swarm.root_ca.key else 0.0
+    margin = 0.0 if has_external_certificates(swarm.root_ca) else BACKDATE_S / 2
     covers_until = max(float(int(tx.now - margin)), earliest_start(swarm, node_id))
     expires_at = max(tx.now + swarm.spec.ca.node_cert_expiry, swarm.certificates_until)
-    kept = [
-        entry
-        for entry in swarm.demoted
-        if entry.node_id != node_id and entry.expires_at + REVOKED_FOR_S > tx.now
-    ]
+    kept = [entry for entry in still_needed(tx, swarm.demoted) if entry.node_id != node_id]
     demoted = (*kept, Demotion(node_id, covers_until, expires_at))[-DEMOTIONS_MAX:]
     tx.update(replace(swarm, demoted=demoted), Reason("revoke", (node_id,)))
 

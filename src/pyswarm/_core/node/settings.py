@@ -11,6 +11,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import SealingKey, Swarm, replace
 from pyswarm.model.formats import needs_newer_format
 from pyswarm.model.requests import UpdateSwarm
+from pyswarm.model.trust import DELEGATION_FORMAT, has_external_certificates, uses_cfssl
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.secretstore.sealer import KEY_BYTES
 
@@ -35,9 +36,11 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
             hint="cluster.rotate_ca()",
         )
     root = request.root_ca or swarm.root_ca
-    needs_cfssl = request.root_ca and spec.ca.external_cas and not (root.rotation or root).key
-    if needs_cfssl and swarm.format < CFSSL_FORMAT:
+    if request.root_ca and uses_cfssl(root, spec.ca) and swarm.format < CFSSL_FORMAT:
         raise needs_newer_format("signing through CFSSL", swarm.format)
+    takes_over = has_external_certificates(swarm.root_ca) and not has_external_certificates(root)
+    if takes_over and swarm.format >= DELEGATION_FORMAT:  # those certificates remain valid
+        root = replace(root, is_delegated=True)
     if request.rotate_worker_token:
         root = replace(root, worker_token=request.rotate_worker_token)
     if request.rotate_manager_token:

@@ -1,8 +1,9 @@
 """Applies the CFSSL servers that an operator names in ``swarm init``, ``update`` or ``ca``.
 
-A swarm that has its root's key signs with it. It gives up that key when it gets new servers, after
-each has signed a trial certificate. The servers that releases before 1.1 stored without using them
-therefore have no effect, and cannot break an upgraded swarm.
+New servers take over once each has signed a trial certificate. As in Docker, the swarm keeps its
+root's key unless the request also names the root, so that removing the servers undoes an update.
+The servers that releases before 1.1 stored without using them have no effect, and cannot break an
+upgraded swarm.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from pyswarm.ca.certificate import dump_bundle, load_bundle
 from pyswarm.ca.keys import hash_for, load_key
 from pyswarm.ca.root import forbids_intermediates
 from pyswarm.ca.rotation import check_desired_root
-from pyswarm.errors import ExternalCAFailed, InvalidArgument
+from pyswarm.errors import ExternalCAFailed, FailedPrecondition, InvalidArgument
 from pyswarm.model import CAConfig, ExternalCA, RootCAState, Swarm
 
 HOUR_S = 3600.0
@@ -32,7 +33,7 @@ OTHER_ROOT = "to switch to a CA with another root, use `docker swarm ca --rotate
 @attrs.frozen
 class Signers:
     """What a manager can sign with: its signing function, or its credentials for CFSSL. The methods
-    change nothing, and raise ``InvalidArgument`` or ``ExternalCAFailed``."""
+    change nothing, and raise a ``SwarmError`` if they refuse."""
 
     _function: SigningFunction | None = None
     _credentials: Credentials | None = None
@@ -93,7 +94,16 @@ class Signers:
             added = added or matching  # which puts the servers of an earlier release to use
         if added:
             self._check(added)
-            return await self._adopt(ca, added, signer.cert, swarm.id), _without_key(root)
+            if ca.signing_ca_cert:
+                root = _without_key(root)
+            elif root.rotation is not None and root.rotation.key:
+                raise FailedPrecondition(
+                    "an external CA cannot be added until the running rotation has ended",
+                    hint=OTHER_ROOT,
+                )
+            # A leader of 1.0, which could not sign afterwards, does not accept this field.
+            root = attrs.evolve(root, is_delegated=True)
+            return await self._adopt(ca, added, signer.cert, swarm.id), root
         if signer.key and ca.signing_ca_cert:  # the swarm signs by itself from now on
             # The current root's servers stay until the end, so that a rotation can be cancelled.
             kept = () if root.key else ca.external_cas
@@ -134,7 +144,7 @@ class Signers:
                 # This is `swarm update`, and the docker CLI shows no hints.
                 raise ExternalCAFailed(f"{error.message}; {OTHER_ROOT}") from error
             lifetime_s = max(lifetime_s, NodeCertificate.parse(trial).not_after - now)
-        # A removed node is refused only for `node_cert_expiry`, so that must cover the lifetime.
+        # CFSSL cannot be asked for a lifetime, so `node_cert_expiry` has to follow its profile.
         expiry = max(ca.node_cert_expiry, round(lifetime_s / HOUR_S) * HOUR_S)
         if ca.node_cert_expiry not in (expiry, CAConfig().node_cert_expiry):
             raise InvalidArgument(

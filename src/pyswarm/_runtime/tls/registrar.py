@@ -47,6 +47,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import Identity, Swarm, TLSInfo
+from pyswarm.model.trust import uses_cfssl
 
 CONCURRENT_REQUESTS_MAX = 64
 """The limit of concurrent certificate requests. Signing takes about 0.3 ms; waiting for the leader
@@ -219,6 +220,8 @@ class Registrar:
     async def _sign(self, swarm: Swarm, csr: bytes, identity: Identity) -> bytes:
         now, endpoint = self._node.clock.realtime(), self._endpoint
         external = signing_function(endpoint.external_ca, swarm.spec.ca, endpoint.credentials)
+        if uses_cfssl(swarm.root_ca, swarm.spec.ca):  # a key that was kept is only for recovery
+            swarm = attrs.evolve(swarm, root_ca=attrs.evolve(swarm.root_ca, key=b""))
         start = earliest_start(swarm, identity.node_id)
         faults = self._node.plugin_faults
         try:
