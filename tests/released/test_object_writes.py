@@ -1,10 +1,9 @@
-"""Today's writes of objects, with a daemon or a manager of the previous release."""
+"""Today's writes of objects, with a daemon or a manager of the last release without a ttl."""
 
 import pytest
 import trio
 
 import pyswarm
-from released.releases import NEWEST
 from released.stored import options
 from support.held_objects import Member
 from support.mixed_versions import PEER, Lives, Upgrade, program, release as release
@@ -12,7 +11,7 @@ from support.swarms import WAIT_S
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST], indirect=True)
+@pytest.mark.parametrize("release", ["bd098373"], indirect=True)
 async def test_an_older_daemon_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"
@@ -22,7 +21,7 @@ async def test_an_older_daemon_takes_conditional_writes_but_no_ttl(release, tmp_
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST], indirect=True)
+@pytest.mark.parametrize("release", ["bd098373"], indirect=True)
 async def test_an_older_leader_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:
     async with trio.open_nursery() as nursery:
         swarm = Upgrade(tmp_path, release, lives := Lives(nursery))

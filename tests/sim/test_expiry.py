@@ -7,7 +7,6 @@ import pytest
 from pyswarm._core.node.objects import find_object
 from pyswarm._core.sim import Faults, Simulation
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateObject
 
 pytestmark = pytest.mark.long
@@ -44,7 +43,7 @@ def test_a_step_of_the_clock_and_a_new_leader_do_not_change_a_ttl(skew_s: float)
 def test_a_swarm_with_an_older_manager_refuses_a_ttl() -> None:
     simulation = Simulation(1, workers=0, faults=Faults.none())
     world, errors = simulation.world, []
-    world.hosts["node-1"].format = FORMAT - 1
+    world.hosts["node-1"].format = 6  # the last format without a ttl
     assert simulation.form()
     for host in world.hosts["node-2"], world.hosts["node-3"]:
         world.request(host, CreateObject("Key", "a", b"0", ttl=5.0), lambda _, e: errors.append(e))

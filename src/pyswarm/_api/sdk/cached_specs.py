@@ -18,6 +18,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from pyswarm._base.deadlines import Deadlines
@@ -25,6 +26,8 @@ from pyswarm.errors import UndecodableObject
 
 S = TypeVar("S")
 D = TypeVar("D")
+
+CLOCK_JITTER_S = 1.0  # an estimate of cluster time may go back by this much without a correction
 
 
 def _folded(name: str) -> str:
@@ -107,6 +110,9 @@ class Contents(Generic[S]):
         """Returns the form in which names are compared."""
         self._case_sensitive, self._now = case_sensitive, now
         self._deadlines: Deadlines[str] = Deadlines()  # by key
+        # For each object with a deadline, the function that adds it again after it was dropped.
+        self._restorers: dict[str, Callable[[], None]] = {}
+        self._dropped_at = 0.0
         self._specs: dict[str, S] = {}
         self._errors: dict[str, UndecodableObject] = {}
         self._names: dict[str, str] = {}
@@ -147,8 +153,13 @@ class Contents(Generic[S]):
             for key, change in changes.items():
                 if deadline := deadlines.get(key):
                     self._deadlines.set(key, deadline)
+                    copier = {key: copiers[key]} if key in copiers else {}
+                    self._restorers[key] = partial(
+                        self.apply, {key: change}, {}, copier, {key: deadline}
+                    )
                 else:
                     self._deadlines.discard(key)
+                    self._restorers.pop(key, None)
                 old = names.pop(key, None) if change is None else names.get(key)
                 if old is not None:
                     errors.pop(old, None)
@@ -172,12 +183,21 @@ class Contents(Generic[S]):
                     else:
                         specs[name] = self._shared[name] = lower[key] = content
             self.unlocked = self._shared
-            needs_lock = errors or self._mutable or self._deadlines or self._case_sensitive
+            needs_lock = errors or self._mutable or self._restorers or self._case_sensitive
             self.unlocked_lower = None if needs_lock else lower
 
     def _drop_expired(self) -> None:
-        if self._deadlines and (expired := self._deadlines.pop_due(self._now())):
-            self.apply(dict.fromkeys(expired), {}, {}, {})
+        if not self._restorers:
+            return
+        if (now := self._now()) < self._dropped_at - CLOCK_JITTER_S:  # the clock was wrong
+            self._dropped_at = 0.0
+            for restore in [*self._restorers.values()]:
+                restore()
+        for key in self._deadlines.pop_due(now):
+            self._dropped_at, self._snapshot = now, None
+            name = self._names.pop(key)
+            for entries in self._specs, self._errors, self._mutable:
+                entries.pop(name, None)
 
     def find(self, name: object) -> S | None:
         """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""

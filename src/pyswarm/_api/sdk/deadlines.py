@@ -79,7 +79,9 @@ async def run_limited(
         except SwarmError as error:
             if is_write and limit.has_expired:
                 message, details = f"{error}, so its outcome is unknown", {"outcome": "unknown"}
-                raise type(error)(message, hint=MAY_BE_APPLIED, details=details) from None
+                unknown = type(error)(message, hint=MAY_BE_APPLIED, details=details)
+                limit.add_progress(unknown)
+                raise unknown from None
             if is_write and isinstance(error, DeadlineExceeded):
                 with_unknown_outcome(error)
             raise

@@ -7,13 +7,12 @@ process, because a step that a server repeated after a lost connection would sel
 from __future__ import annotations
 
 import attrs
-import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.object_requests import ObjectRequests, register_finalizers
-from pyswarm._io.ioutil.time_limit import time_left
-from pyswarm.errors import DeadlineExceeded, NotFound, OutOfSequence, SwarmError, Unavailable, shown
+from pyswarm._io.ioutil.time_limit import report_progress
+from pyswarm.errors import NotFound, OutOfSequence, SwarmError, Unavailable, shown
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.strings import quantity
 
@@ -25,6 +24,7 @@ async def remove_selected(backend: Backend, kind: str, where: ObjectFilter) -> i
     requests, removed = ObjectRequests(backend), 0
     after: str | None = None
     limit = REMOVALS_PER_STEP
+    report_progress(lambda error: _add_progress(error, removed, after))
     try:
         await register_finalizers(backend)
         while True:
@@ -48,13 +48,6 @@ async def remove_selected(backend: Backend, kind: str, where: ObjectFilter) -> i
     except SwarmError as error:
         _add_progress(error, removed, after)
         raise
-    except trio.Cancelled:
-        if time_left() or after is None:
-            raise
-        # The error of the call's time limit would not show the progress.
-        late = DeadlineExceeded("Objects.remove_all() did not finish in time", hint="call it again")
-        _add_progress(late, removed, after)
-        raise late from None
 
 
 def _add_progress(error: SwarmError, removed: int, after: str | None) -> None:

@@ -27,6 +27,8 @@ class TimeLimit:
         self._seconds = seconds
         self._timeout_error = timeout_error
         self._grace = grace
+        self.add_progress: Callable[[SwarmError], None] = lambda error: None
+        """Adds to an error how far the block has come; see :func:`report_progress`."""
 
     def __enter__(self) -> Self:
         self._scope = trio.CancelScope(deadline=trio.current_time() + self._seconds).__enter__()
@@ -56,6 +58,12 @@ class TimeLimit:
     def has_expired(self) -> bool:
         """Whether the block has ended because its time was over."""
         return self._scope.cancelled_caught
+
+
+def report_progress(add_progress: Callable[[SwarmError], None]) -> None:
+    """Let a write of several steps say how far it has come, should the current call time out."""
+    if (limit := _innermost.get()) is not None:
+        limit.add_progress = add_progress
 
 
 def time_left() -> float:

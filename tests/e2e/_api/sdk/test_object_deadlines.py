@@ -87,6 +87,16 @@ async def test_a_deadline_needs_no_quorum_and_outlasts_a_restart():
         assert left.expires_at == began + 60
 
 
+async def test_a_cache_recovers_from_a_clock_that_was_ahead(monkeypatch):
+    async with one_node() as (_, cluster, members):
+        await members.create("a", Member(), expires_at=cluster.now() + 60)
+        async with members.cache() as cache:
+            with monkeypatch.context() as patch:
+                patch.setattr(cache._contents, "_now", lambda: cluster.now() + 3600)
+                assert not cache
+            assert cache.get("A") == Member() and cache.status("a") == {}
+
+
 async def test_an_expired_object_is_hidden_while_its_finalizer_runs():
     may_finish, finalized = trio.Event(), []
 

@@ -75,9 +75,14 @@ async def test_a_full_swarm_is_emptied_through_finalizers():
     async def finalize(member, cluster):
         await may_finish.wait()
         await cluster.configs.create(member.name, b"x" * 5000)
+        await cluster.run(["bye"], image="farewell")
 
-    async with small_swarm() as (swarm, cluster):
-        await (members := cluster.objects(Member)).create("m", Member())
+    async def farewell(task):
+        pass
+
+    async with one_node(images={"farewell": farewell}) as (swarm, cluster, members):
+        await cluster.update(state_quota="1MiB")
+        await members.create("m", Member())
         await fill(cluster)
         async with cluster.controller(Member, reconcile, finalize=finalize):
             await swarm.advance(1)

@@ -221,7 +221,7 @@ def test_only_a_majority_of_the_voters_moves_the_time(aheads, step) -> None:
 def test_every_stored_time_moves_with_a_step_of_the_clock() -> None:
     """A new field for a cluster time must be named so that ``clock_steps`` finds it."""
     other_floats = {"ttl", "scheduled_until", "certificates_until"}
-    other_floats |= {"clock_steps", "clock_rewound", "token_floor"}
+    other_floats |= {"clock_steps", "clock_rewound", "token_floor", "deadline", "edit_stamp"}
     classes, missed = list(KINDS.values()), []
     for cls in classes:
         hints = typing.get_type_hints(cls)
