@@ -7,7 +7,7 @@ compares the two. Garbage collection is off.
   page. The manager runs in the same process. Each figure is the best of five, which leaves out the
   building of an index.
 - Commits: one manager runs in virtual time. One of the waiters of a lock renews its place, or an
-  object is updated while caches of another kind are open.
+  object is updated while caches of other prefixes are open.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from pyswarm.testing import LocalSwarm
 FACTOR = 10
 BATCH = 1000  # objects in one transaction
 COMMITS = 100
+WRITES = 2500  # enough to include the periodic reports of idle watches
 RENEWAL_S = 0.125  # a quarter of the ttl
 
 
@@ -122,10 +123,10 @@ async def unrelated_write(caches: int) -> dict[str, float]:
     async with LocalSwarm(1, 0, virtual_time=True) as swarm, AsyncExitStack() as stack:
         cluster = await swarm.leader()
         counter = await cluster.objects(Counter).create("visits", Counter(0))
-        for _ in range(caches):
-            await stack.enter_async_context(cluster.objects(Tenant).cache())
-        took = [await cpu_time(counter.update, Counter(n + 1)) for n in range(COMMITS)]
-    return {"a write": sum(took) / COMMITS}
+        for number in range(caches):
+            await stack.enter_async_context(cluster.objects(Counter).cache(prefix=f"{number}/"))
+        took = [await cpu_time(counter.update, Counter(n + 1)) for n in range(WRITES)]
+    return {"a write": sum(took) / WRITES}
 
 
 def measure(objects: int = 2000, waiters: int = 100, caches: int = 20) -> Iterator[Row]:

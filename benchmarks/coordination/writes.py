@@ -6,6 +6,7 @@ mutual TLS for peers and clients, unless ``--plain-etcd`` is given.
 
 - ``write``: ``ObjectHandle.update`` with 256 bytes, beside a put. Each call in flight has its own
   object or key.
+- ``apply``: the same with ``Objects.apply``. In ``contended``, 16 callers apply one name.
 - ``read``: a linearizable ``Objects.get``, beside a get.
 - ``lock``: acquire and release a lock that nobody else wants.
 
@@ -42,14 +43,17 @@ from pyswarm import Cluster
 from pyswarm._runtime.tls import TlsEndpoint
 from pyswarm.raft.leadership import tick_leader
 
-INFLIGHT = 64
+INFLIGHT, CONTENDERS = 64, 16
 WORKLOADS = {
     "write": ("write", 1),
     "lock": ("lock", 1),
     "read": ("read", 1),
     "writes": ("write", INFLIGHT),
+    "apply": ("apply call", 1),
+    "contended": ("contended apply call", CONTENDERS),
 }
-SAMPLES = {1: 15, INFLIGHT: 3}
+APPLIES = WORKLOADS["apply"][0], WORKLOADS["contended"][0]
+SAMPLES = {1: 15, CONTENDERS: 3, INFLIGHT: 3}
 """How often the calls are counted, by the number of operations in flight."""
 SETTLE_S = 0.005  # an operation has ended on all replicas after this long without a call
 
@@ -76,12 +80,16 @@ async def operations_of(cluster: Cluster) -> Operations:
     def write(handle: Any) -> Awaitable[None]:
         return handle.update(Setting(f"{next(numbers):0{len(PAYLOAD)}}"))
 
+    def apply() -> Awaitable[object]:
+        return settings.apply(cluster.node_id, Setting(f"{next(numbers):0{len(PAYLOAD)}}"))
+
     async def lock() -> None:
         async with cluster.lock("lock"):
             pass
 
     reads = taking_turns(names, settings.get)
-    return {"write": taking_turns(handles, write), "read": reads, "lock": lock}
+    applies = dict.fromkeys(APPLIES, apply)
+    return {"write": taking_turns(handles, write), "read": reads, "lock": lock, **applies}
 
 
 def replica(state_dir: str, *join: str) -> None:
@@ -115,7 +123,9 @@ def etcd_client(port: int, certificates: str = "") -> None:
                     pass
 
             writes = taking_turns(keys, lambda key: client.put(key, PAYLOAD))
-            await serve({"write": writes, "read": taking_turns(keys, client.get), "lock": lock})
+            reads = taking_turns(keys, client.get)
+            applies = dict.fromkeys(APPLIES, lambda: client.put(keys[0], PAYLOAD))
+            await serve({"write": writes, "read": reads, "lock": lock, **applies})
 
     asyncio.run(run())
 

@@ -54,6 +54,7 @@ async def exercise(cluster: Cluster) -> None:
     for spec in SPECS:
         objects = cluster.objects(type(spec))
         await objects.create("used", spec)
+        await objects.apply("used", spec, labels={"applied": "yes"})
         async with cluster.controller(type(spec), reconcile), objects.cache():
             while not (await objects.get("used")).status:
                 await trio.sleep(0.05)

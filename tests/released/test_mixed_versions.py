@@ -27,6 +27,7 @@ from support.mixed_versions import (
     program,
     release as release,
 )
+from support.object_caches import Flag
 from support.swarms import free_ports, until
 
 pytestmark = pytest.mark.long
@@ -52,6 +53,16 @@ async def use_features_of_format_2(manager: NewManager, *, is_known: bool) -> No
         await manager.constrain("early")  # the old one would ignore it
 
 
+async def apply_objects(manager: NewManager, name: str) -> None:
+    """Check that ``apply`` works without a newer format."""
+    if (format := await manager.format()) >= 3:
+        for value in 1, 2, 2:
+            assert (
+                await manager.cluster.objects(Flag).apply(name, Flag(value))
+            ).generation == value
+        assert await manager.format() == format
+
+
 async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: Path) -> None:
     """Each version leads the other and forwards requests to it, and no write is lost."""
     async with trio.open_nursery() as nursery:
@@ -72,6 +83,7 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
         await swarm.stop(second)
         await swarm.start(second, is_new=True)
         assert await swarm.leader() == first  # a new one follows an old one
+        await apply_objects(swarm.managers[second], "under an old leader")
         await swarm.all_work()
 
         await swarm.stop(first)
@@ -94,6 +106,7 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
             return [await one.format() for one in swarm.managers.values()] == [FORMAT - 1] * 3
 
         await until(is_upgraded)
+        await apply_objects(swarm.managers[third], "before the move")
         await swarm.managers[third].constrain("picky")
         program_of_old = (RELEASED / "member.py", tmp_path / "old-worker", "127.0.0.1:0")
         joins_old = program(release, *program_of_old, swarm.managers[first].cluster.addr, worker)

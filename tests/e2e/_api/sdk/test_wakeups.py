@@ -5,7 +5,8 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from pyswarm import Grants
+from pyswarm import Cluster, Grants, new_secret
+from pyswarm._api.control import server
 from pyswarm._api.sdk import locks
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._core.node.listeners import BOOKMARK_EVERY
@@ -15,7 +16,7 @@ from pyswarm.model.object_filter import ObjectFilter
 from support.credentials import Report, limited_to, manager
 from support.locks import queued
 from support.object_caches import Flag, virtual
-from support.swarms import until
+from support.swarms import free_ports, until
 
 
 @pytest.fixture
@@ -115,6 +116,21 @@ async def test_a_write_wakes_the_watches_of_all_its_prefixes_in_any_case():
         await flags.create("Straße/ΛΣΔ", Flag())
         await swarm.advance("10ms")
         assert [len(cache) for cache in caches] == [1, 1, 1, 1]
+
+
+async def test_a_remote_watch_gets_every_change_and_rarely_wakes_its_task(waits, monkeypatch):
+    monkeypatch.setattr(server, "AHEAD_FRAMES", 8)
+    addr, secret = f"127.0.0.1:{free_ports(1)[0]}", new_secret()
+    async with (
+        Cluster.form(None, listen_addr=addr, peers=[addr], secret=secret) as cluster,
+        Cluster.connect(f"pyswarm://{addr}", secret=secret) as client,
+    ):
+        flag = await cluster.objects(Flag).create("flag", Flag())
+        async with client.objects(Flag).watch() as changes:
+            for number in range(30):
+                assert (await anext(changes)).spec == Flag(number)
+                await flag.update(Flag(number + 1))
+        assert len([one for one in waits if one is not None]) < 15
 
 
 async def test_an_idle_watch_has_no_gap_when_other_changes_leave_the_history(monkeypatch):

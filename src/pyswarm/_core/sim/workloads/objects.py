@@ -24,6 +24,7 @@ from pyswarm.model.requests import CreateObject, RemoveObject, Together, UpdateO
 
 KIND = "Account"
 NAMES = ("a", "b", "c", "d", "e")
+CONTENDED = "contended"  # an empty account whose labels several callers replace at once
 WATCH_EVERY_S = 0.7
 
 
@@ -63,17 +64,27 @@ class ObjectWorkload(Workload):
             self._close,
             self._transfer,
             self._empty_account,
+            self._contend,
         )
 
     def _open(self, store: Store) -> Any:
         return CreateObject(KIND, self._rng.choice(NAMES), b"0")
+
+    def _contend(self, store: Store) -> Any:
+        last, *others = [
+            CreateObject(KIND, CONTENDED, b"0", {"writer": str(writer)}, known_fields="null")
+            for writer in range(5)
+        ]
+        for body in others:
+            self._world.request(self._choose(self._world.managers()), body, self._on_answer)
+        return last
 
     def _close(self, store: Store) -> Any:
         account = self._choose(one for one in objects_of(store, KIND) if not _balance(one))
         return RemoveObject(account.id, account.generation)
 
     def _transfer(self, store: Store, *, everything: bool = False) -> Any:
-        accounts = objects_of(store, KIND)
+        accounts = [one for one in objects_of(store, KIND) if not one.spec.labels]
         source = self._choose(accounts)
         target = self._choose(account for account in accounts if account is not source)
         amount = _balance(source) if everything else 1 + self._rng.below(9)
