@@ -150,6 +150,11 @@ class _Outcome:
     error: str = ""
     again_at: float | None = None
 
+    def is_stored_in(self, resource: Resource) -> bool:
+        stored = resource.observed_generation, resource.status, resource.error
+        is_equal = stored == (self.observed_generation, self.status, self.error)
+        return is_equal and not resource.running_since
+
     def applied_to(self, resource: Resource) -> Resource:
         return replace(
             resource,
@@ -349,7 +354,7 @@ class _ActiveController(Generic[S]):
     ) -> None:
         id, name = resource.id, _name_of(resource)
         recorded, call = self._recorded.get(id), self.calls.get(id)
-        if recorded and (action == "remove" or recorded.applied_to(resource) == resource):
+        if recorded and (action == "remove" or recorded.is_stored_in(resource)):
             del self._recorded[id]
         if action == "remove":
             self.queue.forget(id)
@@ -423,7 +428,7 @@ class _ActiveController(Generic[S]):
             self._owner._note_call_failure(resource, exception, is_repeat=is_repeat)
         self._finish_call(call, outcome)
         if outcome is not None:  # a removed object stays busy until the watch shows its removal
-            if call.is_slow or outcome.applied_to(resource) != resource:
+            if call.is_slow or not outcome.is_stored_in(resource):
                 await self._store(outcome)
             await call.callback.wait_ended()  # two calls for one name must never overlap
             self._release(outcome)
@@ -476,7 +481,7 @@ class _ActiveController(Generic[S]):
         await self._recorder.store(outcome)
         current = self._mirror.objects.get(outcome.seen.id)
         if current is not None and (
-            outcome.applied_to(current) != current or current.id in self._recorded
+            not outcome.is_stored_in(current) or current.id in self._recorded
         ):
             self._recorded[current.id] = outcome
 
