@@ -508,7 +508,15 @@ class Objects(ApiObject, Generic[S]):
         core.locks.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
         failure, error = f"{self.kind} {name} could not be held", HeldObject._lost_error
-        return limited_block(self._backend, "HeldObject", block, timeout, failure, if_closed=error)
+        return limited_block(
+            self._backend,
+            "HeldObject",
+            block,
+            timeout,
+            failure,
+            if_closed=error,
+            ends_with_lease=True,
+        )
 
     @asynccontextmanager
     async def _hold(
@@ -548,7 +556,8 @@ class Objects(ApiObject, Generic[S]):
             change = handle._change(spec, labels, expiry, if_version or 0)
             is_equal = change == handle._change(None, None, expiry, if_version or 0)
             is_needed = not is_equal or affects_expiry(expiry, resource)
-            if is_needed or resource.pending_delete or self._is_fenced:
+            may_be_refused = self._is_fenced or not self._backend.may_write
+            if is_needed or resource.pending_delete or may_be_refused:
                 handle = self._wrap(await self._requests._update(*change))
             warn_about_spelling(self._backend, self.kind, handle.name, name)
             return handle

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from pyswarm import DeadlineExceeded, LeaseLost, Unavailable
+from pyswarm import Cluster, DeadlineExceeded, LeaseLost, PermissionDenied, Unavailable
 from pyswarm.errors import NotStarted
 from pyswarm.testing import LocalSwarm
-from support.calling_styles import caller as caller, done, entered
+from support.calling_styles import caller as caller, daemon, done, entered
 
 
 @dataclass(frozen=True)
@@ -105,6 +105,16 @@ def test_a_write_that_changes_nothing_is_refused_through_an_ended_lease(caller):
     caller.run(behaviour)
 
 
+async def test_a_write_that_changes_nothing_is_refused_on_a_read_only_connection(tmp_path):
+    url = tmp_path / "control.sock"
+    async with daemon(tmp_path), Cluster.connect(url) as writer:
+        note = await writer.objects(Note).apply("note", Note())
+        async with Cluster.connect(url, write=False) as reader:
+            for version in None, note.version:
+                with pytest.raises(PermissionDenied, match="read-only"):
+                    await reader.objects(Note).apply("note", Note(), if_version=version)
+
+
 @pytest.mark.parametrize(
     ("ending", "error", "message"),
     [("crash", Unavailable, "crashed"), ("release", LeaseLost, "abandoned, because lock migrate")],
@@ -156,6 +166,7 @@ async def start_blocks(cluster):
     await cluster.singleton("singleton", idle).start()
     await cluster.partitions("partitions", 1, idle).start()
     await cluster.controller(Note, idle).start()
+    await cluster.objects(Note).hold("held", Note()).start()
     return await cluster.lock("inner").start()
 
 

@@ -119,6 +119,8 @@ class Backend(Protocol):
     """The fences and the owner that are sent with every request."""
     started_blocks: tuple[StartedBlocks, ...] = ()
     """For each of those fences, the blocks that end with its lease."""
+    may_write: bool = True
+    """False for a connection with ``write=False``."""
     is_limited: bool = False
     """Whether the caller has only the grants of a credential or task."""
     if TYPE_CHECKING:  # a slot gets its default from `__new__`
