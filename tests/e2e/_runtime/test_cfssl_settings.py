@@ -11,13 +11,13 @@ from cryptography import x509
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, TlsNetwork
 from pyswarm._api.sdk.swarm import replace_settings
-from pyswarm._core.node import settings
 from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm.ca import RootCA
 from pyswarm.ca.authority import apply_rotation_request, initial_state
 from pyswarm.ca.keys import load_key
 from pyswarm.errors import ExternalCAFailed
 from pyswarm.model import CAConfig, ExternalCA, Identity, Role, Swarm, SwarmSpec
+from pyswarm.model.formats import check_within
 from pyswarm.model.requests import UpdateSwarm
 from support import pki
 from support.expiring import DAY_S, with_key
@@ -127,14 +127,17 @@ async def test_an_unusable_server_changes_nothing(cfssl):
         assert await cluster.swarm() == before
 
 
-async def test_a_server_is_refused_if_a_manager_would_ignore_it(cfssl, monkeypatch):
+async def test_a_server_is_refused_if_a_manager_would_ignore_it(cfssl):
     async with founded(network=TlsNetwork(external_ca=repr), **with_key(ROOT)) as cluster:
         with pytest.raises(InvalidArgument, match="has a signing function"):
             await change(cluster, cfssl.setting)
-    monkeypatch.setattr(settings, "CFSSL_FORMAT", 1000)
-    async with founded(**with_key(ROOT)) as cluster:
+    root = initial_state(ROOT)
+    swarm, wanted = Swarm("swarm", root_ca=root), CAConfig(external_cas=(cfssl.setting,))
+    for cert in (b"", ROOT.cert_pem):
+        ca = attrs.evolve(wanted, signing_ca_cert=cert)
+        _, changed = await Signers().apply_servers(ca, root, swarm)
         with pytest.raises(FailedPrecondition, match="not known to all managers"):
-            await change(cluster, cfssl.setting)
+            check_within(UpdateSwarm(0, swarm.spec, root_ca=changed), 7)
 
 
 @pytest.mark.long

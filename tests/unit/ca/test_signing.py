@@ -138,3 +138,13 @@ def test_a_root_from_the_constructor_signs_with_its_own_certificate():
     plain = RootCA(new.pem, new.key_pem)
     for signer in (plain, ROOT.rotate(NOW, to=plain).signer):
         assert new.load().verify(signer.sign(CSR, WORKER, NOW), NOW).identity == WORKER
+
+
+def test_a_certificate_without_a_swarm_has_no_empty_organization():
+    (leaf,) = load_bundle(ROOT.sign(CSR, attrs.evolve(WORKER, swarm_id=""), NOW))
+    assert leaf.subject == name("CN=node1,OU=swarm-worker")
+
+
+def test_a_loaded_root_keeps_its_certificates_byte_for_byte():
+    pem = ROOT.cert_pem.replace(b"\n", b"\r\n")
+    assert RootCA.load(pem, signing_cert_pem=pem) == RootCA(pem, None, pem)

@@ -9,13 +9,10 @@ from pyswarm._core.node.plugins import without_plugin
 from pyswarm._core.store import Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import SealingKey, Swarm, replace
-from pyswarm.model.formats import needs_newer_format
 from pyswarm.model.requests import UpdateSwarm
-from pyswarm.model.trust import DELEGATION_FORMAT, has_external_certificates, uses_cfssl
+from pyswarm.model.trust import DELEGATION_FORMAT, has_external_certificates
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.secretstore.sealer import KEY_BYTES
-
-CFSSL_FORMAT = 8  # earlier managers ignore ``external_cas``, so they could not sign
 
 
 def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swarm:
@@ -36,8 +33,6 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
             hint="cluster.rotate_ca()",
         )
     root = request.root_ca or swarm.root_ca
-    if request.root_ca and uses_cfssl(root, spec.ca) and swarm.format < CFSSL_FORMAT:
-        raise needs_newer_format("signing through CFSSL", swarm.format)
     takes_over = has_external_certificates(swarm.root_ca) and not has_external_certificates(root)
     if takes_over and swarm.format >= DELEGATION_FORMAT:  # those certificates remain valid
         root = replace(root, is_delegated=True)
