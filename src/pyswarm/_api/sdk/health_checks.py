@@ -39,6 +39,12 @@ from pyswarm.model.work import WORK_FORMAT
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
+SILENCE_ADVICE = (
+    "if it still runs, look for a hanging disk, or for a failing transport in its log and its own "
+    "health"
+)
+"""A node that is frozen or cut off cannot tell the others why."""
+
 ADVICE: Mapping[str, str] = {
     "no-leader": "an election is in progress; if it lasts, check the links between the managers",
     "quorum-lost": (
@@ -48,8 +54,10 @@ ADVICE: Mapping[str, str] = {
     ),
     "no-session": "check that the managers run, and that this node can reach them",
     "stopped": "fix the cause, and start the node again",
-    "manager-unreachable": "start it again, see its log if that fails, or remove it if it is lost",
-    "node-down": "start it again, or remove it if it is lost",
+    "manager-unreachable": (
+        f"start it again, see its log if that fails, or remove it if it is lost; {SILENCE_ADVICE}"
+    ),
+    "node-down": f"start it again, or remove it if it is lost; {SILENCE_ADVICE}",
     "node": "see that node's log",
     "executor": "repair or restart the engine that runs its tasks",
     "network": "check that host's ports and firewall",
@@ -67,7 +75,9 @@ ADVICE: Mapping[str, str] = {
 """What to do about each kind of problem. A fault that is not listed here has its advice in its own
 message."""
 
-REPLACEMENT_ADVICE = "check that the platform starts another replica, which then takes its vote"
+REPLACEMENT_ADVICE = (
+    f"check that the platform starts another replica, which then takes its vote; {SILENCE_ADVICE}"
+)
 
 QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
 """The shares of the state's quota from which it is a problem. Callers are refused before the last

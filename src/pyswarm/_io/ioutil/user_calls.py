@@ -380,7 +380,9 @@ _hung_calls = trio.lowlevel.RunVar[defaultdict[tuple[str, str], _HungCalls]]("hu
 
 def _admit_call(node: str, name: str) -> _HungCalls:
     """Raise ``Unavailable`` if another call of this driver would only pile up threads."""
-    if (drivers := _hung_calls.get(None)) is None:
+    try:
+        drivers = _hung_calls.get()
+    except LookupError:
         _hung_calls.set(drivers := defaultdict(_HungCalls))
     hung, now = drivers[node, name], trio.current_time()
     if len(hung.calls) >= HUNG_CALLS_MAX and now - hung.tried_at < HUNG_PROBE_S:
