@@ -346,3 +346,19 @@ def test_a_renamed_node_is_found_only_by_its_new_name(rule, expected):
     scheduler.remove_node("unknown")
     scheduler.upsert_task(pending_task(service("web", constraints=[rule])))
     assert (scheduler.schedule(0)[0].new.node_id or "-") == expected
+
+
+def test_binpack_passes_a_node_at_its_limit_for_an_equally_loaded_one():
+    swarm = SchedulerHarness("binpack", a=1, b=1)
+    swarm.add("other", on="b")
+    swarm.add("web", on="a", max_replicas_per_node=1)
+    swarm.task("web")
+    assert swarm.where("web") == "ab"
+
+
+def test_the_reservations_of_other_services_do_not_count_against_a_limit_per_label():
+    swarm = SchedulerHarness(a=2)
+    swarm.job("batch", 2)
+    swarm.add("waiting", 1, 2)
+    swarm.add("db", max_replicas_per={"zone": 1})
+    assert swarm.where("db") == "a"

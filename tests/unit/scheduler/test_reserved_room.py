@@ -133,6 +133,14 @@ def test_no_call_makes_more_decisions_than_its_limit_and_none_is_lost(situation)
     assert len(decided) == 3 and all(swarm.tasks[id] == task for id, task in decided.items())
 
 
+def test_a_waiting_task_is_tried_again_when_it_may_take_its_predecessors_room():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1)
+    swarm.succeed("web.1")
+    swarm.write("web.1+", replaces="web.1")
+    assert swarm.where("web") == "a(a)"
+
+
 # Reservations
 
 
@@ -451,6 +459,16 @@ def test_a_running_predecessors_room_is_reserved_only_if_it_suffices(mode, cpus,
     swarm.service("web", cpus, mode=mode, max_replicas_per_node=1)
     swarm.succeed("web.1", replaces="web.1")
     assert swarm.where("web") == expected
+
+
+def test_a_global_job_returns_to_its_kept_room_despite_an_earlier_reservation():
+    swarm = SchedulerHarness(a=1)
+    for name in ("sweep", "rival"):
+        swarm.service(name, 1, mode="replicated-job")
+        swarm.task(name, slot=0, node_id="a")
+    swarm.update("sweep.1")
+    swarm.end("sweep.1")
+    assert (swarm.where("sweep"), swarm.where("rival")) == ("a", "(a)")
 
 
 # Gangs

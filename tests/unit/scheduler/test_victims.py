@@ -254,3 +254,11 @@ def test_a_task_with_a_custom_filter_preempts_once_a_task_loses_priority():
     swarm.add("new")
     swarm.service("old", priority=-1)
     assert swarm.evicted == ["old.1"]
+
+
+def test_a_victim_that_is_stopping_already_only_loses_its_kept_room():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1)
+    swarm.update("web.1")
+    swarm.add("urgent", 1, priority=1)
+    assert (swarm.where("web"), swarm.tasks["web.1"].err) == ("-", "")

@@ -377,3 +377,14 @@ def test_a_torn_write_of_an_older_version_ends_in_zeros_or_with_its_segment(
     assert Log(
         tmp_path, sealed=False, segment_bytes=segment_bytes or len(data)
     ).recovered.entries == (entry(1),)
+
+
+def test_a_segment_that_a_crash_has_left_after_a_snapshot_is_removed(tmp_path) -> None:
+    first, _ = forge(tmp_path, [state(), FIRST], [state(1)])
+    data = first.read_bytes()
+    for item in (batch(snap=snapshot(1)), batch(entry(2))):
+        first.write_bytes(data)
+        log = Log(tmp_path, sealed=False)
+        log.put(item)
+        log.close()
+        assert not first.exists()
