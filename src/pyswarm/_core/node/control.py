@@ -98,6 +98,13 @@ def run_batch(
     return lock
 
 
+def _acquire_lock(tx: Transaction, request: requests.AcquireLock, context: Context) -> Any:
+    lock = locks.acquire_lock(tx, request, context)
+    if request.rank:
+        objects.resume_finalizer(tx, request.name.removeprefix(objects.controller_lock("")))
+    return lock
+
+
 HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.CreateService: services.create_service,
     requests.UpdateService: services.update_service,
@@ -120,7 +127,7 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.CreateResource: extensions.create_resource,
     requests.UpdateResource: extensions.update_resource,
     requests.RemoveResource: extensions.remove_resource,
-    requests.AcquireLock: locks.acquire_lock,
+    requests.AcquireLock: _acquire_lock,
     requests.RenewLock: locks.renew_lock,
     requests.ReleaseLock: locks.release_lock,
     requests.ReleasePartitions: locks.release_partitions,

@@ -401,6 +401,14 @@ def set_finalizer(tx: Transaction, request: SetFinalizer, context: Context) -> N
     tx.update(extension, Reason("set-finalizer", (kind,)))
 
 
+def resume_finalizer(tx: Transaction, kind: str) -> None:
+    """Let new objects wait for the finalizer again, if the newest queued controller has one. An
+    older controller may have ended that between the newer one's registration and its queueing."""
+    extension: Extension | None = tx.by_name("extension", kind)
+    if extension is not None and _newest_controller_rank(tx, kind) % 2:
+        tx.change(extension, Reason("set-finalizer", (kind,)), finalizer_until=0.0)
+
+
 def _has_run_without_finalizer(view: Reader, kind: str, version: int) -> bool:
     """Return whether a controller for this version of the class runs or has run. This assumes that
     no controller of that version has registered a finalizer."""
