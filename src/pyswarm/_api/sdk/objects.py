@@ -589,11 +589,12 @@ class Objects(ApiObject, Generic[S]):
         downgrade always reads first, because the form that it writes depends on the stored one."""
         backend, codec, is_exact = self._backend, self._codec, self._case_sensitive
         if backend.peer_format >= KEYS_FORMAT and codec.kind.downgrade is None:
+            cls: type = codec.cls
             labels = None if labels is None else dict(labels)
             change = codec.encode(spec), labels, codec.written_version, expiry.ttl, expiry.deadline
             try:
                 return await self._requests._apply(
-                    self.kind, name, *change, is_exact, known_fields(type(spec))
+                    self.kind, name, *change, is_exact, known_fields(cls)
                 )
             except PermissionDenied as error:  # a caller that may only read can apply an equal spec
                 if is_final(error):

@@ -8,9 +8,12 @@ import pytest
 import trio
 import trio.testing
 
+from pyswarm import blocking
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._io.ioutil.loops import LoopThread
 from pyswarm._io.ioutil.loops.read_ahead import UNREAD_MAX
+from pyswarm.testing import LocalSwarm
+from support.object_caches import Flag
 
 
 class Numbers:
@@ -118,3 +121,11 @@ def test_a_dropped_stream_releases_its_source(numbers):
     numbers.stream()
     assert numbers.closed.wait(30)
     assert numbers.send([1]) == 1
+
+
+def test_virtual_time_passes_while_blocking_code_waits_for_a_watch():
+    with blocking.Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
+        flags = swarm.managers[0].objects(Flag)
+        flags.create("flag", Flag(), ttl=5)
+        with flags.watch() as changes:
+            assert [next(changes).action for _ in range(2)] == ["create", "remove"]

@@ -77,8 +77,9 @@ def test_no_chain_follows_a_turn_that_changes_other_kinds(cluster):
 
 
 def test_a_retry_gets_its_first_answer(cluster):
-    tokens, _ = propose(cluster, [apply(0), apply(1), apply(2), apply(1)], ids=[*"abcb"])
-    _, first, last, retried = results(cluster, tokens)
+    bodies = [apply(0), apply(1), apply(2), apply(1), apply(3, "other")]
+    tokens, _ = propose(cluster, bodies, ids=[*"abcbd"])
+    _, first, last, retried, _ = results(cluster, tokens)
     assert retried == first
     assert find_object(cluster["m1"].store, "Key", "key") == last
 
