@@ -252,6 +252,7 @@ def takes_turns(nesting, step):
     async def case(replicas):
         seconds = await replicas.hand_over(partial(nesting, partial(step, replicas)))
         assert replicas.history[:3] == IN_TURN and seconds < TTL
+        assert isinstance(replicas.old.last_error, Boom | None)
 
     return case
 
@@ -376,6 +377,74 @@ def test_a_shield_of_anyio_does_not_outlast_a_lost_lease():
     in_virtual_time(singleton, case)
 
 
+def test_a_failure_alone_stops_the_siblings_and_is_the_only_thing_reported(caplog):
+    async def case(replicas):
+        async def fail():
+            raise Boom
+
+        async def sibling():
+            await clean_up_after_except(replicas)
+            raise ValueError
+
+        async def function(lease):
+            await (forever() if replicas.history else asyncio.gather(sibling(), fail()))
+
+        async with singleton(replicas.cluster, function) as running:
+            await asyncio.sleep(6)
+            assert replicas.history == IN_TURN[:2] and running.failures == 1
+        assert "callback.overdue" not in caplog.text
+
+    in_virtual_time(singleton, case)
+
+
+@each("nesting", directly, in_gather)
+def test_the_loss_of_the_lease_interrupts_a_clean_up(nesting):
+    async def case(replicas):
+        async def function(lease):
+            if not replicas.history:
+                await nesting(partial(clean_up, replicas, TTL / 2))
+
+        async with singleton(replicas.cluster, function):
+            await replicas.until("old began")
+            await replicas.cluster.locks.release("job")
+            await asyncio.sleep(TTL)
+        assert replicas.history == ["old began"]
+
+    in_virtual_time(singleton, case)
+
+
+def test_a_shielded_task_is_cancelled_when_its_failed_function_gives_up_the_lease():
+    async def case(replicas):
+        task = asyncio.create_task(anyio_shield(replicas, 2 * TTL))
+
+        async def fail():
+            raise Boom
+
+        async def function(lease):
+            if not task.done():
+                await asyncio.gather(task, fail())
+
+        async with singleton(replicas.cluster, function):
+            await asyncio.sleep(TTL + 1)
+            assert task.cancelled() and task.cancel.__self__ is task
+
+    in_virtual_time(singleton, case)
+
+
+@each("nesting", directly, in_gather)
+def test_a_task_that_was_first_watched_and_then_awaited_is_stopped(nesting):
+    async def twice(work):
+        task = asyncio.create_task(nesting(work))
+        await asyncio.wait([task], timeout=0.001)
+        await asyncio.gather(forever(), task, fail_later())
+
+    async def fail_later():
+        await asyncio.sleep(0.001)
+        raise Boom
+
+    in_virtual_time(singleton, takes_turns(twice, clean_up))
+
+
 # -- cancellations that get lost
 
 
@@ -442,7 +511,8 @@ def test_a_loop_that_has_swallowed_its_cancellation_is_cancelled_again_after_one
 
 
 @each("nesting", directly, in_task_group)
-def test_a_loop_that_retries_after_every_cancellation_ends_and_may_clean_up(nesting):
+@pytest.mark.parametrize("pause", [1, TTL + 1])
+def test_a_loop_that_retries_after_every_cancellation_ends_and_may_clean_up(nesting, pause):
     async def retry(replicas):
         replicas.history.append("old began")
         try:
@@ -450,7 +520,7 @@ def test_a_loop_that_retries_after_every_cancellation_ends_and_may_clean_up(nest
                 try:
                     await forever()
                 except BaseException:
-                    await asyncio.sleep(1)
+                    await asyncio.sleep(pause)
             replicas.history.append("gave up")
         finally:
             await asyncio.sleep(TTL)

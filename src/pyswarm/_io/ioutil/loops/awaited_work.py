@@ -54,11 +54,13 @@ class AwaitedWork:
 
     def add(self, work: internals.AnyFuture, relation: Relation, parent: Follower | None) -> None:
         """Follow the task or thread that ``parent`` awaits, or those that a future stands for."""
-        if work.done() or work in self.followers or work in self._threads:
+        if work.done() or work in self._threads:
             return
         if isinstance(work, futures.Future):
             self._threads[work] = None
             work.add_done_callback(self._threads.pop)
+        elif isinstance(work, asyncio.Task) and work in self.followers:
+            self.followers[work].relate(relation, parent)
         elif isinstance(work, asyncio.Task):
             self.followers[work] = Follower(self, work, relation, parent)
             self.followers[work].after_step()
@@ -202,6 +204,12 @@ class Follower:
         """Whether someone has asked to cancel the task."""
         return self.task.cancelling() > 0 or self in self._work.delayed
 
+    def relate(self, relation: Relation, parent: Follower | None) -> None:
+        """Note that the task is also awaited in this way. The closest relation counts."""
+        if relation < self.relation:
+            self.relation, self._parent, self._awaited = relation, parent, None
+            self.examine()  # its children inherit the relation
+
     def after_step(self, _: object = None) -> None:
         """Examine the task, and arrange to be called after its next step."""
         if self._is_closed:
@@ -226,7 +234,7 @@ class Follower:
         self._awaited, previous = awaited, self._wait_for
         self._wait_for, children, watched = internals.awaited_in_frames(self.task)
         for child in (awaited, self._wait_for, *children):
-            if child is not None and child not in work.followers:
+            if child is not None:
                 work.add(child, self.relation, self)
         for future in watched:
             work.add(future, Relation.WATCHED, self)
