@@ -146,11 +146,12 @@ class ObjectRequests(ApiObject, target="objects"):
         self, method: Callable[..., Awaitable[T]], *args: Any, where: ObjectFilter
     ) -> T:
         """Call a method with a filter, or without it if the server is of an earlier release."""
-        if options := filter_option(self._backend, where):
+        while options := filter_option(self._backend, where):
+            format = self._backend.peer_format
             try:
                 return await method(*args, **options)
-            except FailedPrecondition:
-                if filter_option(self._backend, where):  # otherwise the call has failed over
+            except (FailedPrecondition, InvalidArgument):
+                if self._backend.peer_format >= format:  # otherwise the call has failed over
                     raise
         return await method(*args)
 
@@ -537,7 +538,7 @@ class ObjectUpdates:
         self._backend = backend
         self._kind = kind
         self._where = where
-        self._is_filtered = False  # whether the current stream was opened with the filter
+        self._format = 0  # the format of the server for which the current stream was opened
         requests = ObjectRequests(backend)
         options: dict[str, Any] = {"stale": True} if stale else {}  # older daemons lack it
         self._open = (
@@ -573,9 +574,8 @@ class ObjectUpdates:
 
     async def _take_batch(self) -> list[core.Update] | None:
         if (stream := self._stream) is None:
-            self._is_filtered = False
+            self._format = self._backend.peer_format
             options = filter_option(self._backend, self._where)
-            self._is_filtered = bool(options)
             self._stream = stream = self._open(self._bookmark, **options)
         while (updates := await stream.take(1000)) is not None:
             self._batch += updates
@@ -598,8 +598,8 @@ class ObjectUpdates:
         """Return whether ``error`` may be temporary, so that the watch should retry. A restarting
         daemon is locked, or not a manager, for a while. On the first attempt, the error is reported
         to the caller instead."""
-        if self._is_filtered and self._backend.peer_format < self._where.format:
-            return True  # the request has failed over to a server that does not know filters
+        if self._backend.peer_format < self._format:
+            return True  # the request has failed over to a server that may not know its filter
         if isinstance(error, FailedPrecondition | Locked) and "case_sensitive" not in error.details:
             return forwards(self._backend) and self._bookmark is not None
         return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)

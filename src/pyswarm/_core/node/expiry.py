@@ -182,7 +182,7 @@ def _next_restart(restarts: Sequence[Restart], resource: Resource) -> Restart | 
 
 def restarts_with(store: Store, version: int) -> tuple[Restart, ...]:
     """Return ``Swarm.restarts`` for the entry ``version``, which sets ``resumed_at`` anew."""
-    ran_s = max(store.stamp - store.swarm.resumed_at, 0.0)
+    ran_s = store.stamp - store.swarm.resumed_at
     restarts = [*((at, seconds + ran_s) for at, seconds in store.swarm.restarts), (version, 0.0)]
     needed = {_next_restart(restarts, obj): None for obj in store.all("resource") if obj.ttl}
     kept = [restart for restart in restarts if restart in needed]

@@ -209,7 +209,8 @@ def test_an_object_gets_one_ttl_of_running_time_from_its_first_restart():
     manager.restart(300)
     assert [seconds for _, seconds in manager.store.swarm.restarts] == [7, 3]
     for id, due_at in ("old", 303), ("new", 307), ("lock", 310):
-        assert id in manager.left_at(due_at - 0.01) and id not in manager.left_at(due_at)
+        assert id in manager.left_at(due_at - 0.01) and manager.timers.due_at == due_at
+        assert id not in manager.left_at(due_at)
     manager.commit(310, write("resource", ttl=0))
     manager.restart(400)
     assert manager.store.swarm.restarts == ()
@@ -226,13 +227,14 @@ def change_swarm(tx):
     tx.change(tx.swarm, WHY, keys_version=tx.version)
 
 
-def test_the_shortest_run_is_forgotten_when_there_are_too_many_restarts(monkeypatch):
+@pytest.mark.parametrize(("runs", "kept"), [([4, 1, 2], [7, 2, 0]), ([4, 2, 1], [7, 3, 0])])
+def test_the_shortest_run_is_forgotten_when_there_are_too_many_restarts(runs, kept, monkeypatch):
     monkeypatch.setattr(expiry, "RESTARTS_MAX", 3)
     manager = Manager()
-    for number, ran_s in enumerate([0, 4, 1, 2]):
+    for number, ran_s in enumerate([0, *runs]):
         manager.commit(100 * number + ran_s, write("resource", f"o{number}"))
         manager.restart(100 * number + 100)
-    assert [seconds for _, seconds in manager.store.swarm.restarts] == [7, 2, 0]
+    assert [seconds for _, seconds in manager.store.swarm.restarts] == kept
 
 
 @pytest.mark.parametrize("end", [write("resource", ttl=900), delete("resource")])
