@@ -492,6 +492,10 @@ class RunningNode:
             return 0
         return await wait_for_commit(self._loop, self._listeners, interest)
 
+    def is_watch_idle(self, interest: Interest, store: Store) -> bool:
+        """See ``Listeners.is_idle``."""
+        return self._listeners.is_idle(interest, store)
+
     def seal(self, data: bytes) -> Sealed:
         """Seal a payload under the swarm's key, before it enters a request."""
         return self._current_sealer().seal(data)

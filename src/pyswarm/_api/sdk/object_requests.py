@@ -380,7 +380,9 @@ class ObjectRequests(ApiObject, target="objects"):
         check_not_worker(self._store_backend, "objects")
         store = await self._store_backend.barrier()
         cursor = core.ObjectCursor(kind, after=after, where=where, access=self._access())
-        return cursor.last_change(store, self._store_backend.epoch)
+        return cursor.last_change(
+            store, self._store_backend.epoch, self._store_backend.is_watch_idle
+        )
 
     @streams
     def _updates(

@@ -40,6 +40,8 @@ class Interest(NamedTuple):
     """A further condition for the changes of the topic."""
     reported: float = inf
     """The position that a watch last reported. It is woken when the next report is due."""
+    query: str = ""
+    """Identifies the changes that a watch reports; see :meth:`Listeners.is_idle`."""
     handle: Callable[[int], Interest | None] | None = None
     """A function that gets the commit's version in place of the waiting task. It returns the
     interest, in the same topic, with which the wait continues, or None to end the wait."""
@@ -62,6 +64,8 @@ class Listeners:
         self._by_topic: dict[Topic | None, dict[Wake, Interest | None]] = {}
         self._oldest_report = inf  # no listener has an older one
         self._count = 0
+        self._woken: dict[Wake, None] = {}  # the listeners that have yet to read their commits
+        self._version = 0  # of the last commit that was announced
         self._prefix_lengths: Counter[int] = Counter()  # of the topics that have listeners
 
     def add(self, wake: Wake, interest: Interest | None) -> None:
@@ -72,12 +76,14 @@ class Listeners:
             self._count_prefix(topic, 1)
         self._count += wake not in listeners
         listeners[wake] = interest
+        self._woken.pop(wake, None)
         if interest is not None and interest.reported < self._oldest_report:
             self._oldest_report = interest.reported
 
     def remove(self, wake: Wake, interest: Interest | None) -> None:
         listeners = self._by_topic[topic := interest.topic if interest else None]
         del listeners[wake]
+        self._woken.pop(wake, None)
         self._count -= 1
         if not listeners:
             del self._by_topic[topic]
@@ -89,14 +95,25 @@ class Listeners:
             if not self._prefix_lengths[length]:
                 del self._prefix_lengths[length]
 
+    def is_idle(self, interest: Interest, store: Store) -> bool:
+        """Return True if a waiting watch proves that ``store`` has no change for this query after
+        the position ``interest.reported``."""
+        return self._version == store.version and any(
+            other.reported <= interest.reported and wake not in self._woken
+            for wake, other in self._by_topic.get(interest.topic, {}).items()
+            if other is not None and other.query == interest.query
+        )
+
     def wake_all(self) -> None:
         """Wake every listener, because the store was replaced or will not change again."""
         for listeners in self._by_topic.values():
             for wake in listeners:
+                self._woken[wake] = None
                 wake(0)
 
     def on_commit(self, commit: Commit, store: Store) -> None:
         """Wake the listeners that a commit of ``store`` concerns."""
+        self._version = commit.version
         if not (by_topic := self._by_topic):
             return
         concerned: dict[Topic | None, list[Change]] = {None: []}
@@ -110,6 +127,7 @@ class Listeners:
         for key, changes in concerned.items():
             for wake, interest in by_topic.get(key, {}).items():
                 if not (interest and interest.accepts) or any(map(interest.accepts, changes)):
+                    self._woken[wake] = None
                     wake(commit.version)
         every = max(BOOKMARK_EVERY, ENTRIES_PER_REPORT * self._count)
         if is_report_due(self._oldest_report, commit.version, recent := store.recent, every):

@@ -12,7 +12,7 @@ application sees no change twice and misses no removal.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -107,12 +107,19 @@ class ObjectCursor:
         assert self._store is not None
         return self._resume(store, _position_of(self._store, self._watch.version))
 
-    def last_change(self, store: Store, epoch: int = 0) -> Bookmark:
+    def last_change(
+        self, store: Store, epoch: int = 0, is_idle: Callable[[Interest, Store], bool] | None = None
+    ) -> Bookmark:
         """Return the bookmark at which this cursor will have delivered all its changes in
-        ``store``. The cursor reaches that bookmark even if nothing more is committed."""
+        ``store``. The cursor reaches that bookmark even if nothing more is committed.
+
+        Every cache asks this periodically, so ``is_idle`` spares it a search of the history.
+        """
         log = _log_of(store, epoch)
         is_known = log == self._log and self._reported <= store.version
         version = max(self._reported if is_known else 0, store.recent)
+        if is_idle and is_idle(Interest(self._topic, None, version, self._query), store):
+            return log, version
         with closing(store.watch(version, (self._table,))) as watch:
             for commit in _drain(watch):
                 if any(map(self._is_reported, commit.changes)):
@@ -125,7 +132,7 @@ class ObjectCursor:
         if self._owned or self._table != "resource" or store is not self._store:
             return None
         accepts = None if self.search.is_whole else self._is_reported
-        return Interest(self._topic, accepts, self._reported)
+        return Interest(self._topic, accepts, self._reported, self._query)
 
     def skip_to(self, version: int) -> None:
         """Pass over the commits up to ``version``, which were not of interest. They may have left

@@ -9,7 +9,7 @@ from pyswarm import Cluster, Grants, new_secret
 from pyswarm._api.control import server
 from pyswarm._api.sdk import locks
 from pyswarm._api.sdk.object_requests import ObjectRequests
-from pyswarm._core.node.listeners import BOOKMARK_EVERY
+from pyswarm._core.node.listeners import BOOKMARK_EVERY, Interest, Listeners
 from pyswarm._core.store import watch
 from pyswarm._runtime.node import RunningNode
 from pyswarm.model.object_filter import ObjectFilter
@@ -97,14 +97,38 @@ async def test_a_write_wakes_only_the_readers_that_select_it(waits):
 async def test_writes_neither_examine_nor_wake_the_watches_of_other_prefixes(waits, monkeypatch):
     async with virtual() as (swarm, _, flags), AsyncExitStack() as stack:
         for number in range(20):
-            await stack.enter_async_context(flags.cache(prefix=f"tenant-{number}/"))
+            cache = await stack.enter_async_context(flags.cache(prefix=f"tenant-{number}/"))
         flag = await flags.create("tenant-1", Flag())
         await swarm.advance("10ms")
         waits.clear()
         monkeypatch.setattr(ObjectFilter, "matches", lambda *_: pytest.fail("it was examined"))
         for number in range(BOOKMARK_EVERY + 5):
             await flag.update(Flag(number + 1))
+        await cache.sync()
         assert not any(waits)
+
+
+async def test_only_a_waiting_watch_of_the_same_query_proves_that_nothing_has_changed():
+    async with virtual() as (_, cluster, flags):
+        store, listeners, wake = cluster._backend.store, Listeners(), lambda version: None
+        commits = store.watch()
+        interest = Interest(("kind", "Flag"), None, store.version, "query")
+        listeners.add(wake, interest)
+
+        async def is_idle_after(write):
+            await write
+            assert not listeners.is_idle(interest, store)  # the commit is not announced yet
+            for commit in commits.take():
+                listeners.on_commit(commit, store)
+            return listeners.is_idle(interest, store)
+
+        assert await is_idle_after(cluster.objects(Report).create("other", Report()))
+        assert not listeners.is_idle(interest._replace(query="other"), store)
+        assert not await is_idle_after(flags.create("flag", Flag()))
+        listeners.add(wake, later := interest._replace(reported=store.version))
+        assert [listeners.is_idle(one, store) for one in (interest, later)] == [False, True]
+        listeners.wake_all()
+        assert not listeners.is_idle(later, store)
 
 
 async def test_a_write_wakes_the_watches_of_all_its_prefixes_in_any_case():

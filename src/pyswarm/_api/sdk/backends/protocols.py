@@ -327,6 +327,10 @@ class StoreBackend(Backend, Protocol):
         """Wait for the next commit, or for the backend's end. With ``interest``, other commits may
         be skipped. Return a version below which no commit of this wait was of interest."""
 
+    def is_watch_idle(self, interest: Interest, store: Store) -> bool:
+        """Return True if ``store`` is known to have no unreported change of ``interest``."""
+        return False
+
     async def wait_until(
         self,
         look: Callable[[Store], T | None],

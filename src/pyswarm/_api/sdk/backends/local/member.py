@@ -330,6 +330,9 @@ class Member(NodeBackend):
             return 0
         return await self.node.wait_changed(interest)
 
+    def is_watch_idle(self, interest: Interest, store: Store) -> bool:
+        return self.node.is_watch_idle(interest, store)
+
     async def wait_until(
         self,
         look: Callable[[Store], T | None],
