@@ -14,8 +14,8 @@ from pyswarm._base.durations import Histogram as Histogram
 from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm._io.ioutil.loops import STOPPED, BackgroundLoop, trio_loop
 from pyswarm._io.ioutil.startable import Startable
-from pyswarm.errors import Cancelled, MachineFailed
-from pyswarm.raftnode.calls import stopped_error
+from pyswarm.errors import Cancelled, MachineFailed, exception_text
+from pyswarm.raftnode.calls import log_member_event, stopped_error
 from pyswarm.raftnode.node import RaftNode
 from pyswarm.raftnode.statemachine import R_co
 
@@ -78,7 +78,7 @@ async def _driven(node: RaftNode) -> AsyncIterator[None]:
     try:
         async with trio.open_nursery() as nursery:
             await nursery.start(node.transport.run, node.receive)
-            nursery.start_soon(node.drive)
+            nursery.start_soon(_drive, node)
             try:
                 yield
             finally:
@@ -88,9 +88,20 @@ async def _driven(node: RaftNode) -> AsyncIterator[None]:
         failure = node.failure
         if failure is not None:
             others = group.split(lambda error: error is failure or error.__cause__ is failure)[1]
-            if others is None:  # the group holds only the failure and errors that it caused
+            # A cancellation can be left out, since trio repeats it at the next checkpoint.
+            if others is None or others.split(trio.Cancelled)[1] is None:
                 if isinstance(failure, MachineFailed):
                     raise failure.group() from None
                 raise failure from None
         with plain_errors():
             raise
+
+
+async def _drive(node: RaftNode) -> None:
+    """Log a failure at once. After ``start()`` it is raised only by ``aclose()``, and under asyncio
+    a cancellation or the body's own exception takes its place."""
+    try:
+        await node.drive()
+    except Exception as error:
+        log_member_event(node.replica.id, "member.failed", "error", error=exception_text(error))
+        raise

@@ -94,6 +94,19 @@ def machine_errors(machine: object, method: str) -> Iterator[None]:
         raise MachineFailed(machine, method, what) from error
 
 
+def refusal_classes(
+    declared: type[Exception] | tuple[type[Exception], ...],
+) -> tuple[type[Exception], ...]:
+    """Return the argument ``refusals`` as a tuple. Raises ``InvalidArgument`` for another type."""
+    classes = declared if isinstance(declared, tuple) else (declared,)
+    if not all(isinstance(cls, type) and issubclass(cls, Exception) for cls in classes):
+        raise InvalidArgument(
+            f"refusals must be a tuple of exception classes, not {declared!r}",
+            hint="for example, pass refusals=(ValueError, KeyError)",
+        )
+    return classes
+
+
 class Refusals:
     """Tells the exceptions with which ``apply`` rejects a command from failures of the member.
     Raises ``InvalidArgument`` unless ``declared`` is None or consists of exception classes."""
@@ -104,14 +117,8 @@ class Refusals:
         id: MemberID,
         declared: type[Exception] | tuple[type[Exception], ...] | None,
     ) -> None:
-        classes = declared if isinstance(declared, tuple) else (declared,)
-        is_valid = all(isinstance(cls, type) and issubclass(cls, Exception) for cls in classes)
-        if declared is not None and not is_valid:
-            raise InvalidArgument(
-                f"refusals must be a tuple of exception classes, not {declared!r}",
-                hint="for example, pass refusals=(ValueError, KeyError)",
-            )
-        self._machine, self._id, self._declared = machine, id, declared
+        self._machine, self._id = machine, id
+        self._declared = None if declared is None else refusal_classes(declared)
         self._logged: set[type] = set()
 
     def check(self, error: Exception, index: int) -> Exception:
@@ -137,7 +144,9 @@ class Refusals:
 
     def _includes(self, error: Exception) -> bool:
         if self._declared is not None:
-            return isinstance(error, self._declared)
+            matches = {cls for cls in self._declared if isinstance(error, cls)}
+            if matches != {Exception}:  # a catch-all must not hide a full disk
+                return bool(matches)
         if isinstance(error, OSError):
             return error.errno not in LOCAL_ERRNOS
         return not isinstance(error, MemoryError)

@@ -3,6 +3,7 @@
 import errno
 
 import pytest
+import trio
 
 from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
@@ -43,6 +44,7 @@ def raise_in_apply(host, error):
         (Plain, (ValueError, LookupError), KeyError(), 0),
         (Plain, OSError, OSError(errno.EDQUOT, "a replicated quota"), 0),
         (Rows, KeyError, KeyError(), 0),
+        (Rows, Exception, KeyError(), 0),
     ],
 )
 async def test_a_refusal_is_a_result(machine, refusals, error, logged, caplog):
@@ -62,9 +64,11 @@ async def test_a_refusal_is_a_result(machine, refusals, error, logged, caplog):
         (Plain, (), KeyError()),
         (Plain, ValueError, KeyError()),
         (Rows, None, KeyError()),
+        (Rows, Exception, OSError(errno.ENOSPC, "full")),
+        (Plain, (KeyError, Exception), MemoryError()),
     ],
 )
-async def test_a_failure_stops_the_member_and_a_restart_retries(machine, refusals, error):
+async def test_a_failure_stops_the_member_and_a_restart_retries(machine, refusals, error, caplog):
     async with disk_group(1, machine=machine, refusals=refusals) as group:
         (host,) = await group.roles()
         raise_in_apply(host, error)
@@ -73,17 +77,31 @@ async def test_a_failure_stops_the_member_and_a_restart_retries(machine, refusal
         await until(lambda: host.error)
         assert (raised.value.outcome, host.error.exceptions) == ("unknown", (error,))
         assert isinstance(host.node.failure, MachineFailed)
+        assert caplog.text.count("member.failed") == 1
         assert host.node.status().applied_index == 2
         host.hooks.clear()
         await (await host.start()).read()
         assert host.calls["apply"] == 1
 
 
-async def test_a_failure_is_raised_even_if_the_block_ends_at_once():
+def failing_node():
     host = Host(None, 1, "a")
     host.is_up = True
     raise_in_apply(host, KeyError())
-    node = RaftNode(Rows(host), MemoryStorage(), MemoryTransport({}, "a"), id=1, founders={1: "a"})
+    return RaftNode(Rows(host), MemoryStorage(), MemoryTransport({}, "a"), id=1, founders={1: "a"})
+
+
+async def test_a_cancellation_does_not_change_how_a_failure_is_raised():
+    with pytest.RaisesGroup(KeyError), trio.CancelScope() as scope:
+        async with run_raft(failing_node()) as node:
+            with pytest.raises(Unavailable):
+                await node.propose(b"x")
+            scope.cancel()
+            await trio.sleep(1)
+
+
+async def test_a_failure_is_raised_even_if_the_block_ends_at_once():
+    node = failing_node()
     with pytest.RaisesGroup(KeyError):
         async with run_raft(node):
             with pytest.raises(Unavailable):
