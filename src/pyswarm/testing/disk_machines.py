@@ -18,10 +18,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Generic, TypeAlias, TypeVar
 
-from pyswarm._base.arguments import check_type
+from pyswarm._base.arguments import check_function, check_type
 from pyswarm.errors import InvalidArgument, exception_text
 from pyswarm.raftnode import DiskMachine
 from pyswarm.raftnode.copies import TreeReader, write_parts
+from pyswarm.raftnode.statemachine import refusal_classes
 from pyswarm.raftnode.supplier import PIECE_BYTES_MAX
 
 M = TypeVar("M", bound=DiskMachine[object])
@@ -42,17 +43,21 @@ def check_disk_machine(
 
     ``open_machine(directory)`` must return a machine that keeps all its files in that directory.
     ``commands`` are a few typical commands, and ``read(machine)`` returns the whole state as a
-    value that can be compared. A machine's ``close()`` is called if it has one.
+    value that can be compared, also for an empty machine. A machine's ``close()`` is called if it
+    has one.
 
     Raises ``AssertionError`` if the index is stored apart from the data, a refused command leaves
     changes, ``sync`` leaves data unwritten, a snapshot is incomplete, or a restore is not atomic.
     A missing ``fsync`` of a file is visible only on Linux 6.5 or later, with the temporary
-    directory on a disk's own file system. A missing ``fsync`` of a directory is never visible.
+    directory on a disk's own file system. A missing ``fsync`` of a directory is never visible,
+    nor are two commits within one call to compiled code, such as SQLite's ``executescript``.
     """
+    check_function("open_machine", open_machine, "directory")
+    check_function("read", read, "machine")
     listed = list(commands)
     for command in listed:
         check_type("a command", command, bytes, "bytes")
-    _Check(open_machine, listed, read, refusals).run()
+    _Check(open_machine, listed, read, refusal_classes(refusals)).run()
 
 
 def _expect(condition: bool, rule: str) -> None:
@@ -66,7 +71,7 @@ class _Check(Generic[M]):
         open_machine: Callable[[Path], M],
         commands: list[bytes],
         read: Callable[[M], object],
-        refusals: type[Exception] | tuple[type[Exception], ...],
+        refusals: tuple[type[Exception], ...],
     ) -> None:
         self._open_machine, self._read, self._refusals = open_machine, read, refusals
         self._log = [(FIRST_INDEX + INDEX_STEP * n, command) for n, command in enumerate(commands)]
@@ -98,13 +103,9 @@ class _Check(Generic[M]):
         """Bring ``machine`` to the end of the first ``count`` commands, and return its index."""
         for index, command in self._log[:count]:
             if index > machine.applied_index():
-                with suppress(*self._refusal_classes):
+                with suppress(*self._refusals):
                     machine.apply(command, index)
         return machine.applied_index()
-
-    @property
-    def _refusal_classes(self) -> tuple[type[Exception], ...]:
-        return self._refusals if isinstance(self._refusals, tuple) else (self._refusals,)
 
     def _check_state(self, machine: M, at_least: int, rule: str) -> None:
         index = machine.applied_index()
@@ -126,7 +127,7 @@ class _Check(Generic[M]):
             self._states[0] = deepcopy(self._read(machine))
             for index, command in self._log:
                 is_refused = True
-                with _crash_images(directory) as images, suppress(*self._refusal_classes):
+                with _crash_images(directory) as images, suppress(*self._refusals):
                     machine.apply(command, index)
                     is_refused = False
                 self._states[index] = deepcopy(self._read(machine))
@@ -140,6 +141,11 @@ class _Check(Generic[M]):
 
     def _check_sync(self) -> None:
         with self._opened({}) as (machine, directory):
+            _expect(
+                machine.applied_index() == 0,
+                "the machine must keep all its files in the directory that open_machine() is "
+                "given, but a new machine has the index of an earlier one",
+            )
             before = _take_image(directory)
             index = self._replay(machine, len(self._log))
             self._check_state(machine, index, "apply() must be deterministic")
@@ -161,11 +167,19 @@ class _Check(Generic[M]):
         ):
             index = self._replay(machine, count)
             finish = machine.snapshot_to(sent)
-            self._replay(machine, count + 1)
             if callable(finish):
+                self._replay(machine, count + 1)
                 with ThreadPoolExecutor(1) as thread:
                     thread.submit(finish).result()
+            finished = _take_image(sent)
             self._replay(machine, len(self._log))
+            machine.sync()
+            for name, content in finished.items():
+                _expect(  # a hard link to a file that only grows can be a valid copy
+                    not isinstance(content, bytes)
+                    or (sent / name).read_bytes().startswith(content),
+                    f"snapshot_to() must write a copy, but later commands overwrite '{name}' in it",
+                )
             reader = TreeReader(sent)
             while parts := reader.read(PIECE_BYTES_MAX):
                 write_parts(received, parts)

@@ -76,6 +76,15 @@ class Links(Database):
         os.symlink(self.path, directory / "db")
 
 
+class HardLinks(Database):
+    def snapshot_to(self, directory):
+        self.sync()
+        os.link(self.path, directory / "db")
+
+    def sync(self):
+        self.db.execute("PRAGMA wal_checkpoint")
+
+
 class RestoresInPlace(Database):
     def restore_from(self, directory):
         self.close()
@@ -102,6 +111,7 @@ def test_the_example_passes_also_with_statements_that_interfere_with_it():
         (Counts, "deterministic"),
         (CopiesWithoutWal, "whole state"),
         (Links, "regular file"),
+        (HardLinks, "later commands overwrite 'db'"),
         (RestoresInPlace, r"restore_from\(\) must be atomic"),
     ],
 )
@@ -122,3 +132,17 @@ def test_a_missing_fsync_is_found_where_the_kernel_shows_it(tmp_path):
 def test_a_check_that_could_not_fail_is_refused():
     with pytest.raises(InvalidArgument, match="must change what read"):
         check(Database, read=lambda machine: None)
+
+
+def test_a_machine_that_ignores_its_directory_is_refused(tmp_path):
+    with pytest.raises(AssertionError, match="all its files in the directory"):
+        check(lambda directory: IndexApart(tmp_path))
+
+
+def test_wrong_arguments_are_named():
+    with pytest.raises(InvalidArgument, match="open_machine"):
+        check("db")
+    with pytest.raises(InvalidArgument, match="read"):
+        check(Database, read=lambda: None)
+    with pytest.raises(InvalidArgument, match="tuple of exception classes"):
+        check_disk_machine(Database, COMMANDS, dump, refusals=[KeyError])
