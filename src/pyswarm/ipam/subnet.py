@@ -74,13 +74,12 @@ class Subnet:
         if gateway:
             offset = self._offset(gateway)
         else:
-            fallback = 1 if self._size > 2 else 0
             candidates = (
                 candidate
                 for candidate in (low, low + 1)
                 if candidate < high and candidate not in self._fixed
             )
-            offset = next(candidates, fallback)
+            offset = next(candidates, 1)  # the range may consist of a reserved address
         if offset in self._fixed:
             raise AddressInUse(gateway, self.cidr)
         self._fixed = (*self._fixed, offset)

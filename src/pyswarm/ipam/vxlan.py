@@ -53,7 +53,7 @@ class VxlanIds:
             NotLeased: it is not leased.
         """
         check_type("vxlan_id", vxlan_id, int, "a number")
-        if vxlan_id < 0 or not self._serial.release(vxlan_id):
+        if not self._serial.release(vxlan_id):
             raise NotLeased(f"VXLAN id {vxlan_id} is not leased")
 
     def restore(self, vxlan_ids: Iterable[int]) -> None:
