@@ -9,7 +9,8 @@ from pyswarm.model.code import CODE_ROOT, part_name
 from pyswarm.model.objects import TLSInfo
 from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.specs import ConfigReference, ContainerSpec, Preference, ServiceSpec, TaskSpec
-from pyswarm.scheduler import NodeInfo, pending_task
+from pyswarm.scheduler import NodeInfo, Units, pending_task
+from pyswarm.scheduler.node import RECONNECTING
 from pyswarm.scheduler.shape import (
     ENV_SECRETS,
     ENV_SECRETS_FORMAT,
@@ -171,7 +172,7 @@ def test_a_task_keeps_its_units_only_if_they_exist_and_are_free(offer, held, wan
 
 @pytest.mark.parametrize(
     ("offers", "free"),
-    [((gpu(1), gpu(2)), 3), ((gpu(1), gpu(names="x"), gpu(2), gpu(names="xy")), ("x", "y"))],
+    [((gpu(1), gpu(2)), 3), ((gpu(1), gpu(names="x"), gpu(2), gpu(names="yx")), ("x", "y"))],
 )
 def test_the_offers_of_one_kind_add_up_and_names_take_precedence(offers, free):
     assert units_of(Resources(generic=offers))["gpu"].free == free
@@ -196,3 +197,24 @@ def test_all_released_units_can_be_claimed_again():
         units.hold(gpu(names="xy"), sign)
         assert units.remainders == ()
     assert units.claim(gpu(3)) == gpu(names="xyz")
+
+
+def test_the_remainders_follow_a_share_that_comes_and_goes():
+    units = Units("gpu", 1)
+    for sign, remainders in [(1, (750,)), (-1, ())]:
+        units.hold(gpu(0, "0", 250), sign)
+        assert (units.remainders, units.partly_free) == (remainders, sum(remainders))
+
+
+def test_named_units_are_claimed_by_name_however_many_there_are():
+    assert Units("gpu", tuple(map(str, range(300)))).claim(gpu(1)) == gpu(names="0")
+
+
+@pytest.mark.parametrize(
+    ("state", "message", "fits"),
+    [("unknown", RECONNECTING, True), ("unknown", "", False), ("down", RECONNECTING, False)],
+)
+def test_a_node_that_is_about_to_reconnect_after_an_election_takes_tasks(state, message, fits):
+    assert (
+        bool(plan([replace(node("a", state=state), message=message)], [web()]).assignments) == fits
+    )

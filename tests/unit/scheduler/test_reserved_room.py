@@ -3,6 +3,7 @@
 import pytest
 
 from pyswarm.model import Network, NetworkSpec, TaskState
+from pyswarm.model.resources import GenericResource
 from pyswarm.model.states import TaskOrigin
 from support.scheduler_harness import SchedulerHarness
 
@@ -75,6 +76,14 @@ def test_a_task_that_is_reported_on_another_node_takes_its_room_there():
     swarm.write("first.1", node_id="b")
     swarm.add("second", 4, 2)
     assert swarm.where("second") == "a-"
+
+
+def test_a_task_that_is_reported_with_another_unit_holds_that_one():
+    swarm = SchedulerHarness(a={"generic": {"gpu": ["x", "y"]}})
+    swarm.add("web", generic={"gpu": 1})
+    swarm.write("web.1", assigned_generic=(GenericResource("gpu", names=("y",)),))
+    swarm.task("web")
+    assert swarm.tasks["web.2"].assigned_generic[0].names == ("x",)
 
 
 # The queue

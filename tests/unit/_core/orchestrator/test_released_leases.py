@@ -188,9 +188,11 @@ def test_the_address_that_was_kept_for_a_removed_node_goes_to_a_task():
     assert not swarm.live(web, TaskState.NEW)
 
 
-def test_the_search_for_a_port_ignores_a_service_that_has_given_up_its_chosen_port():
+@pytest.mark.parametrize("ports", [[], ["30009:80"], None])
+def test_the_search_for_a_port_ignores_a_service_that_has_given_up_its_chosen_port(ports):
     swarm = ReconcilerHarness(0)
-    swarm.update(swarm.create(spec(ports=[80])), spec())
+    web = swarm.create(spec(ports=[80]))
+    swarm.remove(web) if ports is None else swarm.update(web, spec(ports=ports))
     assert ports_of(swarm, swarm.create(spec("other", ports=[80]))) == [30000]
 
 
@@ -201,3 +203,20 @@ def test_a_new_leader_detaches_the_nodes_from_a_network_that_is_gone():
     swarm.rebuild()
     swarm.run(0)
     assert swarm.store.node("n1").attachments == ()
+
+
+def test_a_host_port_conflicts_with_an_ingress_port_until_its_last_service_is_gone():
+    swarm = ReconcilerHarness(0)
+    ids = [swarm.create(spec(name, ports=["80:80@host"])) for name in "ab"]
+    swarm.update(ids[0], spec("a", ports=["80:80@host", 81]))
+    swarm.twins = False
+    (leases,) = (one.leases for one in swarm._running if isinstance(one, Allocator))
+
+    def check(tx):
+        leases.check_ports(tx, spec(ports=[82, "80:80"]), "")
+
+    for id in ids:
+        with pytest.raises(PortInUse):
+            swarm.turn(check)
+        swarm.remove(id)
+    swarm.turn(check)

@@ -39,7 +39,8 @@ from pyswarm.model.backoff import NODE_RESTARTED, NODE_UNFIT
 from pyswarm.model.draining import DRAIN_PACE
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.objects import UNHEALTHY, Endpoint, KeptRoom, UpdateStatus
-from pyswarm.model.specs import SwarmSpec
+from pyswarm.model.resources import GenericResource
+from pyswarm.model.specs import SwarmSpec, TaskSpec
 from pyswarm.model.states import TaskOrigin
 from pyswarm.testing.placement import node
 from support.reconciler_harness import WHY
@@ -744,6 +745,19 @@ def test_the_newest_tasks_that_exceed_a_node_are_unfit(keys):
     ignored = ["1 a pending", "2 a complete", "3 a running/shutdown"]
     store = Scene(keys, [*ignored, "4 a running/complete", "5 a running", "6 a assigned"]).store
     assert [task.slot for task in unfit_tasks(store, store.node("a"))] == [6]
+
+
+@table(
+    (
+        {},
+        [task(f"{slot} a running", assigned_generic=(GenericResource("gpu", 2),)) for slot in "12"],
+        [2],
+    ),
+    (COMPLETED | {"constraints": ["node.id==b"]}, [old("1 a running", spec=TaskSpec())], [1]),
+)
+def test_units_or_the_constraints_of_its_service_alone_can_make_a_task_unfit(keys, tasks, expected):
+    store = Scene(keys, tasks).store
+    assert [task.slot for task in unfit_tasks(store, store.node("a"))] == expected
 
 
 CHECKED = {"healthcheck": {"test": ["CMD", "true"]}}
