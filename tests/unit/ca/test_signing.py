@@ -56,7 +56,10 @@ def test_a_short_lifetime_is_honoured_and_not_due_at_once(seconds):
     assert renewal_time(signed.not_before, signed.not_after, Rng(1)) > NOW
 
 
-@pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf"), 253_402_300_800 - NOW])
+@pytest.mark.parametrize(
+    "seconds",
+    [-1, float("nan"), float("inf"), pytest.param(253_402_300_800 - NOW, id="year-10000")],
+)
 def test_an_impossible_lifetime_is_refused(seconds):
     with pytest.raises(InvalidArgument, match="invalid expiry_s"):
         ROOT.sign(CSR, WORKER, NOW, seconds)
