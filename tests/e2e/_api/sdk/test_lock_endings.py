@@ -208,6 +208,27 @@ async def test_a_lock_that_a_partition_has_started_lasts_until_its_function_has_
         assert history == ["began", True, "began"]
 
 
+async def test_a_lost_partition_ends_what_it_has_started_even_if_its_function_hangs():
+    started = []
+
+    async def work(partition, lease):
+        if not started:
+            await (singleton := lease.cluster.singleton("singleton", idle)).start()
+            started.extend([lease, singleton, await lease.cluster.lock("inner").start()])
+            with trio.CancelScope(shield=True):
+                await trio.sleep(5)
+
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        async with cluster.partitions("work", 1, work):
+            await swarm.advance(1)
+            lease, singleton, inner = started
+            await lease.cluster.locks.release("work")  # a write may end its own lease
+            await swarm.advance(1)
+            assert not inner.is_held and not lease._started_blocks._blocks
+            await singleton.aclose()
+
+
 async def test_views_share_one_lease_for_their_holds_but_keep_their_own_limits():
     async with LocalSwarm(3, 0, virtual_time=True) as swarm, AsyncExitStack() as stack:
         cluster = await swarm.leader()

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from pyswarm._core.node import silence
+from pyswarm._io.ioutil.addresses import split
 from pyswarm._runtime.tls import connection, endpoint
 from pyswarm.model import Role
 from pyswarm.model.session import SessionRefused
@@ -103,3 +104,42 @@ async def test_a_node_that_still_heard_its_peer_learns_that_its_own_messages_wer
         gateway.forget("in")
         b.say(a, note("the answer to this is lost"))
         await until(lambda: bool(a.broken))
+
+
+@pytest.mark.parametrize("role", Role)
+async def test_only_a_manager_is_watched_and_only_while_it_is_connected(role):
+    async with peers(Peer("a"), Peer("b", role)) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        gateway.forget()
+        gateway.hold(2)
+        a.door.send(gateway.addr, note("unanswered"), "b")
+        link = a.door._by_node["b"]
+        assert link.is_watched == (role is Role.MANAGER)
+        link.connection.cancel()
+        await until(lambda: not link.is_watched)
+
+
+async def test_a_second_connection_that_fails_is_retried_only_after_a_pause(monkeypatch):
+    for name in ("BACKOFF_FIRST_S", "BACKOFF_MAX_S"):
+        monkeypatch.setattr(endpoint, name, 600.0)
+    async with peers(*map(Peer, "abc")) as (a, b, c), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        gateway.forget()
+        gateway.target = split(c.door.addr)
+        a.door.send(gateway.addr, note("unanswered"), "b")
+        await until(lambda: bool(a.door.refused))
+        await trio.sleep(0.1)
+        assert (gateway.connections, a.broken) == (2, [])
+
+
+async def test_the_wait_grows_if_the_new_connection_goes_silent_too(monkeypatch):
+    monkeypatch.setattr(silence, "RELAPSE_S", 600.0)
+    async with peers(Peer("a"), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        for text in "first", "second":
+            await deliver(a, gateway.addr, b, text)
+            await until(lambda: not a.door._by_node["b"].is_watched)
+            a.broken.clear()
+            gateway.forget()
+            a.door.send(gateway.addr, note("unanswered"), "b")
+            await until(lambda: bool(a.broken))
+        assert a.door._by_node["b"].silence._timeout_s > silence.PROBE_AFTER_S
