@@ -3,9 +3,19 @@
 import pytest
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.raft import AddMember, Configuration, Member, UpdateMember
+from pyswarm.raft import (
+    AddMember,
+    Configuration,
+    HardState,
+    Member,
+    Snapshot,
+    UpdateMember,
+    latest_configuration,
+)
 from pyswarm.raftnode import addresses
 from pyswarm.raftnode.addresses import MemberAddresses, check_change
+from pyswarm.raftnode.bootstrap import force_single_member
+from pyswarm.storage.protocol import Recovered
 
 FAR, NEAR, WILDCARD = "192.0.2.1:7", "127.0.0.1:7", "0.0.0.0:7"
 
@@ -77,3 +87,9 @@ def test_a_wildcard_is_allowed_until_another_host_joins(change, warns, caplog):
     assert ("must stay on this host" in caplog.text) == warns
     with pytest.raises(InvalidArgument, match="the new member"):
         check_change(AddMember(FAR.encode()), logged(WILDCARD))
+
+
+def test_a_forced_recovery_on_a_wildcard_keeps_the_logged_address():
+    stored = Recovered(HardState(1), Snapshot(1, 1, logged(NEAR, FAR), ()))
+    after, _ = force_single_member(1, stored, WILDCARD, None)
+    assert latest_configuration(after.snapshot, after.entries).members == logged(NEAR).members

@@ -117,3 +117,10 @@ async def test_only_a_followers_proposal_with_an_index_outlives_its_leader(was_l
     waiter = applier.waiting[1] = Waiter()
     applier.fail_lost_proposals(was_leader)
     assert (await outcome(waiter.wait), not applier.waiting) == (expected, was_leader)
+
+
+async def test_a_snapshot_without_entries_is_restored():
+    (applier, _), batch = member(), ready()
+    batch.restore = Mock()
+    applier.take(batch)
+    assert list(applier.deferred) == [batch]

@@ -159,3 +159,41 @@ async def test_a_leadership_transfer_waits_for_its_result():
         await leader.node.transfer_leadership(follower.id)
         assert leader.node.leader == follower.id
         await until(lambda: follower.node.is_leader)
+
+
+async def test_a_request_in_progress_is_not_begun_again_and_old_answers_are_dropped(monkeypatch):
+    monkeypatch.setattr("pyswarm.raftnode.changes.ANSWERS_MAX", 1)
+    async with disk_group(2) as group:
+        leader, follower = await group.roles()
+        follower.write_seconds = 0.6  # the request is repeated meanwhile
+        await follower.node.change(AddMember(b"x"))
+        assert (await follower.node.change(AddMember(b"y"))).learners == (3, 4)
+        assert (len(leader.node._changes._answers), follower.node._changes.waiting) == (1, {})
+
+
+async def test_a_removal_needs_the_remaining_voters_to_answer_now():
+    async with disk_group() as group:
+        leader, follower, third = await group.roles()
+        third.crash()
+        with pytest.raises(FailedPrecondition, match="too few voters answer"):
+            await follower.node.change(RemoveMember(follower.id))
+        with trio.fail_after(0.1):
+            await leader.node.promote(follower.id)
+
+
+async def test_a_removed_member_confirms_no_other_change():
+    async with disk_group() as group:
+        leader, follower, _ = await group.roles()
+        await leader.node.change(RemoveMember(leader.id))
+        for change in (RemoveMember(follower.id), PromoteMember(leader.id)):
+            with pytest.raises(Unavailable, match="has stopped"):
+                await leader.node.change(change)
+
+
+async def test_a_new_address_is_logged_before_a_member_is_added():
+    async with disk_group(1) as group:
+        (host,) = await group.roles()
+        host.crash()
+        host.address = group.founders[1] = "moved"
+        after = await (await host.start()).change(AddMember(b"x"))
+        assert {member.id: member.context for member in after.members} == {1: b"moved", 2: b"x"}

@@ -384,3 +384,16 @@ async def test_a_polled_disk_delays_no_commit(size):
         assert leader.log.notifies == (size == 1)
         await trio.sleep(0.2)
         assert leader.node.replica.stable_index == leader.node.replica.last_index
+
+
+@pytest.mark.virtual_time
+async def test_every_start_is_counted_so_that_an_old_disk_is_recognized():
+    async with disk_group(1) as members:
+        (founder,) = await members.roles()
+        host = members.add(await founder.node.add_member("new"), "new")
+        counted = {0}
+        for _ in range(2):
+            await (await host.start()).read()
+            counted.add(host.node.replica.restart_counters.own)
+            host.crash()
+        assert len(counted) == 3 and founder.node.replica.restart_counters.own

@@ -1,0 +1,100 @@
+"""A supplier sends its files and then every later command, or else it ends the transfer."""
+
+import os
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
+
+import msgpack
+import pytest
+import trio
+
+from pyswarm.raftnode import supplier
+from pyswarm.raftnode.copies import Workspace
+from pyswarm.raftnode.supplier import PIECE_BYTES_MAX, Piece, Request, Supplier
+
+pytestmark = pytest.mark.virtual_time
+
+FILES, COPIED = (Piece.FILES, ((b"d", None),)), (Piece.COPIED, 5)
+INTERRUPTED = Piece.FAILED, "the transfer was interrupted"
+
+
+class SlowWorkspace(Workspace):
+    async def run_blocking(self, function, *args):
+        await trio.sleep(0.1)
+        return function(*args)
+
+
+@asynccontextmanager
+async def supplying(root):
+    """Yield a state at index 5, and a function that returns the answers to a request."""
+    disk, queued, sent = Mock(index=5), [], []
+    disk.machine.snapshot_to = lambda directory: (directory / "d").mkdir()
+    peers = Mock(send=lambda *frame: queued.append(frame), flush=lambda: sent.append(queued.pop()))
+    source = Supplier(disk, Mock(configuration={2}), peers, SlowWorkspace(root))
+
+    async def ask(position, number=1, size=1, seconds=1):
+        source.on_request(nursery, 2, "peer", Request(number, position, size, 5))
+        await trio.sleep(seconds)
+        answers = [msgpack.unpackb(content[2], use_list=False) for _, _, content in sent]
+        sent.clear()
+        return answers
+
+    async with trio.open_nursery() as nursery:
+        yield disk, ask
+        nursery.cancel_scope.cancel()
+    assert not os.listdir(root)
+
+
+async def test_each_piece_can_be_requested_again_until_the_next(tmp_path):
+    async with supplying(tmp_path) as (disk, ask):
+        assert await ask(0, size=PIECE_BYTES_MAX) == await ask(0) == [FILES]
+        disk.on_command(6, b"a")
+        assert await ask(1, seconds=0) == []
+        assert await ask(1) == [(Piece.WAIT, None), COPIED]
+        assert await ask(0) == os.listdir(tmp_path) == []
+        disk.on_command(7, b"b")
+        assert await ask(2) == [(Piece.COMMANDS, ((6, b"a"),))]
+        for seconds in (1, 60):
+            assert await ask(3, seconds=seconds) == [(Piece.LAST_COMMANDS, ((7, b"b"),))]
+            disk.on_command(8, b"c")
+        assert await ask(3) == [INTERRUPTED]
+
+
+async def test_a_new_transfer_replaces_the_peers_previous_one(tmp_path):
+    async with supplying(tmp_path) as (_, ask):
+        assert await ask(0) == await ask(0, number=2) == [FILES]
+        assert len(os.listdir(tmp_path)) == 1
+        assert (await ask(1), await ask(1, number=2)) == ([INTERRUPTED], [COPIED])
+
+
+async def test_a_transfer_ends_when_the_suppliers_state_is_replaced(tmp_path):
+    async with supplying(tmp_path) as (disk, ask):
+        await ask(0)
+        await ask(1, seconds=0.15)  # the files are being removed
+        disk.on_replaced()
+        assert await ask(1) == [INTERRUPTED]
+
+
+async def test_a_transfer_ends_when_a_command_cannot_be_kept(tmp_path, monkeypatch):
+    monkeypatch.setattr(supplier, "SPOOL_BYTES_MAX", 13)
+    async with supplying(tmp_path) as (disk, ask):
+        await ask(0)
+        disk.on_command(6, b"a")
+        assert await ask(1) == [COPIED]
+        disk.on_command(7, b"b")
+        (_, reason), answer = await ask(2)
+        assert "writes faster" in reason and answer == INTERRUPTED
+
+
+async def test_a_member_that_has_stopped_leaves_its_machines_files_alone():
+    workspace = Workspace(None)
+
+    async def use():
+        async with workspace.machine_files():
+            pytest.fail("the machine may have failed")
+
+    async with trio.open_nursery() as nursery:
+        async with workspace.machine_files():
+            nursery.start_soon(use)
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
