@@ -52,7 +52,7 @@ def load_bundle(pem: bytes) -> list[x509.Certificate]:
     Raises:
         InvalidCertificate: the bundle is empty or malformed.
     """
-    with parse_errors("the certificate"):
+    with parse_errors("the certificate", pem, "CERTIFICATE"):
         return x509.load_pem_x509_certificates(pem)
 
 

@@ -18,6 +18,8 @@ from pyswarm._base.arguments import as_bytes
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import InvalidCertificate, SwarmError, Unauthenticated
 
+from .pem import explain_bad_pem
+
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
@@ -55,10 +57,9 @@ def load_key(key_pem: bytes, *, is_known: bool = False) -> PrivateKey:
     Raises:
         InvalidCertificate: it is malformed or of an unsupported kind.
     """
-    with parse_errors("the private key"):
-        key = serialization.load_pem_private_key(
-            as_bytes("the key", key_pem), None, unsafe_skip_rsa_key_validation=True
-        )
+    key_pem = as_bytes("the key", key_pem)
+    with parse_errors("the private key", key_pem, "PRIVATE KEY"):
+        key = serialization.load_pem_private_key(key_pem, None, unsafe_skip_rsa_key_validation=True)
         if isinstance(key, rsa.RSAPrivateKey):
             _check_rsa_key(key.private_numbers(), is_known)
     check_public_key(key.public_key())
@@ -98,11 +99,12 @@ def public_key_of(holder: x509.Certificate | x509.CertificateSigningRequest) -> 
 
 
 @contextmanager
-def parse_errors(what: str) -> Iterator[None]:
+def parse_errors(what: str, pem: bytes | None = None, label: str = "") -> Iterator[None]:
     """Convert all exceptions of parsing ``what`` to one error.
 
     The parser raises a dozen types, some only when a field is first read, and none tells a user
-    more than that the data is malformed.
+    more than that the data is malformed. With ``pem`` and the ``label`` that it should have, the
+    error names the cause.
 
     Raises:
         InvalidCertificate: ``what`` is malformed.
@@ -112,7 +114,8 @@ def parse_errors(what: str) -> Iterator[None]:
     except (SwarmError, AssertionError):
         raise
     except Exception:
-        raise InvalidCertificate(f"{what} cannot be read") from None
+        cause = f": {explain_bad_pem(pem, label)}" if isinstance(pem, bytes) else ""
+        raise InvalidCertificate(f"{what} cannot be read{cause}") from None
 
 
 def check_public_key(key: object) -> PublicKey:

@@ -32,7 +32,7 @@ def load_csr(csr_pem: bytes) -> x509.CertificateSigningRequest:
     """
     if not csr_pem:
         raise InvalidCertificate("the certificate request is empty")
-    with parse_errors("the certificate request"):
+    with parse_errors("the certificate request", csr_pem, "CERTIFICATE REQUEST"):
         request = x509.load_pem_x509_csr(csr_pem)
         public_key_of(request)
         if not request.is_signature_valid:
