@@ -28,7 +28,7 @@ from urllib.error import HTTPError
 from urllib.parse import quote
 from urllib.request import Request, urlopen
 
-from pyswarm import Cluster, DriverRequest, SigningRequest, TlsNetwork, Unavailable
+from pyswarm import Cluster, DriverRequest, NotFound, SigningRequest, TlsNetwork, Unavailable
 
 TIMEOUT_S = 3  # less than pyswarm waits, so that the error names the cause
 
@@ -68,8 +68,10 @@ def sign(request: SigningRequest) -> str:
 
 def fetch_secret(request: DriverRequest) -> str:
     """Return the current value of the secret with the options ``path`` and ``field``."""
-    fields = call_vault(f"secret/data/{request.options['path']}")["data"]
-    value = fields[request.options["field"]]
+    path, field = request.options["path"], request.options["field"]
+    value = call_vault(f"secret/data/{path}")["data"].get(field)
+    if value is None:
+        raise NotFound(f"Vault's secret {path} has no field {field!r}")
     return value if isinstance(value, str) else json.dumps(value)
 
 
