@@ -18,7 +18,7 @@ from pyswarm._core.node import NodeMachine
 from pyswarm._core.orchestrator.certificates import is_up_to_date
 from pyswarm._core.store import Store
 from pyswarm.ca.certificate import find_path, load_bundle, to_datetime, to_seconds
-from pyswarm.model import Swarm
+from pyswarm.model import Node, NodeState, Swarm
 from pyswarm.model.faults import CERTIFICATE, CERTIFICATE_EXPIRING, ROTATION_STUCK
 from pyswarm.model.strings import abridged
 from pyswarm.model.trust import uses_cfssl
@@ -75,7 +75,7 @@ class CertificateCheck:
         self._leaf = self._intermediate = self._root = _Deadline()
         self._failing_since = inf
         self._error, self._error_at = "", -inf
-        self._awaited: list[str] = []  # the nodes that a rotation waits for
+        self._awaited: list[Node] = []  # the nodes that a rotation waits for
         self._progress_at = 0.0
         self._has_logged_unused_ca = False
         self._logged_at: dict[Fault, float] = {}
@@ -129,8 +129,11 @@ class CertificateCheck:
                 advice = "check the clock, then force a new cluster on one manager to replace it"
             yield root.code(now), f"the swarm's root certificate {root.describe(now)}; {advice}"
         if self._awaited and self._clock.monotonic() - self._progress_at >= STUCK_S:
-            text = f"the rotation of the root certificate waits for {abridged(self._awaited)}"
-            yield ROTATION_STUCK, f"{text}; start, repair or remove those nodes"
+            text = f"the rotation of the root certificate waits for {_names(self._awaited)}"
+            advice = "check those nodes' logs, and the external CA if there is one"
+            if absent := [node for node in self._awaited if node.state is not NodeState.READY]:
+                advice = f"start or remove {_names(absent)}"
+            yield ROTATION_STUCK, f"{text}; {advice}"
 
     def poll(self, machine: NodeMachine) -> None:
         """Follow a rotation's progress, and log the faults. Call this regularly."""
@@ -160,7 +163,11 @@ class CertificateCheck:
             self._observe("external-ca.unused", "warning", {"reason": UNUSED_CA})
 
 
-def _awaited_nodes(store: Store) -> list[str]:
+def _awaited_nodes(store: Store) -> list[Node]:
     root = store.swarm.root_ca
     nodes = store.nodes() if root.rotation is not None else ()
-    return sorted(node.hostname or node.id for node in nodes if not is_up_to_date(node, root))
+    return [node for node in nodes if not is_up_to_date(node, root)]
+
+
+def _names(nodes: list[Node]) -> str:
+    return abridged(sorted(node.hostname or node.id for node in nodes))

@@ -8,7 +8,7 @@ import pytest
 import trio
 from prometheus_client import CollectorRegistry
 
-from pyswarm import Cluster, TlsNetwork, Unavailable
+from pyswarm import Cluster, DeadlineExceeded, TlsNetwork, Unavailable
 from pyswarm._api.sdk.backends.local import startup
 from pyswarm._runtime import certificate_check
 from pyswarm.ca import renewal
@@ -124,9 +124,28 @@ async def test_a_stuck_rotation_names_the_node_that_it_waits_for(monkeypatch, ca
         await trio.sleep(0.2)
         assert await is_quiet(cluster)
         monkeypatch.setattr(certificate_check, "STUCK_S", 0.1)
-        await until_reported(cluster, caplog, "rotation-stuck", "warning", "waits for w;")
+        await until_reported(cluster, caplog, "rotation-stuck", "warning", "waits for w;.*remove")
         await (await cluster.nodes.get("w")).remove(force=True)
         await until(partial(is_quiet, cluster))
+
+
+@pytest.mark.long
+async def test_a_rotation_that_waits_for_the_ca_does_not_blame_the_nodes(monkeypatch, caplog):
+    root, is_sealed = root_ending_in(1000 * DAY_S), False
+
+    def sign(request):
+        if is_sealed:
+            raise Unavailable("the CA is sealed")
+        return signed_by(root, request)
+
+    monkeypatch.setattr(certificate_check, "STUCK_S", 0.1)
+    async with Cluster.init(**options("a"), network=TlsNetwork(external_ca=sign)) as cluster:
+        rotation = await cluster.rotate_ca(cert=root.cert_pem)
+        is_sealed = True
+        await until_reported(cluster, caplog, "rotation-stuck", "warning", "for a;.*external CA")
+        assert "remove" not in caplog.text
+        with pytest.raises(DeadlineExceeded, match=r"it waits for a\b"):
+            await rotation.wait(timeout=0.1)
 
 
 @pytest.mark.long

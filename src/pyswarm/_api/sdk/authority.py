@@ -25,6 +25,7 @@ from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.model import NodeState, Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store
@@ -79,16 +80,20 @@ class Rotation(ApiObject, target="rotation"):
         continues), and ``FailedPrecondition`` if another rotation replaced this one.
         """
         timeout = optional_timeout(timeout)
+        waiting: list[str] = []
 
         def timeout_error() -> DeadlineExceeded:
+            missing = f"; it waits for {abridged(sorted(waiting))}" if waiting else ""
             return DeadlineExceeded(
-                f"the root's rotation did not end within {timeout:g} s",
-                hint="the rotation continues; a node that is down blocks it until it is back, or "
-                "removed",
+                f"the root's rotation did not end within {timeout:g} s{missing}",
+                hint="the rotation continues; start or remove the nodes that are down, and see "
+                "health() for renewals that fail",
             )
 
         def done(store: Store) -> RotationProgress | None:
             progress = self._read_progress(store)
+            nodes = map(store.node, progress.waiting)
+            waiting[:] = (node.hostname or node.id for node in nodes if node is not None)
             return progress if progress.is_done else None
 
         await self.progress()  # a follower's store may not show the rotation yet
