@@ -7,12 +7,12 @@ import pytest
 import trio
 
 import pyswarm
-from pyswarm import Cluster, FailedPrecondition, TlsNetwork
+from pyswarm import Cluster, FailedPrecondition, TlsNetwork, Unavailable
 from pyswarm._api.daemon import HostConfig, open_host
-from pyswarm._core.docker_api.host_operations import InitSwarm
+from pyswarm._core.docker_api.host_operations import HostState, InitSwarm
 from pyswarm._runtime.tls.keyfiles import CertificateFiles
 from pyswarm.errors import WriteFailed
-from support.expiring import move_clock as move_clock, root_ending_in, signed_by, with_key
+from support.expiring import DAY_S, move_clock as move_clock, root_ending_in, signed_by, with_key
 from support.replicas import SECRET, running, until_voters
 from support.swarms import WAIT_S, executor, until
 
@@ -152,6 +152,30 @@ async def test_a_daemon_whose_node_cannot_start_is_recovered(tmp_path, move_cloc
                 await host.unlock(key)
         else:
             assert "root certificate has expired" in host.state().error
+            with pytest.raises(FailedPrecondition, match="root certificate has expired") as caught:
+                host.member()
+            assert "force a new cluster" in caught.value.hint
         await host.init(InitSwarm(listen_addr="127.0.0.1:0", force_new_cluster=True))
     async with reopened(tmp_path, unlock_key=key) as cluster:
         await assert_works(cluster)
+
+
+@pytest.mark.long
+async def test_an_expired_daemon_starts_once_its_ca_is_back(tmp_path, move_clock, monkeypatch):
+    root, is_sealed = root_ending_in(1000 * DAY_S), False
+
+    def sign(request):
+        if is_sealed:
+            raise Unavailable("the CA is sealed")
+        return signed_by(root, request)
+
+    monkeypatch.setattr("pyswarm._api.daemon.host.RESUME_S", 0.05)
+    network = TlsNetwork(external_ca=sign)
+    await leave_a_swarm(tmp_path, root_cert=root.cert_pem, network=network)
+    move_clock(91 * DAY_S)
+    is_sealed = True
+    config = HostConfig(state_dir=tmp_path, executor=executor, network=network)
+    async with open_host(config) as host:
+        await until(lambda: "the CA is sealed" in host.state().error)
+        is_sealed = False
+        await until(lambda: host.node() is not None and host.state().state is HostState.ACTIVE)

@@ -92,7 +92,7 @@ from pyswarm.storage.files import SystemFiles
 W = TypeVar("W", InitSwarm, JoinSwarm)
 
 JOIN_WAIT_S = 20.0  # how long ``join`` waits, as in Docker; joining then continues
-RESUME_S = 5.0  # the interval between two tries to start a node whose address could not be taken
+RESUME_S = 5.0  # the interval between two tries to start a node that could not start
 NO_REMOTE_ADDR = "at least 1 RemoteAddr is required to join"
 
 
@@ -190,7 +190,7 @@ class Host:
             if self._state is HostState.INACTIVE:
                 raise NoManager(pyswarm_wording(NEVER_JOINED))
             if isinstance(self._error, CertificateExpired):
-                raise CertificatesExpired
+                raise CertificatesExpired(self._error)
             raise NoManager(WORKER if self._state is HostState.PENDING else STARTING)
         if _has_expired(member):
             raise CertificatesExpired
@@ -346,7 +346,7 @@ class Host:
         """Continue from the state directory. Raises ``DirectoryInUse``."""
         async with self._command_lock:
             await self._resume()
-        if isinstance(self._error, (AlreadyExists, InvalidArgument)):
+        if isinstance(self._error, (AlreadyExists, InvalidArgument, CertificateExpired)):
             self._nursery.start_soon(self._resume_later)
 
     async def _resume(self) -> None:
@@ -365,10 +365,10 @@ class Host:
             self._log("node.ended", "warning", reason=FAILED, error=str(error))
 
     async def _resume_later(self) -> None:
-        """Retry until the address is available.
+        """Retry until the address is available and the certificate is valid.
 
         An interface may appear after the daemon at boot, or another process may still hold the
-        port.
+        port. Likewise, the external CA may start later, or the clock may be corrected.
         """
         while self._state is HostState.ERROR:
             await trio.sleep(RESUME_S)

@@ -103,9 +103,13 @@ class SwarmLocked(HostRefusal, Locked):
 
 
 class CertificatesExpired(HostRefusal, FailedPrecondition):
-    """This node's certificate expired while it was away, so no other node accepts it."""
+    """This node's certificate expired while it was away, so no other node accepts it.
+    ``cause`` is the error that has kept the node from starting, if it is not running."""
 
-    def __init__(self) -> None:
+    def __init__(self, cause: FailedPrecondition | None = None) -> None:
+        if cause is not None:
+            super().__init__(f"This node cannot start: {cause.message}", hint=cause.hint)
+            return
         hint = (
             "keep the state directory, check this host's clock, and start the managers or the "
             "swarm's external CA"
