@@ -771,7 +771,8 @@ def _needs_one_thread() -> Unimplemented:
         "asyncio loops and start() run the swarm in another thread, whose timing "
         "cannot be repeated",
         hint="run the test with asyncio.Runner(loop_factory=VirtualEventLoop) or trio.run, or mark "
-        "it with pytest.mark.swarm_faults",
+        "it with pytest.mark.swarm_faults; create the swarm in the test itself, because async "
+        "fixtures and asyncSetUp can run in another loop",
     )
 
 

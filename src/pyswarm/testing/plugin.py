@@ -29,6 +29,7 @@ from pyswarm.testing.seeds import (
     pytest_pyfunc_call_in_chosen_loop,
     pytest_runtest_call,
     pytest_runtest_makereport,
+    swarm_seed,
 )
 from pyswarm.testing.unproved_reports import (
     pytest_fixture_setup,
@@ -44,6 +45,7 @@ __all__ = [
     "assert_spread",
     "local_swarm",
     "blocking_swarm",
+    "swarm_seed",
     # A conftest.py that imports * from here needs the hooks too.
     "pytest_addoption",
     "pytest_configure",

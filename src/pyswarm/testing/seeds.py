@@ -13,9 +13,10 @@ import inspect
 import os
 import re
 import shlex
+import sys
 import unittest
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
@@ -129,12 +130,51 @@ def _for_each_seed(case: pytest.Class, test: _Collected) -> list[_Collected]:
 
     @wraps(method)
     def in_virtual_loop(self: unittest.TestCase) -> None:
-        _run_test(loop or "asyncio", partial(method, self))
+        with _sharing_django_connections(self):
+            _run_test(loop or "asyncio", partial(method, self))
 
     names = [f"{test.name}[seed{seed}]" for seed in seeds]
     for name in names:
         setattr(case.obj, name, in_virtual_loop if inspect.iscoroutinefunction(method) else method)
     return [type(test).from_parent(case, name=name) for name in names]
+
+
+@contextmanager
+def _sharing_django_connections(case: unittest.TestCase) -> Iterator[None]:
+    """Keep the queries of an async Django test inside the test's transaction.
+
+    Django would run them in this thread, which now runs the virtual loop. The thread of
+    ``sync_to_async`` therefore borrows this thread's connections, as Django's live server does.
+    """
+    django_test = sys.modules.get("django.test")
+    if django_test is None or not isinstance(case, django_test.SimpleTestCase):
+        yield
+        return
+    connections = sys.modules["django.db"].connections
+
+    def replace(replacements: list[Any]) -> list[Any]:
+        replaced = list(connections.all())
+        for connection in replacements:
+            connections[connection.alias] = connection
+        return replaced
+
+    replace_in_thread = sys.modules["asgiref.sync"].sync_to_async(replace)
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner, ExitStack() as stack:
+        for connection in connections.all():
+            connection.inc_thread_sharing()
+            stack.callback(connection.dec_thread_sharing)
+        previous = runner.run(replace_in_thread(connections.all()))
+        stack.callback(lambda: runner.run(replace_in_thread(previous)))
+        yield
+
+
+@pytest.fixture
+def swarm_seed(request: pytest.FixtureRequest) -> int:
+    """The seed of a test that is marked ``swarm_faults``."""
+    # Only a TestCase gets its seed here. Other tests have a parameter that overrides the fixture.
+    if (seed := _seed_of(request.node)) is None:
+        pytest.fail(f"{SEED} is available only in a test that is marked {MARKER}", pytrace=False)
+    return seed
 
 
 def _seed_of(item: pytest.Item) -> int | None:

@@ -21,6 +21,7 @@ CASES = """
 import unittest
 
 import django, django.conf, django.test, pytest
+from asgiref.sync import sync_to_async
 
 from pyswarm.blocking import Block
 from pyswarm.testing import LocalSwarm
@@ -30,6 +31,10 @@ django.conf.settings.configure(DATABASES={"default": database})
 django.setup()
 
 class TestPlain(unittest.TestCase):
+    @pytest.fixture(autouse=True)
+    def check_seed(self, swarm_seed):
+        assert self.id().endswith(f"[seed{swarm_seed}]")
+
     def setUp(self):
         self.swarm = self.enterContext(Block(LocalSwarm(1, 0)))
 
@@ -40,6 +45,20 @@ class TestPlain(unittest.TestCase):
 
 class TestDjango(TestPlain, django.test.TestCase):
     pass
+
+def execute(sql):
+    django.db.connection.cursor().execute(sql)
+
+class TestTransaction(django.test.TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        execute("CREATE TABLE t (x UNIQUE)")
+
+    @pytest.mark.swarm_faults(seeds=2)
+    async def test_async(self):
+        async with LocalSwarm(1, 0) as swarm:
+            await sync_to_async(execute)("INSERT INTO t VALUES (1)")
+            await swarm.advance(1)
 
 @pytest.mark.swarm_faults(seeds=1)
 class TestOther(unittest.IsolatedAsyncioTestCase):
@@ -83,6 +102,8 @@ def test_a_marked_method_of_a_test_case_runs_once_for_each_seed(tmp_path):
         ("TestPlain::test_seed[seed1]", "FAILED"),
         ("TestDjango::test_seed[seed0]", "PASSED"),
         ("TestDjango::test_seed[seed1]", "FAILED"),
+        ("TestTransaction::test_async[seed0]", "PASSED"),
+        ("TestTransaction::test_async[seed1]", "PASSED"),
         ("TestOther::test_async[seed0]", "PASSED"),
         ("TestOther::test_invalid", "FAILED"),
         ("TestOther::test_no_faults[seed0]", "FAILED"),
