@@ -21,7 +21,6 @@ from pyswarm._core.node.locks import check_fences
 from pyswarm._core.node.objects import (
     EXACT_MARK,
     RESERVED_PREFIX,
-    case_rule,
     find_object,
     hold_queue,
     object_name,
@@ -33,7 +32,7 @@ from pyswarm.model import Grants, Lock, NodeState, Resource, Task, TaskState, re
 from pyswarm.model.code import has_code
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK, account_of
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
-from pyswarm.model.object_names import KEYS_FORMAT, unescaped
+from pyswarm.model.object_names import unescaped
 from pyswarm.model.requests import RequestScope
 
 if TYPE_CHECKING:
@@ -214,19 +213,6 @@ class Access:
                 hint=limit.hint,
                 details={"limit": limit.quantity, "maximum": limit.maximum},
             )
-
-
-def for_older_managers(tx: Transaction, grants: Grants) -> Grants:
-    """Return a service's grants in the form that all managers understand. Earlier releases expect
-    names in lower case, which would change the meaning for a kind that may be case-sensitive."""
-    if tx.format >= KEYS_FORMAT:
-        return grants
-
-    def lower(entry: str) -> str:
-        kind, colon, name = entry.partition(":")
-        return kind + colon + name.lower() if case_rule(tx, kind) is False else entry
-
-    return attrs.evolve(grants, read=[*map(lower, grants.read)], write=[*map(lower, grants.write)])
 
 
 def is_valid(view: Reader, id: str) -> bool:

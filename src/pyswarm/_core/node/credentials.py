@@ -10,13 +10,16 @@ import re
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
+import attrs
+
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.objects import find_object, objects_of, stored_name
+from pyswarm._core.node.objects import case_rule, find_object, objects_of, stored_name
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, shown
-from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model import Grants, Resource, ResourceSpec, replace
 from pyswarm.model.limits import CREDENTIALS
+from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.requests import CreateCredential, RemoveCredential
 from pyswarm.model.wire import packed, unpacked
 
@@ -57,6 +60,30 @@ def _unpacked(payload: bytes) -> CreateCredential:
     return unpacked(CreateCredential, payload)
 
 
+def grants_to_store(tx: Transaction, grants: Grants, stored: Grants | None = None) -> Grants:
+    """Return the grants of a credential or a service in the letter case in which they are stored.
+
+    Earlier releases store and match names in lower case. A name that is ``stored`` that way stays
+    so while case makes no difference, so that no task restarts. During an upgrade, a new name is
+    lowered too, unless its kind may become case-sensitive: it would then cover other objects.
+    """
+    is_earlier_format = tx.format < KEYS_FORMAT
+
+    def spelling(entry: str, previous: tuple[str, ...]) -> str:
+        kind, colon, name = entry.partition(":")
+        if (lower := kind + colon + name.lower()) == entry or entry in previous:
+            return entry
+        ignores_case = case_rule(tx, kind) is False
+        if lower in previous:
+            return lower if ignores_case or is_earlier_format else entry
+        return lower if ignores_case and is_earlier_format else entry
+
+    stored = stored or Grants()
+    read = [spelling(entry, stored.read) for entry in grants.read]
+    write = [spelling(entry, stored.write) for entry in grants.write]
+    return attrs.evolve(grants, read=read, write=write)
+
+
 def create_credential(tx: Transaction, request: CreateCredential, context: Context) -> Resource:
     """Store a credential."""
     check_credential_name(request.name)
@@ -65,6 +92,7 @@ def create_credential(tx: Transaction, request: CreateCredential, context: Conte
             f"credential {request.name} already exists", hint="remove it, or choose another name"
         )
     CREDENTIALS.check(len(all_credentials(tx)) + 1)
+    request = replace(request, grants=grants_to_store(tx, request.grants))
     spec = ResourceSpec(stored_name(KIND, request.name), KIND, packed(request))
     resource = Resource(free_id(tx, "resource", context.rng), spec)
     return tx.create(resource, Reason("create-credential", (request.name,)))

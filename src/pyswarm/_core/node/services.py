@@ -12,9 +12,9 @@ from typing import Any
 import attrs
 
 from pyswarm._base.machine import Caller, Reason
-from pyswarm._core.node.access import for_older_managers
 from pyswarm._core.node.batch import resolve_references
 from pyswarm._core.node.context import Context
+from pyswarm._core.node.credentials import grants_to_store
 from pyswarm._core.node.lookup import find
 from pyswarm._core.node.rotations import without_reverted_rotations
 from pyswarm._core.node.stack_record import delete_unused_undo_plan
@@ -383,8 +383,10 @@ def _run_admission(
     is_rollback: bool = False,
 ) -> ServiceSpec:
     """Run the admission functions on a valid spec, and validate and return their result."""
-    if (grants := spec.task.grants) and (usable := for_older_managers(tx, grants)) != grants:
-        spec = replace(spec, task=replace(spec.task, grants=usable))
+    if spec.task.grants is not None:
+        grants = grants_to_store(tx, spec.task.grants, old.task.grants if old else None)
+        if grants != spec.task.grants:
+            spec = replace(spec, task=replace(spec.task, grants=grants))
     admitted = context.admission.admit(tx, spec, old, is_rollback=is_rollback)
     if admitted is spec:
         return spec
