@@ -6,7 +6,8 @@ transactions that free as much as they add always work. There is no alarm to res
 succeeds as soon as it fits.
 
 Whatever a full swarm needs in order to keep running, or to be cleaned up, is never refused, even if
-it takes the state above the quota.
+it takes the state above the quota. Finalizers and held objects belong to the application and could
+grow without end, so they get a limited reserve instead.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ DEFAULT_BYTES = 512 * MIB
 
 PRESENCE_BYTES, PRESENCE_OBJECTS = 8192, 64
 """A full swarm accepts this many held objects of this size for each lease, so that processes can
-still announce themselves. The number of leases has its own limit."""
+still announce themselves."""
+
+RESERVE_SHARE, RESERVE_MIN_BYTES = 0.25, 64 * MIB
+"""How far finalizers may exceed the quota. Held objects may use half of this reserve, so that they
+cannot keep a full swarm from being emptied."""
 
 ADVICE = (
     "remove what is no longer needed, or raise the swarm's state quota if every manager has the "
@@ -59,13 +64,21 @@ def check_growth(
             growth += replicas_size(new) - replicas_size(old)
     size = store.state_bytes + pending
     is_above = growth > 0 and 0 < (quota := store.swarm.state_quota) < size + growth
-    if is_above and not (_is_finalizer(tx, owner) or _is_presence(tx, changes)):
+    if is_above and size + growth > quota + _reserve(tx, changes, owner):
         raise ResourceExhausted(
             f"{describe_usage(size, quota)}, and has no room for {growth:,} more bytes",
             hint=ADVICE,
             details={"limit": "state_quota", "maximum": quota},
         )
     return growth
+
+
+def _reserve(tx: Transaction, changes: Sequence[Change], owner: str) -> float:
+    """Return by how many bytes a request may take the state above the quota."""
+    reserve = max(RESERVE_SHARE * tx.swarm.state_quota, RESERVE_MIN_BYTES)
+    if _is_finalizer(tx, owner):
+        return reserve
+    return reserve / 2 if _is_presence(tx, changes) else 0
 
 
 def _is_finalizer(tx: Transaction, owner: str) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import pytest
@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry
 
 import pyswarm
 from pyswarm import Cluster, InvalidArgument, ResourceExhausted
+from support.held_objects import Member
 from support.state_quota import Report, fill, small_swarm
 from support.swarms import executor
 
@@ -202,3 +203,29 @@ async def test_an_invalid_quota_changes_nothing():
                 await cluster.update(state_quota=quota, task_history_retention_limit=1)
         swarm = await cluster.swarm()
         assert (swarm.state_quota, swarm.spec.task_history_retention_limit) == (MIB, 5)
+
+
+async def test_held_objects_and_finalizers_share_a_limited_reserve(monkeypatch):
+    monkeypatch.setattr("pyswarm._core.node.quota.RESERVE_MIN_BYTES", 0)
+    monkeypatch.setattr("pyswarm._core.node.quota.RESERVE_SHARE", 40_000 / MIB)
+    created, text = [], "x" * 5000
+
+    async def reconcile(job, cluster):
+        return None
+
+    async def finalize(job, cluster):
+        with suppress(ResourceExhausted):
+            for number in range(10):
+                created.append(await cluster.objects(Report).create(f"f{number}", Report(text)))
+
+    async with small_swarm() as (swarm, cluster), AsyncExitStack() as stack:
+        job = await cluster.objects(Member).create("job", Member())
+        await stack.enter_async_context(cluster.controller(Member, reconcile, finalize=finalize))
+        await fill(cluster)
+        holds = (cluster.objects(Report).hold(f"h{number}", Report(text)) for number in range(4))
+        with pytest.raises(ResourceExhausted):
+            for hold in holds:
+                await stack.enter_async_context(hold)
+        await job.remove()
+        await swarm.advance(1)
+        assert 2 <= len(created) <= 4
