@@ -78,6 +78,8 @@ class Restored:
     token_time: float
     owners: tuple[str, ...] = ()
     """All owners that the source has had, also after this state. None may continue a copy of it."""
+    is_complete: bool = False
+    """Whether the source stopped cleanly in this state, so that no write is lost."""
 
     def release_store(self) -> None:
         """Free the memory of :attr:`store`, before a node builds its own from the log."""
@@ -112,7 +114,8 @@ class Restored:
         tx.update(replace(node, spec=spec, role=Role.MANAGER, addr=addr, manager=status), reason)
         replaced = map(layout.owner_epoch, filter(None, self.owners))
         swarm = with_replaced_epochs(replace(tx.swarm, is_forming=is_forming), replaced)
-        swarm = replace(swarm, restarts=())  # renewals may be lost, so each ttl starts over
+        if not self.is_complete:  # renewals may be lost, so each ttl starts over
+            swarm = replace(swarm, restarts=())
         if swarm.format >= CHECKS_FORMAT:
             token_time = max(self.token_time, swarm.token_time(store.stamp))
             swarm = replace(swarm, token_floor=token_time + TOKEN_MARGIN_S)
@@ -139,7 +142,8 @@ def restored(reader: Reader, record: Record, head: Record) -> Procedure[Restored
     """Download and rebuild the state of ``record``."""
     state = yield from reader.load(record)
     epoch, owners = new_epoch(0, reader.codec.entropy), (*head.former_owners, head.owner)
-    return Restored(state, state.replay(), epoch, head.token_time, owners)
+    is_complete = head.is_closed and record.sequence == head.sequence
+    return Restored(state, state.replay(), epoch, head.token_time, owners, is_complete)
 
 
 @attrs.frozen

@@ -21,6 +21,7 @@ from pyswarm._core.node.inputs import RefuseDisk
 from pyswarm._runtime import backup_restore, backup_stream
 from pyswarm.raft.starts import OUTDATED
 from support.backups import OTHER_SECRET, backed_up, names, node, policy, problems, with_configs
+from support.held_objects import Member
 from support.replicas import SECRET, replicas
 from support.swarms import WAIT_S, executor, free_ports, until
 
@@ -595,3 +596,26 @@ async def test_a_node_without_a_name_or_address_logs_under_its_hosts_name(tmp_pa
 def test_durations_may_be_given_in_days():
     assert BackupPolicy("s3://bucket", keep="7d") == BackupPolicy("s3://bucket")
     assert BackupPolicy("s3://bucket", keep="1d12h").keep == 36 * 3600
+
+
+async def test_a_restore_starts_a_ttl_over_only_if_renewals_may_be_lost(tmp_path, monkeypatch):
+    def expiry_time(cluster):
+        manager = cluster._backend.node.machine.manager
+        return manager.clock.at(manager.leadership.timers._deadlines["resource"].next())
+
+    async def ttl_after_restore(root):
+        async with node(root, "last") as cluster:
+            await cluster.configs.create("resumed", b"x")
+            return expiry_time(cluster) - (await cluster.swarm()).resumed_at
+
+    async with node(tmp_path, "first") as cluster:
+        await cluster.objects(Member).create("a", Member(), ttl=3600)
+    async with node(tmp_path, "second") as cluster:
+        await cluster.configs.create("early", b"x")
+        await trio.sleep(0.2)
+        await cluster.configs.create("late", b"x")
+        await backed_up(cluster)
+        shutil.copytree(tmp_path / "backup", tmp_path / "crashed/backup")
+    monkeypatch.setattr(founding, "SILENCE_S", 0.0)
+    assert await ttl_after_restore(tmp_path / "crashed") == pytest.approx(3600, abs=0.1)
+    assert await ttl_after_restore(tmp_path) <= 3599.8
