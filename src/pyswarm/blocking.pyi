@@ -1091,9 +1091,9 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """The object's name, which is unique within its kind."""
     @property
     def spec(self) -> S:
-        """The instance of the object's class. :meth:`update` stores changes that you make to it,
-        and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data does not
-        fit the class, or has a later version.
+        """The instance of the object's class. ``update(handle.spec)`` stores changes that you make
+        to it, and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data
+        does not fit the class, or has a later version.
         """
     @property
     def class_version(self) -> int:

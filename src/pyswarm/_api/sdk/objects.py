@@ -94,8 +94,8 @@ class ObjectHandle(ApiObject, Generic[S]):
     _stop: StopSignal | None = None
     # The form that this handle last encoded. The codec can replace it without reading it.
     _encoded: StoredForm | None = None
-    # The instance that `spec` returns, and the state from which it was decoded.
-    _decoded: tuple[S, Resource] | None = None
+    # The instance that `spec` returns, and the payload and version from which it was decoded.
+    _decoded: tuple[S, tuple[bytes, int]] | None = None
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
         self._backend = member
@@ -119,26 +119,31 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def spec(self) -> S:
-        """The instance of the object's class. :meth:`update` stores changes that you make to it,
-        and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data does not
-        fit the class, or has a later version."""
-        decoded, resource = self._decoded, self._resource
-        if decoded is None or decoded[1] is not resource:
-            self._decoded = decoded = self._stored_spec(), resource
+        """The instance of the object's class. ``update(handle.spec)`` stores changes that you make
+        to it, and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data
+        does not fit the class, or has a later version."""
+        decoded, stored = self._decoded, self._resource.spec
+        source = stored.payload, stored.class_version
+        if decoded is None or decoded[1] != source:
+            self._decoded = decoded = self._stored_spec(), source
         return decoded[0]
 
     def _stored_spec(self) -> S:
         return self._codec.decode(self._resource.spec.payload, self.name, self.class_version)
 
-    def _edited_spec(self) -> S | None:
-        """Return :attr:`spec` if the application has changed it in place."""
+    def _warn_if_edited(self) -> None:
+        """Report changes to :attr:`spec` that an update leaves out. They are not stored, since the
+        application may have made them for another purpose, such as a copy of the object."""
         if self._decoded is None or is_immutable(spec := self.spec):
-            return None
-        stored, encode = self._stored_spec(), self._codec.encode
-        try:
-            return None if encode(spec) == encode(stored) else spec  # `==` may skip fields
-        except InvalidArgument:
-            return None if spec == stored else spec
+            return
+        with suppress(InvalidArgument):  # an edit may have made the spec invalid
+            stored, encode = self._stored_spec(), self._codec.encode
+            if spec == stored or encode(spec) == encode(stored):  # a class may lack `==`
+                return
+            if encode(stored) != encode(self._stored_spec()):
+                return  # a missing field gets a new default each time, such as a UUID
+        fields = {"kind": self.kind, "object": self.name, "hint": "pass handle.spec to update()"}
+        log_event(self._backend.log_name, "object.edit-not-stored", "warning", fields)
 
     @property
     def class_version(self) -> int:
@@ -290,9 +295,10 @@ class ObjectHandle(ApiObject, Generic[S]):
         object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
         version than the class, or if it is not clear which list item keeps such a field.
         """
-        spec = self._edited_spec() if spec is None else spec
         change = self._change(spec, labels, requested_expiry(ttl, expires_at))
-        self._resource, self._decoded = await ObjectRequests(self._backend)._update(*change), None
+        self._resource = await ObjectRequests(self._backend)._update(*change)
+        if spec is not None:
+            self._decoded = None
 
     def _change(
         self,
@@ -302,6 +308,8 @@ class ObjectHandle(ApiObject, Generic[S]):
         if_version: int = 0,
     ) -> tuple[Any, ...]:
         """Return the arguments of the request for an update."""
+        if spec is None:
+            self._warn_if_edited()
         stored = form = StoredForm(self._resource.spec.payload, self.class_version)
         if self._encoded is not None and self._encoded == stored:
             stored = self._encoded
@@ -309,7 +317,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             form = self._encoded = self._codec.write(spec, stored, self.name)
         elif labels is not None and stored.version < self._codec.written_version:
             with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
-                form = self._codec.write(self.spec, stored, self.name)
+                form = self._codec.write(self._stored_spec(), stored, self.name)
         labels = self.labels if labels is None else labels
         optional = update_arguments(self._backend, form.version, expiry, self._resource, if_version)
         return self.id, self.generation, form.payload, labels, *optional

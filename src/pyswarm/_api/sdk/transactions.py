@@ -239,7 +239,6 @@ class ObjectWrites(ApiObject, Generic[S]):
         """Replace the spec, labels or expiry of an object, and renew it. With none of them, only
         check that the object has not changed since the handle read it, without renewing it."""
         handle, expiry = self._check_handle(handle), requested_expiry(ttl, expires_at)
-        spec = handle._edited_spec() if spec is None else spec
         change = handle._change(spec, labels, expiry)
         is_check = spec is None and labels is None and expiry == UNCHANGED
         knows_checks = self._tx._backend.peer_format >= EXPIRY_FORMAT
