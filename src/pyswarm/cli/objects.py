@@ -24,6 +24,8 @@ from pyswarm.cli.output import (
     print_rows,
 )
 from pyswarm.model.kinds import kind as declare_kind
+from pyswarm.model.object_names import shown_name
+from pyswarm.model.selectors import parse_selector
 from pyswarm.model.strings import quantity
 
 if TYPE_CHECKING:
@@ -61,12 +63,24 @@ def _collection(cluster: Cluster, kind: str, stale: bool = False) -> Objects[Any
     return cluster.objects(_AnyCaseSensitiveSpec if is_exact else _AnySpec, kind=kind)
 
 
+def _combined(selectors: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a label filter that requires all of the selectors."""
+    if len(selectors) < 2:
+        return selectors
+    if not all(selectors) or not parse_selector(joined := ",".join(selectors)):
+        raise click.BadParameter(
+            "a selector cannot be combined with others if it is empty, or if a value contains "
+            "spaces or operators."
+        )
+    return (joined,)
+
+
 _LABEL = click.option(
     "-l",
     "--label",
     metavar="SELECTOR",
     multiple=True,
-    callback=lambda _context, _option, selectors: (",".join(selectors),) if selectors else (),
+    callback=lambda _context, _option, selectors: _combined(selectors),
     help="Select by labels, as in `team=shop,stage!=test`. All conditions must hold (repeatable).",
 )
 
@@ -105,6 +119,9 @@ def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **whe
             for obj in _collection(cluster, each_kind, stale).list(stale=stale, **where)
         ]
 
+    def name(row: dict[str, Any]) -> str:
+        return shown_name(row["name"])
+
     def status(row: dict[str, Any]) -> str:
         if row["error"] or row["pending_delete"]:
             return f"error: {row['error']}" if row["error"] else "being removed"
@@ -116,7 +133,7 @@ def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **whe
     if pretty:
         print_inspected(rows, go_fields, pretty=True)
     else:
-        columns = ("kind", "name", "generation", status, "labels", *columns)
+        columns = ("kind", name, "generation", status, "labels", *columns)
         print_rows(rows, *columns, extra_template_fields=extra_template_fields)
 
 

@@ -80,11 +80,23 @@ def has_label(labels: Labels, wanted: str) -> bool:
     return key in labels and (not value or labels[key] == value)
 
 
+def required_labels(wanted: Mapping[str, object]) -> Labels:
+    """Return the mapping of a filter as strings. Raises ``InvalidArgument`` for a collection among
+    its values, such as the ``matchLabels`` of Kubernetes, which would match nothing."""
+    for key, value in wanted.items():
+        if isinstance(value, Mapping | list | tuple | set | frozenset):
+            raise InvalidArgument(
+                f"the label {shown(key)} in a filter needs a single value, not {shown(value)}",
+                hint='write label={"team": "shop"} or label="team in (shop,mail)"',
+            )
+    return FrozenDict((str(key), str(value)) for key, value in wanted.items())
+
+
 def label_matcher(wanted: LabelFilter) -> Callable[[Labels], bool]:
     """Return a function that tells whether labels meet a filter. An empty list or mapping matches
     nothing. Raises ``InvalidArgument`` for a filter of another type."""
     if isinstance(wanted, Mapping) and wanted:
-        required = {str(key): str(value) for key, value in wanted.items()}.items()
+        required = required_labels(wanted).items()
         return lambda labels: all(labels.get(key) == value for key, value in required)
     alternatives = as_tuple(wanted)
     if not all(isinstance(alternative, str) for alternative in alternatives):

@@ -25,6 +25,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from pyswarm.errors import FailedPrecondition, InvalidArgument, UndecodableObject, exception_text
 from pyswarm.model.converters import dumps, from_data, to_data
 from pyswarm.model.kinds import Kind, kind_of_class
+from pyswarm.model.object_names import shown_name
 from pyswarm.model.round_trip import (
     ConversionError,
     call_at_root,
@@ -116,8 +117,8 @@ class ObjectCodec(Generic[T]):
             ) from problem
         except AmbiguousField as field:
             raise FailedPrecondition(
-                f"the object {name} has the field ${field.path}, which this {class_name} lacks, "
-                "and the update does not show which item keeps it",
+                f"the object {shown_name(name)} has the field ${field.path}, which this "
+                f"{class_name} lacks, and the update does not show which item keeps it",
                 hint="update the object with the release that has the field, keep the id or name "
                 "of each changed item, or remove and add items in separate updates",
                 details={"field": f"${field.path}"},
@@ -131,7 +132,7 @@ class ObjectCodec(Generic[T]):
         except ConversionError as problem:
             is_earlier = version < self.kind.version
             raise UndecodableObject(
-                f"the object {name} is not a valid {self.cls.__name__}: {problem}",
+                f"the object {shown_name(name)} is not a valid {self.cls.__name__}: {problem}",
                 hint=f"{'correct the upgrade' if is_earlier else 'give new fields a default'}, "
                 "or replace the object's spec",
             ) from problem
@@ -140,7 +141,7 @@ class ObjectCodec(Generic[T]):
         """Raise ``UndecodableObject`` if ``version`` is later than that of the class."""
         if version > self.kind.version:
             raise UndecodableObject(
-                f"the object {name} is stored as version {version}, but this "
+                f"the object {shown_name(name)} is stored as version {version}, but this "
                 f"{self.cls.__name__} is version {self.kind.version}",
                 hint=f"use a release of the application that has version {version}",
                 details={"stored_version": version, "class_version": self.kind.version},

@@ -14,7 +14,7 @@ import attrs
 
 from pyswarm._base.arguments import as_tuple, check_count
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.labels import FrozenDict, LabelFilter, Labels, label_matcher, no_labels
+from pyswarm.model.labels import LabelFilter, Labels, label_matcher, no_labels, required_labels
 from pyswarm.model.object_names import KEYS_FORMAT, key_of, name_key
 from pyswarm.model.objects import Resource
 from pyswarm.model.selectors import Requirement, parse_selector
@@ -37,10 +37,6 @@ def _check_labels(_: object, field: attrs.Attribute[Any], value: LabelFilter) ->
     label_matcher(value)
 
 
-def _as_strings(labels: Labels) -> Labels:
-    return FrozenDict((str(key), str(value)) for key, value in labels.items())
-
-
 @attrs.frozen(slots=False)
 class ObjectFilter:
     """Conditions that an object must all meet, and the page of a list."""
@@ -49,7 +45,7 @@ class ObjectFilter:
     prefix: str = attrs.field(default="", validator=_check_string)
     any_label: tuple[str, ...] = attrs.field(default=(), validator=_check_labels)
     """Alternatives, each ``KEY``, ``KEY=VALUE`` or a selector."""
-    all_labels: Labels = attrs.field(default=no_labels, converter=_as_strings)
+    all_labels: Labels = attrs.field(default=no_labels, converter=required_labels)
     after: str | None = attrs.field(default=None, validator=_check_string)
     limit: int | None = attrs.field(default=None, validator=_check_limit)
     case_sensitive: bool = attrs.field(default=False, eq=False, metadata=since(KEYS_FORMAT))
@@ -60,7 +56,13 @@ class ObjectFilter:
         """Return the filter for the arguments of a method. Raises ``InvalidArgument``."""
         if isinstance(label, Mapping):
             return cls(all_labels=label, **fields)
-        return cls(any_label=as_tuple(label), **fields)
+        where = cls(any_label=as_tuple(label), **fields)
+        # Kubernetes would select everything, which is dangerous if a variable is empty by mistake.
+        if where.any_label and not "".join(where.any_label).strip(", "):
+            raise InvalidArgument(
+                "the label selector is empty", hint="leave it out to select objects with any labels"
+            )
+        return where
 
     @property
     def is_paged(self) -> bool:

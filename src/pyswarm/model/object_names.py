@@ -49,6 +49,12 @@ def stored_name(kind: str, name: str, case_sensitive: bool = False) -> str:
     return f"{kind}/{_NEEDS_ESCAPE.sub(_escape, name) if case_sensitive else name}"
 
 
+def shown_name(name: str) -> str:
+    """Return a name for a message. It is quoted if it has characters that a reader cannot see, or
+    that could forge a line of a log."""
+    return name if name and name.isprintable() and name == name.strip() else repr(name)
+
+
 def full_name(spec: ResourceSpec) -> str:
     """Return ``Kind/name``, with the name that the application gave."""
     return unescaped(spec.name) if spec.case_sensitive else spec.name

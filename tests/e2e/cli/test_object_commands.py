@@ -148,3 +148,20 @@ def test_the_commands_follow_a_kinds_rule_for_names_and_its_deadlines(cluster, r
     run("rm", "Key", "aB")
     assert "removed 1 object" in run("rm", "Key", "--prefix", "a", "-l", "!team")
     assert "Ab" in run("ls")
+
+
+def test_a_list_tells_apart_names_that_differ_in_white_space(run):
+    names = ["a b", "a\tb", "a b "]
+    objects = [{"kind": "Key", "name": name, "spec": {}, "case_sensitive": True} for name in names]
+    run("apply", "-f", "-", input=json.dumps(objects))
+    cells = [line.split("  ")[1].strip() for line in run("ls").splitlines()[1:]]
+    assert sorted(cells) == ["'a b '", r"'a\tb'", "a b"]
+    assert {row["name"] for row in json.loads(run("ls", "--json"))} == set(names)
+
+
+def test_repeated_labels_are_neither_dropped_nor_misread(cluster, run):
+    cluster.objects(Database).create("orders", Database(1), labels={"team": "a b", "tier": "1"})
+    for label in "", "team=a b":
+        assert "cannot be combined" in run("rm", "Database", "-l", label, "-l", "tier=1", code=2)
+    assert "orders" in run("ls", "-l", "team=a b")
+    assert "removed 1" in run("rm", "Database", "-l", "team", "-l", "tier in (1,2)")

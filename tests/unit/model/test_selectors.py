@@ -37,3 +37,16 @@ def test_a_selector_selects_and_literal_values_still_match(matching, other):
 def test_a_selector_with_a_mistake_is_refused(text):
     with pytest.raises(InvalidArgument, match="invalid condition"):
         ObjectFilter.of(text)
+
+
+@pytest.mark.parametrize("label", ["", " ", ",", [""]])
+def test_an_empty_selector_is_refused(label):
+    with pytest.raises(InvalidArgument, match="selector is empty"):
+        ObjectFilter.of(label)
+
+
+@pytest.mark.parametrize("label", [{"matchLabels": {"team": "shop"}}, {"team": ["shop", "mail"]}])
+def test_a_mapping_with_several_values_for_a_key_is_refused(label):
+    for parse in ObjectFilter.of, label_matcher:
+        with pytest.raises(InvalidArgument, match="single value"):
+            parse(label)

@@ -43,7 +43,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Resource
 from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.model.object_names import key_of, name_key
+from pyswarm.model.object_names import key_of, name_key, shown_name
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -72,8 +72,12 @@ class Holds:
 
         def timeout_error() -> SwarmError:
             if not wait:  # DeadlineExceeded would mean that the name is held
-                return Unavailable(f"{kind} {name} was not created: the swarm did not answer")
-            return DeadlineExceeded(f"{kind} {name} could not be held within {timeout:g} s")
+                return Unavailable(
+                    f"{kind} {shown_name(name)} was not created: the swarm did not answer"
+                )
+            return DeadlineExceeded(
+                f"{kind} {shown_name(name)} could not be held within {timeout:g} s"
+            )
 
         claim = await with_timeout(
             lambda: self._acquire(view, creation, case_sensitive, ttl, wait),
@@ -169,7 +173,9 @@ class Claim:
             reason, hint = error.message, error.hint
         details = {"kind": kind, "name": self.name}
         return LeaseLost(
-            f"{kind} {self.name} is no longer held: {reason}", hint=hint, details=details
+            f"{kind} {shown_name(self.name)} is no longer held: {reason}",
+            hint=hint,
+            details=details,
         )
 
     async def release(self, timeout: float = RELEASE_TIMEOUT_S) -> None:
@@ -277,12 +283,13 @@ class _Session:
                 continue
             if await ObjectRequests(self.backend)._is_permanent(other.id):
                 raise AlreadyExists(
-                    f"{self.kind} {claim.name} already exists, and is not a held object",
+                    f"{self.kind} {shown_name(claim.name)} already exists, "
+                    "and is not a held object",
                     hint="remove it, or choose another name",
                 )
             if not wait:
                 raise DeadlineExceeded(
-                    f"{self.kind} {claim.name} is held by another block",
+                    f"{self.kind} {shown_name(claim.name)} is held by another block",
                     hint="pass a longer timeout to wait for it",
                 )
             while self._version < other.version or other.id in self._mirror.objects:

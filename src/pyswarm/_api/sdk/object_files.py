@@ -37,7 +37,7 @@ from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequen
 from pyswarm.model import Resource
 from pyswarm.model.converters import dumps
 from pyswarm.model.object_codec import TYPES_KEY, plain_json
-from pyswarm.model.object_names import KEYS_FORMAT, name_key
+from pyswarm.model.object_names import KEYS_FORMAT, name_key, shown_name
 from pyswarm.model.value import INT_MAX
 
 OUTPUT_FIELDS = (
@@ -162,7 +162,7 @@ async def remove_named(backend: Backend, kind: str, name: str, force: bool) -> N
     if (
         found := await requests._find(kind, checked_name(name, exact), **case_option(exact))
     ) is None:
-        raise NotFound(f"{kind} {name} not found")
+        raise NotFound(f"{kind} {shown_name(name)} not found")
     await requests._remove(found.id, force)
 
 
@@ -190,7 +190,8 @@ async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -
         key = document.kind, name_key(document.name, bool(document.case_sensitive))
         if key in seen:
             raise InvalidArgument(
-                f"{document.kind} {document.name} is given twice", hint="remove one of the two"
+                f"{document.kind} {shown_name(document.name)} is given twice",
+                hint="remove one of the two",
             )
         seen.add(key)
 

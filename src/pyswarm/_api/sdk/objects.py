@@ -78,7 +78,7 @@ from pyswarm.model.known_fields import known_fields
 from pyswarm.model.labels import LabelFilter
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.model.object_names import KEYS_FORMAT
+from pyswarm.model.object_names import KEYS_FORMAT, shown_name
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json, to_json
 
@@ -274,7 +274,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         rule = case_option(self._resource.spec.case_sensitive)
         resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale, **rule)
         if resource is None or resource.id != self.id:
-            raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
+            raise NotFound(f"{self.kind} {shown_name(self.name)} not found", hint="it was removed")
         self._resource, self._decoded = resource, None
 
     @local(in_any_loop=True, may_write=True)
@@ -368,7 +368,9 @@ class ObjectHandle(ApiObject, Generic[S]):
                     await trio.sleep(RETRY_S)
                     continue
                 if resource is None:
-                    raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
+                    raise NotFound(
+                        f"{self.kind} {shown_name(self.name)} not found", hint="it was removed"
+                    )
                 latest, version = resource, resource.version
                 current = ObjectHandle(backend, self._codec, resource)
                 if await call_user(condition, *arguments_for(condition, current)):
@@ -378,7 +380,8 @@ class ObjectHandle(ApiObject, Generic[S]):
 
         def timeout_error() -> DeadlineExceeded:
             return DeadlineExceeded(
-                f"{self.kind} {self.name} did not meet the condition within {seconds:g} s",
+                f"{self.kind} {shown_name(self.name)} did not meet the condition "
+                f"within {seconds:g} s",
                 hint=latest.error and f"its controller has failed: {latest.error}",
             )
 
@@ -393,7 +396,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         return hash(self.id)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.kind} {self.name} {self.id}>"
+        return f"<{type(self).__name__} {self.kind} {shown_name(self.name)} {self.id}>"
 
 
 @exported_by("pyswarm")
@@ -515,7 +518,7 @@ class Objects(ApiObject, Generic[S]):
         seconds = parse_duration(ttl)
         core.locks.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
-        failure, error = f"{self.kind} {name} could not be held", HeldObject._lost_error
+        failure, error = f"{self.kind} {shown_name(name)} could not be held", HeldObject._lost_error
         return limited_block(
             self._backend,
             "HeldObject",
@@ -648,6 +651,13 @@ class Objects(ApiObject, Generic[S]):
                 f"every {self.kind}",
                 hint="to empty the whole kind, remove each object that list() returns",
             )
+        for key, equals, value in (text.partition("=") for text in where.any_label):
+            if equals and not value and not key.endswith("!"):
+                raise InvalidArgument(
+                    f"the label {key + equals!r} has no value, so it would remove every "
+                    f"{self.kind} that has this label",
+                    hint=f"write {key!r} for any value, or {key + '=='!r} for the empty value",
+                )
         require_current_daemon(self._backend, "remove_all()", KEYS_FORMAT)
         return await remove_selected(self._backend, self.kind, where)
 
@@ -681,7 +691,8 @@ class Objects(ApiObject, Generic[S]):
         handle = await self.get(name)
         if handle.version != version:
             raise OutOfSequence(
-                f"{handle.kind} {handle.name} has version {handle.version}, not {version}",
+                f"{handle.kind} {shown_name(handle.name)} has version {handle.version}, "
+                f"not {version}",
                 hint="another writer has changed it; read the object again",
                 details={"version": handle.version},
             )
@@ -700,7 +711,7 @@ class Objects(ApiObject, Generic[S]):
         if resource is None or (
             resource.pending_delete and 0 < resource.deadline <= self._backend.cluster_time()
         ):
-            raise NotFound(f"{self.kind} {name} not found")
+            raise NotFound(f"{self.kind} {shown_name(name)} not found")
         return self._wrap(resource)
 
     @local(in_any_loop=True)

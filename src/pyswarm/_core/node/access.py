@@ -21,6 +21,7 @@ from pyswarm._core.node.locks import check_fences
 from pyswarm._core.node.objects import (
     EXACT_MARK,
     RESERVED_PREFIX,
+    describe_object,
     find_object,
     hold_queue,
     object_name,
@@ -32,7 +33,7 @@ from pyswarm.model import Grants, Lock, NodeState, Resource, Task, TaskState, re
 from pyswarm.model.code import has_code
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK, account_of
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
-from pyswarm.model.object_names import unescaped
+from pyswarm.model.object_names import shown_name, unescaped
 from pyswarm.model.requests import RequestScope
 
 if TYPE_CHECKING:
@@ -327,7 +328,7 @@ def _check_expiry(
 
 
 def _check_removal(view: Reader, access: Access, resource: Resource, force: bool) -> None:
-    subject = f"{resource.spec.kind} {object_name(resource)}"
+    subject = describe_object(resource)
     extension = view.by_name("extension", resource.spec.kind)
     if force and extension is not None and extension.has_finalizer:
         raise access.denied(f"skip the finalizer of {subject}")
@@ -388,9 +389,9 @@ def _check_owned(
             if access.may_write(new.spec.kind, name := object_name(new), new.spec.case_sensitive):
                 continue
             grant = f"write={new.spec.kind}:{name}"
-            subject, need = f"{new.spec.kind} {name}", f"that needs the grant {grant!a}"
+            subject, need = f"{new.spec.kind} {shown_name(name)}", f"that needs the grant {grant!a}"
         raise PermissionDenied(
-            f"{owner.spec.kind} {object_name(owner)} {relation} "
+            f"{describe_object(owner)} {relation} "
             f"{access or 'a credential that has ended'}, so it cannot own {subject}: {need}",
             hint="its owner's expiry would remove it; create it through the cluster that started "
             "the controller, which sets no owner, and remove it in a finalizer",

@@ -46,7 +46,13 @@ from pyswarm.model.limits import (
     check_spec,
     check_ttl,
 )
-from pyswarm.model.object_names import full_name, name_key, stored_name as stored_name, unescaped
+from pyswarm.model.object_names import (
+    full_name,
+    name_key,
+    shown_name,
+    stored_name as stored_name,
+    unescaped,
+)
 from pyswarm.model.requests import (
     PERMANENT,
     CreateObject,
@@ -77,6 +83,11 @@ def object_name(resource: Resource) -> str:
     """Return the name of an object within its kind."""
     name = resource.spec.name.partition("/")[2]
     return unescaped(name) if resource.spec.case_sensitive else name
+
+
+def describe_object(resource: Resource) -> str:
+    """Return the kind and the name of an object, for a message."""
+    return f"{resource.spec.kind} {shown_name(object_name(resource))}"
 
 
 def find_object(
@@ -177,7 +188,7 @@ def object_problem(resource: Resource, now: float) -> str:
         return ""
     error = f": {resource.error}" if resource.error else ""
     minutes = int(now - since) // 60
-    return f"{resource.spec.kind} {object_name(resource)} {problem} for {minutes} minutes{error}"
+    return f"{describe_object(resource)} {problem} for {minutes} minutes{error}"
 
 
 def create_object(tx: Transaction, request: CreateObject, context: Context) -> Resource:
@@ -205,7 +216,9 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     if existing is not None:
         hint = "it is being removed; wait for its finalizer" if existing.pending_delete else ""
         raise AlreadyExists(
-            f"{kind} {name} already exists", hint=hint, details={"name": full_name(existing.spec)}
+            f"{kind} {shown_name(name)} already exists",
+            hint=hint,
+            details={"name": full_name(existing.spec)},
         )
     stored, version = stored_name(kind, name, case_sensitive), request.class_version or 1
     spec = ResourceSpec(stored, kind, request.payload, request.labels, version, case_sensitive)
@@ -237,7 +250,7 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
     current = _get_expected(tx, request)
     if current.pending_delete:
         raise FailedPrecondition(
-            f"{current.spec.kind} {object_name(current)} is being removed",
+            f"{describe_object(current)} is being removed",
             hint="wait for its finalizer, then create it again",
         )
     if request.is_check:
@@ -246,8 +259,8 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
     if not request.class_version and stored_version > 1:
         if request.payload != current.spec.payload:
             raise UndecodableObject(
-                f"the object {object_name(current)} is stored as version {stored_version}, but "
-                "the writer's class is version 1",
+                f"the object {shown_name(object_name(current))} is stored as version "
+                f"{stored_version}, but the writer's class is version 1",
                 hint=f"use a release of the application that has version {stored_version}",
             )
         version = stored_version
@@ -277,10 +290,13 @@ def renew_object(tx: Transaction, request: RenewObject, context: Context) -> Res
     check_kind(kind)
     current = find_live(tx, kind, name, request.case_sensitive, tx.now)
     if current is None or current.pending_delete:
-        raise NotFound(f"{kind} {name} not found", hint="if it has expired, create it again")
+        raise NotFound(
+            f"{kind} {shown_name(name)} not found", hint="if it has expired, create it again"
+        )
     if not (current.ttl or request.ttl or request.deadline):
         raise FailedPrecondition(
-            f"{kind} {name} has no ttl to restart", hint="give it a ttl or a new deadline"
+            f"{kind} {shown_name(name)} has no ttl to restart",
+            hint="give it a ttl or a new deadline",
         )
     return _store_expiry(tx, current, _expiry_fields(tx, current, request, context))
 
@@ -307,7 +323,7 @@ def _expiry_fields(
         ttl, deadline = current.ttl, current.deadline
     elif tx.get("lock", current.owner) is not None:
         raise FailedPrecondition(
-            f"{current.spec.kind} {object_name(current)} is held, so it can neither have its own "
+            f"{describe_object(current)} is held, so it can neither have its own "
             "expiry nor become permanent",
             hint="it is removed when its hold() ends, or when that block's own ttl passes",
         )
@@ -496,16 +512,14 @@ def _get_expected(tx: Transaction, request: UpdateObject | RemoveObject) -> Reso
         raise NotFound(f"object {request.id} not found", hint="it was removed")
     check_kind(current.spec.kind)
     if 0 < current.deadline <= tx.now and not current.pending_delete:
-        raise NotFound(
-            f"{current.spec.kind} {object_name(current)} not found", hint="it has expired"
-        )
+        raise NotFound(f"{describe_object(current)} not found", hint="it has expired")
     if (
         request.generation not in (0, current.generation)
         or request.if_stamp not in (0, current.edit_stamp)
         or request.if_version not in (0, current.changed_version)
     ):
         raise OutOfSequence(
-            f"{current.spec.kind} {object_name(current)} was changed by another writer",
+            f"{describe_object(current)} was changed by another writer",
             hint="read the object again and repeat the change",
         )
     return current

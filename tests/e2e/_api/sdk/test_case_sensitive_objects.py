@@ -145,3 +145,22 @@ async def test_an_ordinary_kind_trims_names_everywhere_and_warns(caplog):
         assert await members.remove_all(prefix=" ") == 0
         async with members.cache() as cache:
             assert name in cache and cache[name] == cache.get(name) == cache.snapshot()[name]
+
+
+@pytest.mark.parametrize("name", ["a\n\x1b[2J", "a "])
+async def test_errors_quote_a_name_with_invisible_characters(name):
+    async def check(call):
+        with pytest.raises(pyswarm.SwarmError) as raised:
+            await call
+        assert f"Session {name!r} " in str(raised.value)
+
+    async with one_node() as (_, cluster, _):
+        sessions = cluster.objects(Session)
+        await check(sessions.get(name))
+        await check(sessions.renew(name))
+        handle = await sessions.create(name, Session())
+        assert repr(name) in repr(handle)
+        await check(sessions.create(name, Session()))
+        await check(sessions.hold(name, Session()).start())
+        await sessions.apply(name, Session("ada"))
+        await check(handle.update(Session("bob")))

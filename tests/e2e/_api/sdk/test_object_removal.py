@@ -104,3 +104,16 @@ async def test_a_full_swarm_accepts_a_few_small_held_objects(monkeypatch):
                 await held.update(Report("x" * quota.PRESENCE_BYTES))
             with pytest.raises(ResourceExhausted):
                 await replicas.hold("b", Report()).start()
+
+
+async def test_an_empty_label_value_does_not_remove_the_objects_of_every_value():
+    async with one_node() as (_, _, members):
+        await members.create("a", Member(), labels={"tenant": "7"})
+        await members.create("b", Member(), labels={"tenant": "Nw=="})
+        for label in "tenant=", ["tenant=8", "tenant="]:
+            with pytest.raises(InvalidArgument, match="has no value"):
+                await members.remove_all(label=label)
+        assert await members.remove_all(label={"tenant": ""}) == 0
+        assert await members.remove_all(label="tenant==") == 0
+        assert await members.remove_all(label="tenant=Nw==") == 1
+        assert await members.remove_all(label="tenant") == 1
