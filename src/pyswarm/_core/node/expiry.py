@@ -32,7 +32,7 @@ neither requests nor the expiry of locks wait long when many objects are due at 
 a backlog, the number of objects grows by as many as were written, so that it always shrinks."""
 
 CHECKPOINT_MIN_S, CHECKPOINT_SHARE = 0.5, 1 / 64
-"""The pause between checkpoints is this share of the time since the restart. A restart loses at
+"""The pause between checkpoints is this share of the time since the restart. A crash loses at
 most one pause of running time, and a year takes about 1,000 checkpoints."""
 
 RESTARTS_MAX = 64  # the length of ``Swarm.restarts``, which is part of every write of the swarm
@@ -58,6 +58,11 @@ class ExpiryTimers:
         leader reads it in every step, so each change of a timer keeps it up to date."""
         self.deadline: float | None = None
         """The same for the fixed deadlines, in cluster time."""
+
+    @property
+    def needs_checkpoints(self) -> bool:
+        """Whether the ``ttl`` of some object counts the running time since a restart."""
+        return bool(self._survivors)
 
     def on_commit(self, changes: Iterable[Change], now: float) -> None:
         """Follow the changes of an entry that was just applied."""
@@ -149,7 +154,7 @@ class ExpiryTimers:
         ]
         steps += [partial(expire_at_deadline, id=id, now=cluster_now) for id in fixed]
         if self._survivors and now >= self._checkpoint_at:
-            steps.append(_checkpoint)
+            steps.append(checkpoint)
             self._plan_checkpoint(now)
         self.deadline = self._fixed.next()
         self._update_due_at()
@@ -168,10 +173,11 @@ def _renewed_at(obj: Lock | Resource) -> float:
     return obj.updated_at if isinstance(obj, Lock) else obj.expires_at - obj.ttl
 
 
-def _checkpoint(tx: Transaction) -> None:
+def checkpoint(tx: Transaction) -> None:
     """Make the turn commit. No reader sees a request record, and it is removed automatically."""
     record = RequestRecord(f"checkpoint-{tx.version}", tx.version, tx.now, tx.now)
-    tx.create(record, Reason("request"))
+    if tx.get("request", record.id) is None:
+        tx.create(record, Reason("request"))
 
 
 def _next_restart(restarts: Sequence[Restart], resource: Resource) -> Restart | None:

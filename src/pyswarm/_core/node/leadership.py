@@ -35,7 +35,7 @@ from pyswarm._core.node.chained_turns import chain_turns
 from pyswarm._core.node.clock import ClusterClock, Timings, earlier
 from pyswarm._core.node.config import NodeConfig
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node.expiry import ExpiryTimers, checkpoint
 from pyswarm._core.node.history import HISTORY_FORMAT, Mark, add_mark
 from pyswarm._core.node.inputs import AdvanceTokens, Reinstate, Supersede
 from pyswarm._core.node.join import has_other_issuer
@@ -389,6 +389,10 @@ class Leadership:
         store, epoch = self._store, self._replica.configuration.epoch
         is_recovered = any(node.manager and node.manager.epoch != epoch for node in store.nodes())
         self.timers.sync_with_store(store, now, self.clock.at(now), is_recovered=is_recovered)
+
+    def submit_checkpoint(self, done: Done) -> None:
+        """Queue a commit that records the running time; see :mod:`~pyswarm._core.node.expiry`."""
+        self._queue.append(Work(checkpoint, done))
 
     def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
         """Queue the leader's own write as the next turn, which no other work will share."""

@@ -8,6 +8,9 @@
    (:mod:`pyswarm._core.node.voters`). It keeps answering meanwhile, since that change may need its
    vote.
 
+A sole manager announces nothing. It commits a checkpoint instead, if the expiry of objects needs
+one (:mod:`pyswarm._core.node.expiry`).
+
 The node waits only while a step can still succeed, and never beyond a deadline.
 """
 
@@ -66,7 +69,7 @@ class Shutdown:
         self._unfinished_tasks = unfinished_tasks
         self._now = self._retry_at = -inf
         self._unanswered = 0
-        self._is_announced = False
+        self._is_announced = self._awaits_checkpoint = False
         self._tasks_ended_at = inf
         self._deadline = inf
 
@@ -90,6 +93,12 @@ class Shutdown:
                 self._send_announcement(self._rounds.pop(0) if self._rounds else ())
             elif not _is_only_member(manager):
                 self._send_announcement((None,))
+            elif manager.leadership is not None and manager.leadership.timers.needs_checkpoints:
+                self._awaits_checkpoint = True
+                manager.leadership.submit_checkpoint(self._on_checkpoint)
+
+    def _on_checkpoint(self, _: object, error: SwarmError | None) -> None:
+        self._awaits_checkpoint = False  # after an error, objects only expire a little later
 
     def _send_announcement(self, managers: Sequence[ManagerAddress | None]) -> None:
         self._unanswered = len(managers)
@@ -128,7 +137,7 @@ class Shutdown:
             self._deadline = self._tasks_ended_at + limit
         if now >= self._deadline:
             return True
-        if hands_over_vote or (self._is_announced and self._tasks):
+        if hands_over_vote or self._awaits_checkpoint or (self._is_announced and self._tasks):
             return False
         if manager is None:
             return self._is_announced or not (self._unanswered or self._rounds)

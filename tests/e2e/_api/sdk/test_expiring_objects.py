@@ -443,3 +443,14 @@ async def test_a_write_under_another_spelling_is_logged(caplog):
         [record] = [one for one in caplog.records if one.event == "object.other-spelling"]
         assert record.fields == {"kind": "Member", "object": "db/Node", "given": "db/node"}
         assert await names(members) == ["db/Node"]
+
+
+async def test_short_runs_between_clean_stops_count_towards_a_ttl():
+    async with one_node() as (swarm, cluster, members):
+        await members.create("a", Member(), ttl=1)
+        counts = []
+        for _ in range(4):
+            cluster = await swarm.restart(await swarm.stop(cluster))
+            await swarm.advance(0.3)
+            counts.append(len(await cluster.objects(Member).list()))
+        assert counts == [1, 1, 1, 0]
