@@ -2,11 +2,16 @@
 
 import os
 import re
+import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
+import psutil
 import pytest
+
+from mutation.__main__ import parse_arguments
 
 pytestmark = [
     pytest.mark.long,
@@ -106,10 +111,63 @@ def test_a_mutant_is_undecided_if_its_tests_do_not_fit_into_the_budget(project):
 
 def test_only_changed_lines_are_mutated(project):
     identity = ["-c", "user.name=test", "-c", "user.email=test@example.invalid"]
-    for command in (["init", "-q"], ["add", "."], [*identity, "commit", "-qm", "Begin"]):
-        subprocess.run(["git", *command], cwd=project, check=True)
+
+    def git(*commands):
+        for command in commands:
+            subprocess.run(["git", *identity, *command.split()], cwd=project, check=True)
+
+    git("init -qb main", "add .", "commit -qm Begin", "branch mine")
+    (project / "src/bank.py").write_text(SOURCE.replace("< 0", "< -1"))
+    git("commit -qam Advance", "checkout -q mine")
     (project / "src/bank.py").write_text(SOURCE.replace("-= fee", "-= 2 * fee"))
-    assert mutate(project, "--changed")[2] == {"self.balance -= 2 * fee  ->  pass": "caught"}
+    for options in (["--changed"], ["--changed", "main"]):
+        assert mutate(project, *options)[2] == {"self.balance -= 2 * fee  ->  pass": "caught"}
+
+
+@pytest.mark.parametrize(
+    ("folder", "arguments", "message"),
+    [
+        ("tests", "", "root of the checkout"),
+        (".", "--changed nothing", "needs a commit"),
+        (".", "--survivors missing", "earlier run"),
+        (".", "--survivors /dev/null", "is empty"),
+        (".", "--count -1", "at least 1"),
+        (".", "--budget -1", "negative"),
+        (".", "--sources .", "matches nothing"),
+        (".", "--sources tests", "below src"),
+    ],
+)
+def test_bad_arguments_are_usage_errors(project, monkeypatch, capsys, folder, arguments, message):
+    monkeypatch.chdir(project / folder)
+    monkeypatch.setattr(sys, "argv", ["mutation", "ipam", *arguments.split()])
+    with pytest.raises(SystemExit, match="2"):
+        parse_arguments()
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kill", ["kill", "killpg"])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_run_leaves_no_process_and_no_file(project, kill, number):
+    began, temporary = project / "began", project / ".tmp"
+    temporary.mkdir()
+    test = f"import os, time\ndef test_slow():\n    os.mkdir({str(began)!r})\n    time.sleep(90)\n"
+    (project / "tests/test_bank.py").write_text(test)
+    with subprocess.Popen(
+        [sys.executable, "-m", "mutation", "--sources", "src", "--tests", "tests"],
+        cwd=project,
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1]), "TMPDIR": str(temporary)},
+        stderr=subprocess.PIPE,
+        start_new_session=True,
+    ) as command:
+        while not began.exists():
+            assert command.poll() is None
+            time.sleep(0.05)
+        children = psutil.Process(command.pid).children(recursive=True)
+        getattr(os, kill)(command.pid, number)
+        assert b"Traceback" not in command.communicate(timeout=60)[1]
+    assert command.returncode == 128 + number
+    assert not [child for child in children if child.is_running()]
+    assert not list(temporary.iterdir())
 
 
 def test_tests_that_cannot_be_collected_give_no_verdict(project):

@@ -12,6 +12,8 @@ import argparse
 import math
 import os
 import shutil
+import signal
+import subprocess
 import sys
 import tempfile
 from collections import Counter
@@ -24,9 +26,11 @@ import pytest
 from mutation import selection
 from mutation.areas import AREAS, Area
 from mutation.campaign import Campaign, Verdict
+from mutation.children import exit_with_children
 from mutation.mutants import Mutant, mutants_of
 
 NOT_COPIED = shutil.ignore_patterns(".*", "__pycache__", "venv", "build", "_build", "dist")
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -42,13 +46,34 @@ def parse_arguments() -> argparse.Namespace:
     add("--budget", type=float, default=math.inf, metavar="SECONDS", help="CPU time per mutant")
     add("--verbose", action="store_true", help="list the caught mutants too, each with its test")
     options = parser.parse_args()
+    if not Path("src").is_dir():
+        parser.error("there is no folder src here; run the command in the root of the checkout")
     if unknown := [name for name in options.areas if name not in AREAS]:
         parser.error(f"there is no area {unknown[0]!r}; the areas are {', '.join(AREAS)}")
     if options.sources and not options.areas and not options.tests:
         parser.error("--sources needs an area or --tests")
     for pattern in (*(options.sources or ()), *(options.tests or ())):
-        if os.path.isabs(pattern) or not selection.matching([pattern]):
-            parser.error(f"{pattern} matches nothing; give a path relative to the checkout's root")
+        if os.path.isabs(pattern) or not Path(pattern).parts or not selection.matching([pattern]):
+            parser.error(f"{pattern} matches nothing; give a relative path below the checkout")
+    for path in selection.source_files(options.sources or ()):
+        if path.suffix != ".py" or not path.is_relative_to("src"):
+            parser.error(f"--sources needs Python files below src, not {path}")
+    if options.count is not None and options.count < 1:
+        parser.error("--count must be at least 1")
+    if options.budget < 0:
+        parser.error("--budget must not be negative")
+    if options.survivors:
+        try:
+            options.report = options.survivors.read_text(encoding="utf-8")
+        except (OSError, UnicodeError) as error:
+            parser.error(f"--survivors needs the output of an earlier run: {error}")
+        if not options.report:
+            parser.error(f"{options.survivors} is empty; do not redirect the output to that file")
+    if options.changed:
+        try:
+            options.changed = selection.merge_base(options.changed)
+        except subprocess.CalledProcessError:
+            parser.error(f"--changed needs a commit of this repository, not {options.changed!r}")
     return options
 
 
@@ -65,7 +90,7 @@ def chosen_mutants(area: Area, options: argparse.Namespace) -> list[Mutant]:
     if options.changed:
         mutants = selection.changed_since(options.changed, mutants)
     if options.survivors:
-        mutants = selection.survivors_in(options.survivors.read_text(encoding="utf-8"), mutants)
+        mutants = selection.survivors_in(options.report, mutants)
     if options.count is not None:
         mutants = selection.sample(mutants, options.count, options.seed)
     return mutants
@@ -75,6 +100,8 @@ def run_area(
     name: str, area: Area, mutants: list[Mutant], copy: Path, options: argparse.Namespace
 ) -> None:
     """Try the mutants in ``copy``, and exit. Each area needs a process, for its pytest session."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, exit_with_children)
     scratch, log = copy.with_name("tmp"), copy.with_name("pytest.log")
     scratch.mkdir(exist_ok=True)
     os.chdir(copy)
@@ -119,7 +146,15 @@ def run_area(
     sys.exit(int(caught < len(mutants)))
 
 
+def stop(number: int, _frame: object) -> None:
+    for each in STOP_SIGNALS:  # a second signal must not interrupt the removal of the copy
+        signal.signal(each, signal.SIG_IGN)
+    sys.exit(128 + number)
+
+
 def main() -> int:
+    for number in STOP_SIGNALS:
+        signal.signal(number, stop)
     options = parse_arguments()
     work = [(name, area, chosen_mutants(area, options)) for name, area in chosen_areas(options)]
     work = [(name, area, mutants) for name, area, mutants in work if mutants]
@@ -133,7 +168,11 @@ def main() -> int:
         for each in work:
             process = get_context("fork").Process(target=run_area, args=(*each, copy, options))
             process.start()
-            process.join()
+            try:
+                process.join()
+            finally:
+                process.terminate()
+                process.join()
             status = max(status, process.exitcode if process.exitcode in (0, 1) else 2)
     return status
 

@@ -60,9 +60,21 @@ def in_child(work: Callable[[], Iterator[object]]) -> Iterator[object]:
         os.waitpid(pid, 0)
 
 
+def exit_with_children(number: int, _frame: object) -> NoReturn:
+    """Handle a signal, which does not reach the children because they have their own groups."""
+    children = psutil.Process().children(recursive=True)
+    for child in children:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            child.kill()
+    psutil.wait_procs(children, timeout=1)  # so that none writes while its folder is removed
+    os._exit(128 + number)
+
+
 def _serve(work: Callable[[], Iterator[object]], writer: Connection) -> NoReturn:
     try:
         os.setpgid(0, 0)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
         for value in work():
             writer.send(value)
         writer.send(StopIteration)

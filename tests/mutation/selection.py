@@ -21,6 +21,11 @@ def source_files(patterns: Iterable[str]) -> list[Path]:
     return sorted({file for files in found for file in files})
 
 
+def merge_base(revision: str) -> str:
+    """Return the last commit that ``revision`` shares with HEAD. Later ones are others' changes."""
+    return _git("merge-base", revision, "HEAD").strip()
+
+
 def changed_since(revision: str, mutants: list[Mutant]) -> list[Mutant]:
     """Keep the mutants on lines that differ from ``revision``, committed or not."""
     lines: dict[Path, set[int]] = {}
