@@ -28,8 +28,6 @@ def test_no_module_imports_a_test_module() -> None:
     found = [
         f"{path.relative_to(ROOT)}: {statement}"
         for path in sorted([*ROOT.glob("tests/**/*.py"), *ROOT.glob("benchmarks/**/*.py")])
-        if not path.is_relative_to(ROOT / "tests/unit/storage")
-        if path.name != "test_expired_certificates.py"
         for statement in imports_of_tests(path.read_text(encoding="utf-8"))
     ]
     assert not found, "\n".join(found)

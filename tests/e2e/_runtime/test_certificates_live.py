@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 
 import attrs
 import pytest
 import trio
 
+from e2e._runtime.tls_nodes import contents, credentials, founded, joined, keep
 from pyswarm import Cluster, MemoryNetwork, TlsNetwork, blocking
 from pyswarm._api.sdk import Converged
 from pyswarm._core.node.messages import JoinRequest
@@ -28,26 +27,6 @@ from pyswarm.errors import (
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription
 from support.swarms import WAIT_S, executor, sleeper, until
-
-
-@asynccontextmanager
-async def founded(**options: Any) -> AsyncIterator[Cluster]:
-    options.setdefault("network", TlsNetwork())
-    options.setdefault("executor", executor())
-    async with Cluster.init(name="founder", listen_addr="127.0.0.2:0", **options) as cluster:
-        yield cluster
-
-
-def joined(founder: Cluster, token: str, name: str, **options: Any) -> Any:
-    options.setdefault("network", TlsNetwork())
-    return Cluster.join(
-        [founder.addr], token, name=name, listen_addr="127.0.0.3:0", executor=executor(), **options
-    )
-
-
-def credentials(cluster: Cluster) -> Any:
-    endpoint: Any = cluster._store_backend.node.endpoint
-    return endpoint.credentials
 
 
 @pytest.mark.long
@@ -250,18 +229,6 @@ async def test_mismatched_node_certificate_is_rejected_at_startup(
     keep(path, own)
     async with Cluster.open(path, network=TlsNetwork(), executor=executor()) as founder:
         await founder.wait_ready(timeout=WAIT_S)
-
-
-def keep(path: Path, kept: Credentials) -> None:
-    """Replace the key and certificates of the stopped node at ``path``."""
-    place = path / "certificates"
-    (place / "swarm-node.key").write_bytes(kept.key_pem)
-    (place / "swarm-node.crt").write_bytes(kept.chain_pem)
-    (place / "swarm-root-ca.crt").write_bytes(kept.root_pem)
-
-
-def contents(path: Path) -> dict[Path, bytes]:
-    return {one: one.read_bytes() for one in path.rglob("*") if one.is_file()}
 
 
 async def test_workers_too_refuse_a_removed_node() -> None:

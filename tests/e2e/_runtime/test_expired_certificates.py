@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from e2e._runtime.test_certificates_live import contents, credentials, founded, joined, keep
+from e2e._runtime.tls_nodes import contents, credentials, founded, joined, keep
 from pyswarm import Cluster, FailedPrecondition, TlsNetwork, Unauthenticated, Unavailable
 from pyswarm._runtime.tls import Credentials, expiry
 from pyswarm.ca import RootCA, create_key
