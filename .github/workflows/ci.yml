@@ -24,7 +24,8 @@ jobs:
         # The outside world changes without our commits, so it is checked weekly and for releases.
         steps: ${{ fromJSON((github.event_name == 'schedule' || github.ref_type == 'tag') && '["", "release"]' || '[""]') }}
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    # The checks of a change may take 35 minutes. The release checks have no limit of their own.
+    timeout-minutes: ${{ matrix.steps == 'release' && 180 || 60 }}
     # .ci/run installs Debian packages, and the tests create namespaces and start container engines.
     container:
       image: python:3.11-bookworm
