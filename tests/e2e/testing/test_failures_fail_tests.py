@@ -116,7 +116,7 @@ def test_an_exception_of_a_filter_rejects_the_node_and_is_logged(caplog):
     def in_zone(node, group):
         return node.labels["zone"] == "a"
 
-    assert_pending(fleet(NODES, [WEB], filters=[in_zone]), "web", 2, because="in_zone")
+    assert_pending(fleet(NODES, [WEB], filters=[in_zone]), "web", 2, because="KeyError")
     assert "in in_zone" in caplog.text and "KeyError" in caplog.text
 
 

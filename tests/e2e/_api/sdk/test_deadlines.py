@@ -170,7 +170,7 @@ WAITS = {name: call for name, call in CALLS.items() if "t" in inspect.signature(
 OTHERS = {
     *("Cluster.crash", "Cluster.web", "Cluster.singleton", "Cluster.partitions"),
     *("Cluster.controller", "Lease.wait_lost", "HeldObject.wait_lost"),
-    "ObjectHandle.wait_cancelled",
+    *("ObjectHandle.wait_cancelled", "Lease.release"),
 }
 
 
@@ -376,6 +376,20 @@ async def test_the_end_of_a_block_is_in_time_and_is_completed_later(name):
             error = await outcome_of(lambda _: block.aclose(), w)
             assert trio.current_time() - began <= 0.101
         assert (error is not None) == (name == "NodeHandle.maintenance")
+        await trio.sleep(1)
+        await assert_nothing_is_left(node)
+
+
+@pytest.mark.parametrize("is_in_block", [False, True])
+async def test_a_release_is_in_time_and_is_completed_later(is_in_block):
+    async with three_managers() as swarm, AsyncExitStack() as stack:
+        node = await swarm.leader()
+        lock = node.with_timeout(0.1).lock("migrate")
+        lease = await (stack.enter_async_context(lock) if is_in_block else lock.start())
+        async with outage(swarm, node, seconds=0.4):
+            began = trio.current_time()
+            await lease.release()
+            assert trio.current_time() - began <= 0.101
         await trio.sleep(1)
         await assert_nothing_is_left(node)
 
