@@ -1279,8 +1279,8 @@ class Objects(SyncProxy, Generic[S]):
         return their number. A prefix or a label is required.
 
         This is not atomic. It removes up to 256 objects at a time, in order of names, and may miss
-        those that are created meanwhile. If it fails, the error's ``details`` have the number
-        ``removed``, and the name ``after`` which objects may remain. Call it again to finish.
+        those that are created meanwhile. If it fails after a step, the error's ``details`` have the
+        number ``removed``, and the name ``after`` which objects may remain. Call it again then.
         """
     def remove(self, name: str, *, if_version: int | None = None) -> None:
         """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,

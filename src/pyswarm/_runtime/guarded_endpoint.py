@@ -78,6 +78,7 @@ class GuardedEndpoint:
                 yield
                 has_ended.set()
 
+    @trio.lowlevel.enable_ki_protection
     async def _serve(
         self, on_broken: OnBroken, has_ended: trio.Event, *, task_status: trio.TaskStatus[None]
     ) -> None:

@@ -19,5 +19,5 @@ def test_every_log_event_is_documented() -> None:
         said = r"(?:log_event\(\s*[a-z._\"]+,|\b_log\w*\(|\breport\()\s*\"([a-z]+\.[a-z._-]+)\""
         named |= set(re.findall(said, text))
     page = (DOCS / "reference" / "metrics.md").read_text().partition("## Log events")[2]
-    listed = set(re.findall(r"`([a-z]+\.[a-z-]+)`", page.split("The executors log")[0]))
+    listed = set(re.findall(r"`([a-z-]+\.[a-z_-]+)`", page.split("The executors log")[0]))
     assert named == listed - {"pyswarm.node", "cluster.events", "cluster.autoscale"}

@@ -34,7 +34,11 @@ def test_without_a_near_keyword_the_hint_lists_them() -> None:
 
 
 def test_typed_keywords_match_the_accepted_parameters() -> None:
-    assert {*options.NodeChanges.__annotations__} == {*attrs.fields_dict(NodeSpec)}
+    assert {*options.NodeChanges.__annotations__} == {
+        *attrs.fields_dict(NodeSpec),
+        "label_add",
+        "label_rm",
+    }
     assert {*options.NetworkOptions.__annotations__, "name"} == {*attrs.fields_dict(NetworkSpec)}
     assert {*placement.NodeKeys.__annotations__, "name"} == {*planfile.NODE_KEYS}
     assert {*placement.ServiceKeys.__annotations__, "name"} == {*planfile.SERVICE_KEYS}
