@@ -112,7 +112,7 @@ async def test_a_disk_with_an_entry_of_a_later_format_is_refused(tmp_path, is_cu
     with pytest.raises(NewerFormat, match="state is in format 99"):
         open_disk(state)
     if is_custom:  # releases up to 0.5.0 look only at this number
-        assert msgpack.unpackb(state["key"])[0] == 6
+        assert msgpack.unpackb(state["key"])[0] == 8
 
 
 @pytest.mark.parametrize("restarts", [False, True])
