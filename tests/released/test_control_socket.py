@@ -106,11 +106,15 @@ async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path)
 
 
 @pytest.mark.long
-async def test_a_quota_needs_a_daemon_of_this_release(release, tmp_path) -> None:
+async def test_a_quota_needs_a_daemon_of_1_0_or_later(release, tmp_path) -> None:
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"
         async with pyswarm.Daemon.connect(tmp_path / "control.sock") as old:
             await old.init()
+            if FORMATS[release.name] >= 7:
+                await old.cluster.update(state_quota="1GiB")
+                assert (await old.cluster.swarm()).state_quota == 1 << 30
+                return
             with pytest.raises(
                 pyswarm.FailedPrecondition, match=r"state_quota= needs pyswarm 1\.0"
             ):
