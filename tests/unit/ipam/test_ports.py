@@ -118,6 +118,7 @@ def test_vxlan_ids_start_at_4096_and_are_unique() -> None:
         ids.release(4096)
     assert ids.allocate() == 4100
     assert len(ids) == 5
+    assert ids.allocate(1) == 1
 
 
 def test_vxlan_ids_wrap_and_end() -> None:
