@@ -58,6 +58,12 @@ def test_rotation_holds_the_future_root_and_tokens() -> None:
     assert anew.rotation.cert not in (OLD.cert_pem, NEW.cert_pem)
 
 
+def test_a_rotation_gives_each_role_a_new_secret_of_its_own() -> None:
+    new = apply_rotation_request(STATE, force=True, now=NOW).rotation
+    tokens = (STATE.worker_token, STATE.manager_token, new.worker_token, new.manager_token)
+    assert len({JoinToken.parse(token).secret for token in tokens}) == 4
+
+
 def test_a_fips_swarm_keeps_its_form_of_token() -> None:
     state = apply_rotation_request(initial_state(OLD, fips=True), force=True, now=NOW)
     assert state.rotation is not None

@@ -96,6 +96,16 @@ def test_a_leader_that_steps_down_aborts_its_own_reads_and_forgets_the_others():
     assert member.so_far("aborted_reads") == ["read"] and member.status().pending_reads == 0
 
 
+def test_a_read_waits_for_committed_entries_that_do_not_fit_into_one_ready(monkeypatch):
+    monkeypatch.setattr("pyswarm.raft.log.COMMITTED_ENTRIES_MAX", 1)
+    member = follower("111", commit=1)
+    member.receive(by(2, Heartbeat, 1))
+    [request] = read(member)
+    member.receive(by(2, ReadReply, request.request, 3), append(3, 1, commit=3))
+    [ready] = [ready for ready in member.readies if ready.reads]
+    assert [entry.index for entry in ready.committed] == [3]
+
+
 def test_the_answer_to_one_forwarded_read_does_not_prove_a_later_one():
     member = follower(commit=1)
     member.receive(by(2, Heartbeat, 1))

@@ -178,6 +178,26 @@ def test_the_offers_of_one_kind_add_up_and_names_take_precedence(offers, free):
     assert units_of(Resources(generic=offers))["gpu"].free == free
 
 
+@pytest.mark.parametrize("taken", [0, 1])
+def test_a_task_needs_all_of_its_host_ports(taken):
+    ports = ["80:80@host", "81:81@host"]
+    first = service("first", ports=[ports[taken]], priority=1)
+    assert len(plan([node("a")], [first, web(ports=ports)]).pending) == 1
+
+
+@pytest.mark.parametrize("generic", [{"gpu": 1, "fpga": 2}, {"gpu": 2, "fpga": 1}])
+def test_a_task_uses_up_every_kind_of_generic_resource_that_it_needs(generic):
+    spec = web(replicas=2, generic={"gpu": 1, "fpga": 1})
+    assert len(plan([node("a", generic=generic)], [spec]).pending) == 1
+
+
+def test_reservations_still_count_after_a_node_has_changed():
+    info = NodeInfo(0, node("a", cpus=3, memory="3g"), 0)
+    info.add(pending_task(web(reserve_cpu=2, reserve_memory="2g")))
+    info.set_node(SIZED, 0)
+    assert (info.nano_cpus, info.memory_bytes) == (0, 0)
+
+
 def test_a_claim_skips_the_units_that_are_in_use_or_gone():
     info = NodeInfo(0, node("a", generic={"gpu": 3}), 0)
     task = replace(

@@ -101,6 +101,9 @@ class CrashFiles(SystemFiles):
 
     def rename(self, source: Path, target: Path) -> None:
         self.step(f"rename {target.name}")
+        # A file system may store the new name before the contents, which `survive` does not model.
+        inode = self.names[source]
+        assert self.durable[inode] == self.live[inode], f"{source} is renamed before it is synced"
         super().rename(source, target)
         self.names[target] = self.names.pop(source)
 

@@ -72,6 +72,20 @@ def test_after_a_refusal_nothing_else_is_taken(tmp_path, operation) -> None:
     assert found.hard_state.term == (2 if error is None else 3)
 
 
+def test_a_refused_group_must_be_repeated_from_its_first_batch(tmp_path) -> None:
+    log = Log(tmp_path, files=(files := FailingFiles()))
+    log.put(batch(entry(1), term=1))
+    new_term, append = batch(term=2), batch(entry(2, 2))
+    files.code, files.at = errno.ENOSPC, {"write"}
+    assert isinstance(log.write(new_term, append), DiskFull)
+    files.code = 0
+    assert isinstance(log.write(append), DiskFull)
+    log.put(new_term, append)
+    log.close()
+    found = Log(tmp_path).recovered
+    assert (found.hard_state.term, found.entries) == (2, (entry(1), entry(2, 2)))
+
+
 def test_a_failing_disk_stops_the_storage(tmp_path) -> None:
     files = FailingFiles()
     log = Log(tmp_path, files=files)

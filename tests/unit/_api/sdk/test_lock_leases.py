@@ -654,6 +654,26 @@ async def test_a_body_continues_after_an_early_release_and_nothing_more_is_sent(
         assert len(link.sent[ReleaseLock]) == 1 and not link.sent[RenewLock]
 
 
+async def test_an_early_release_cancels_started_work_without_waiting_for_the_answer(link):
+    began, ended_at = trio.Event(), []
+
+    async def work(lease):
+        began.set()
+        try:
+            await trio.sleep_forever()
+        finally:
+            ended_at.append(link.now)
+
+    link.plan(ReleaseLock, then=slow(2))
+    async with link.cluster() as cluster, cluster.lock("door") as lease:
+        await (singleton := lease.cluster.singleton("work", work)).start()
+        await began.wait()
+        released_at = link.now
+        await lease.release()
+        await singleton.aclose()
+        assert ended_at == [about(released_at)]
+
+
 async def test_an_early_release_waits_for_a_leader(link):
     link.plan(ReleaseLock, no_leader, no_leader)
     async with link.cluster() as cluster, cluster.lock("door") as lease:

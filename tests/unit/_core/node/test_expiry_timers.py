@@ -216,6 +216,15 @@ def test_an_object_gets_one_ttl_of_running_time_from_its_first_restart():
     assert manager.store.swarm.restarts == ()
 
 
+def test_a_change_of_status_between_restarts_does_not_prolong_an_object():
+    manager = Manager()
+    manager.commit(0, write("resource"))
+    manager.restart(100)
+    manager.commit(104, change("resource"))
+    manager.restart(200)
+    assert manager.left_at(205.9) == ["a"] and manager.left_at(206) == []
+
+
 def test_a_recovery_gives_a_whole_ttl_again():
     manager = Manager(resumed_at=STAMP + 100, restarts=((9, 7.0),))
     manager.commit(0, write("resource"), in_snapshot=True)

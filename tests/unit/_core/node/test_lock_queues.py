@@ -118,6 +118,7 @@ QUEUES = {
     "a semaphore admits its limit": (callers(2, 2, 2), "ABc"),
     "the newcomer's limit counts": (callers(2, 1), "Ab"),
     "every holder's limit counts": (callers(2, 3, 3), "ABc"),
+    "a later holder's limit counts": (callers(4, 3, 4, 4), "ABCd"),
     "a newcomer does not overtake": (callers(3, 1, 3), "Abc"),
     "a release grants the first waiter": ([*callers(1, 1, 1), release("a")], "Bc"),
     "a release grants all that fit": ([*callers(1, 2, 2, 2), release("a")], "BCd"),

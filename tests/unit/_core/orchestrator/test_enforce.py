@@ -134,6 +134,17 @@ def test_losing_counted_resources_evicts_tasks() -> None:
     assert Swarm(node(gpus=4), *tasks).turn(node(gpus=3)) == ["t1"]
 
 
+def test_losing_one_of_two_kinds_of_resources_evicts_a_task() -> None:
+    both = (GenericResource("gpu", 1), GenericResource("fpga", 1))
+    equipped = replace(node(), description=NodeDescription(resources=Resources(generic=both)))
+    assert Swarm(equipped, task("t", assigned_generic=both)).turn(node(gpus=1)) == ["t"]
+
+
+def test_a_task_that_violates_a_constraint_leaves_its_resources_to_the_others() -> None:
+    swarm = Swarm(node(), task("t0", cpus=2), task("t1", Placement(), cpus=2))
+    assert swarm.turn(node("b", cpus=2)) == ["t0"]
+
+
 def test_a_change_that_does_not_matter_is_not_looked_at() -> None:
     swarm = Swarm(node(), task("t"))
     known = swarm.store.node("n")
