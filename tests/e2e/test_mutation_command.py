@@ -55,6 +55,30 @@ def test_a_fee_overdraws_an_empty_account():
 def test_counting_ends():
     count_down(3)
 """
+UNRELIABLE_TESTS = """\
+from pathlib import Path
+
+from bank import Account
+
+prepared = []
+
+
+def test_prepares():
+    prepared.append(True)
+
+
+def test_needs_the_previous_test():
+    Account(0)
+    assert prepared
+
+
+def test_fails_only_in_its_second_run():
+    account = Account.__new__(Account)
+    account.balance = 0
+    with account.charging(1), Path("runs").open("a") as runs:
+        runs.write("x")
+    assert Path("runs").read_text() != "xx"
+"""
 
 
 @pytest.fixture
@@ -107,6 +131,14 @@ def test_a_mutant_is_undecided_if_its_tests_do_not_fit_into_the_budget(project):
     assert (status, sorted(verdicts.values())) == (1, [*["undecided"] * 4, "unreached"])
     (project / "report").write_text(report)
     assert mutate(project, "--survivors", "report", "--budget", "0")[2] == verdicts
+
+
+def test_a_failure_that_the_mutant_did_not_cause_is_not_a_catch(project):
+    (project / "tests/test_bank.py").write_text(UNRELIABLE_TESTS)
+    _, report, verdicts = mutate(project)
+    reached = ("self.balance = balance  ->  pass", "self.balance -= fee  ->  pass")
+    assert [verdicts[text] for text in reached] == ["survived", "survived"]
+    assert re.search("left out.*test_needs_the_previous_test", report)
 
 
 def test_only_changed_lines_are_mutated(project):

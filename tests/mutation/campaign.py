@@ -2,7 +2,8 @@
 
 The tests are collected once. A child then runs all of them with probes, to learn what each costs
 and which mutants it could notice. For each mutant, another child runs only those tests, the most
-promising first, until one fails.
+promising first, until one fails. That failure is confirmed, because a test may also fail by chance
+or because of the changed order.
 """
 
 from __future__ import annotations
@@ -48,9 +49,12 @@ class _Test:
     outcomes: dict[int, int]
     catches: Counter[object] = field(default_factory=Counter)
     """How many mutants it has caught, by file and by function."""
+    passes_alone: bool | None = None
+    """Whether it passes without a mutant and without earlier tests; None until that matters."""
 
     def could_notice(self, mutant: Mutant) -> bool:
-        return bool(self.outcomes.get(id(mutant.node), 0) & mutant.changes.value)
+        is_reached = bool(self.outcomes.get(id(mutant.node), 0) & mutant.changes.value)
+        return is_reached and self.passes_alone is not False
 
     def cost_per_chance(self, mutant: Mutant) -> float:
         """A test that caught the neighbours of a mutant will probably catch it too."""
@@ -118,10 +122,32 @@ class Campaign:
             if test.cpu_s < left_s:
                 tests.append(test)
                 left_s -= test.cpu_s
-        not_caught = Verdict(mutant, len(candidates), None, is_undecided=tests != candidates)
+        is_undecided = tests != candidates
+        while failure := self._first_failure(tests, mutant):
+            test, is_timeout = failure
+            if self._is_caused_by(mutant, test):
+                if not is_timeout:
+                    test.catches.update([mutant.path, (mutant.path, mutant.function)])
+                return Verdict(mutant, len(candidates), test.item.nodeid, is_timeout)
+            tests = tests[tests.index(test) + 1 :]
+        return Verdict(mutant, len(candidates), None, is_undecided=is_undecided)
+
+    def _is_caused_by(self, mutant: Mutant, test: _Test) -> bool:
+        """Return whether the test, run alone, passes without the mutant and fails again with it."""
+        if test.passes_alone is None:
+            test.passes_alone = not self._first_failure([test], None)
+            if not test.passes_alone:
+                self._say(f"left out, because it fails alone without a mutant: {test.item.nodeid}")
+        return test.passes_alone and bool(self._first_failure([test], mutant))
+
+    def _first_failure(
+        self, tests: list[_Test], mutant: Mutant | None
+    ) -> tuple[_Test, bool] | None:
+        """Run tests in a new child. Return the first that fails, and whether it timed out."""
 
         def run_until_failure() -> Iterator[object]:
-            self._patcher.plant(mutant)
+            if mutant is not None:
+                self._patcher.plant(mutant)
             yield "planted"
             for test in tests:
                 yield Limits(
@@ -133,7 +159,7 @@ class Campaign:
                 yield "passed"
 
         if not tests:
-            return not_caught
+            return None
         steps, is_timeout = Counter[object](), False
         try:
             steps.update(in_child(run_until_failure))
@@ -141,12 +167,7 @@ class Campaign:
             is_timeout = True
         except ChildDied:
             assert steps["planted"], f"{mutant} could not be planted"
-        if steps["passed"] == len(tests):
-            return not_caught
-        catcher = tests[steps["passed"]]
-        if not is_timeout:
-            catcher.catches.update([mutant.path, (mutant.path, mutant.function)])
-        return Verdict(mutant, len(candidates), catcher.item.nodeid, is_timeout)
+        return None if steps["passed"] == len(tests) else (tests[steps["passed"]], is_timeout)
 
 
 def _passes(item: pytest.Item) -> bool:
