@@ -78,6 +78,7 @@ def test_only_the_latest_reported_addresses_are_kept(monkeypatch):
     [
         (UpdateMember(1, FAR.encode()), False),
         (UpdateMember(1, b"[::]:7"), False),
+        (UpdateMember(2, NEAR.encode()), True),
         (AddMember(NEAR.encode()), True),
         (AddMember(b"name:7"), True),
     ],

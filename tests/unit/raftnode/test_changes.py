@@ -47,6 +47,7 @@ async def test_each_call_with_add_member_assigns_one_id_however_often_it_is_sent
         group.drop(lambda s, t, kind: kind == Frame.CHANGED and trio.current_time() < until_then)
         await follower.node.change(AddMember(b"x"))
         assert (await follower.node.change(AddMember(b"x"))).learners == (4, 5)
+        assert await follower.node.add_member("x") == 5
 
 
 async def test_only_a_repeatable_change_outlives_its_leader():
@@ -197,3 +198,29 @@ async def test_a_new_address_is_logged_before_a_member_is_added():
         host.address = group.founders[1] = "moved"
         after = await (await host.start()).change(AddMember(b"x"))
         assert {member.id: member.context for member in after.members} == {1: b"moved", 2: b"x"}
+
+
+@pytest.mark.parametrize("change", [AddMember(b"x"), PromoteMember(1)])
+async def test_a_change_without_a_leader_ends_at_its_timeout(change):
+    async with disk_group(2) as group:
+        with trio.fail_after(0.11), pytest.raises(Unavailable):
+            await group.hosts[1].node.change(change, timeout=0.1)
+
+
+async def test_a_forwarded_change_and_its_answer_are_flushed_at_once():
+    async with disk_group(2) as group:
+        leader, follower = await group.roles()
+        for host in (leader, follower):
+            frames = []
+
+            def flush(frames=frames, send=host.send):
+                while frames:
+                    send(*frames.pop(0))
+
+            host.send, host.flush = lambda *frame, frames=frames: frames.append(frame), flush
+        await trio.sleep(0.01)
+        with trio.fail_after(0.001), pytest.raises(NotFound):
+            await follower.node.promote(9)
+        with trio.fail_after(0.001):
+            await follower.node.propose(b"x")
+            await follower.node.add_member("x")

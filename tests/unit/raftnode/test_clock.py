@@ -32,7 +32,7 @@ async def test_quiet_ticks_are_delivered_together(quiet, leader, every_tick, tic
     assert not replica.forget_lease.called
 
 
-@pytest.mark.parametrize(("quiet", "woken_at"), [(1, 106), (9, 108)])
+@pytest.mark.parametrize(("quiet", "woken_at"), [(1, 106), (3, 108)])
 async def test_an_input_gets_the_due_ticks_and_can_only_shorten_the_sleep(quiet, woken_at):
     clock, replica = await started()
     async with trio.open_nursery() as nursery:

@@ -11,8 +11,8 @@ import trio
 from trio.testing import MockClock
 
 from pyswarm._base.env import Rng
-from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
-from pyswarm.raft import AddMember, RemoveMember
+from pyswarm.errors import DiskLost, FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from pyswarm.raft import AddMember, RaftConfig, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.peers import Frame
 from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
@@ -210,15 +210,21 @@ async def test_no_call_waits_for_a_tick():
         hosts = await members.roles()
         leader, began = hosts[0].node, trio.current_time()
         for host in hosts[:2]:
+            await trio.testing.wait_all_tasks_blocked()
+            await host.node.leadership()
             await host.node.propose(b"alone")
             async with trio.open_nursery() as nursery:
                 for _ in range(12):
                     nursery.start_soon(host.node.propose, b"together")
+            await trio.testing.wait_all_tasks_blocked()
             await host.node.propose(b"alone")
             await host.node.read()
+        await trio.testing.wait_all_tasks_blocked()
         await leader.add_member("new")
         assert trio.current_time() == began
         assert (leader.metrics().proposals, leader._reading) == (15, {})
+        assert not leader._leadership_waiters
+        await trio.testing.wait_all_tasks_blocked()
         await leader.transfer_leadership()
         assert trio.current_time() - began < 0.011
 
@@ -253,7 +259,7 @@ async def test_a_pending_proposal_ends_with_an_unknown_outcome(role, reason):
 
 @pytest.mark.virtual_time
 async def test_only_a_refusal_at_the_leaders_address_hastens_the_election():
-    async with disk_group() as members:
+    async with disk_group(config=RaftConfig(id=1, election_timeout_ticks=40)) as members:
         leader, *followers = await members.roles()
         await members.write(1)
         leader.crash()
@@ -349,7 +355,7 @@ async def test_arguments_are_checked_before_anything_is_sent():
 class QuietDisk(MemoryStorage):
     """Reports a finished write only when it is polled, unless ``notifies`` is set."""
 
-    notifies = True
+    notifies = False
 
     def __init__(self):
         soon = trio.lowlevel.current_trio_token().run_sync_soon
@@ -397,3 +403,137 @@ async def test_every_start_is_counted_so_that_an_old_disk_is_recognized():
             counted.add(host.node.replica.restart_counters.own)
             host.crash()
         assert len(counted) == 3 and founder.node.replica.restart_counters.own
+
+
+@pytest.mark.virtual_time
+async def test_a_forced_recovery_that_cannot_be_written_stops_the_member():
+    disk = FailingDisk()
+    async with run_raft(alone_on(disk)) as node:
+        await node.propose(b"1")
+    disk.error = DiskFull("full")
+    node = RaftNode(Log(), disk, MemoryTransport({}, "a"), id=1, force_new_cluster=True)
+    with pytest.raises(DiskFull):
+        await node.drive()
+    with pytest.raises(Unavailable, match="has stopped: full"):
+        await node.read()
+
+
+@pytest.mark.virtual_time
+async def test_a_result_that_was_not_kept_is_unknown_at_once(monkeypatch):
+    monkeypatch.setattr("pyswarm.raftnode.forwarder.RECENT_RESULTS", 0)
+    async with disk_group(2) as members:
+        _, follower = await members.roles()
+        members.route = lambda s, t, frame: [0.1 * (msgpack.unpackb(frame)[1] == Frame.ANSWER)]
+        with trio.fail_after(1), pytest.raises(Unavailable) as raised:
+            await follower.node.propose(b"x")
+        assert (raised.value.outcome, follower.commands) == ("unknown", [b"x"])
+
+
+@pytest.mark.virtual_time
+async def test_a_member_whose_machine_has_failed_applies_nothing_that_still_arrives():
+    class Locked(Log):
+        is_locked = False
+
+        def apply(self, command):
+            if self.is_locked and command == b"1":
+                raise OSError("locked")
+            return super().apply(command)
+
+    async with disk_group(machine=lambda host: Locked()) as members:
+        _, host, _ = await members.roles()
+        host.node.machine.is_locked = True
+        await members.write(1)
+        await until(lambda: host.error)
+        host.is_up = True  # its transport still delivers frames
+        await members.write(2)
+        assert host.node.machine.commands == []
+
+
+@pytest.mark.virtual_time
+async def test_concurrent_proposals_share_writes_of_a_limited_size(monkeypatch):
+    monkeypatch.setattr("pyswarm.raftnode.node.FLUSH_THRESHOLD_ENTRIES", 4)
+    disk = SlowDisk()
+    async with run_raft(alone_on(disk)) as node, trio.open_nursery() as nursery:
+        await node.propose(b"first")
+        await trio.testing.wait_all_tasks_blocked()
+        disk.is_held = True
+        for _ in range(7):
+            nursery.start_soon(node.propose, b"x")
+        await trio.testing.wait_all_tasks_blocked()
+        assert [len(batch.entries) for batch, _ in disk.waiting] == [1, 4, 2]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.virtual_time
+async def test_writes_that_waited_for_a_full_disk_follow_in_order():
+    async with disk_group() as members:
+        leader, host, _ = await members.roles()
+        host.log.submit = lambda batch, done, prompt: members.later(0, lambda: done(DiskFull("")))
+        for _ in range(2):
+            await members.write(1)
+        del host.log.submit
+        await members.write(1)
+        assert host.rows == leader.rows[:2]
+        assert leader.node.replica.match_index(host.id) == host.log._log.last_index == 2
+        await trio.sleep(1.1)
+        assert host.log.load().entries == leader.log.load().entries
+
+
+@pytest.mark.virtual_time
+async def test_a_lost_acknowledgement_is_repeated_without_another_write():
+    async with disk_group(2) as members:
+        leader, follower = await members.roles()
+        healed_at = trio.current_time() + 0.01
+        members.drop(lambda source, *_: source is follower and trio.current_time() < healed_at)
+        await leader.node.propose(b"x", timeout=2)
+
+
+@pytest.mark.virtual_time
+async def test_entries_that_are_committed_with_a_write_are_applied_while_callers_wait():
+    async with disk_group() as members:
+        hosts = await members.roles()
+        members.route = lambda *_: [0.001]
+
+        async def client(node):
+            for _ in range(3):
+                await node.propose(b"x")
+
+        async with trio.open_nursery() as nursery:
+            for host in hosts * 2:
+                nursery.start_soon(client, host.node)
+        await trio.sleep(0.01)
+        assert [len(host.rows) for host in hosts] == [18] * 3
+
+
+@pytest.mark.virtual_time
+async def test_an_outdated_disk_records_its_refusal():
+    disk = MemoryStorage()
+    with pytest.raises(DiskLost):
+        async with run_raft(alone_on(disk)) as node:
+            await node.propose(b"x")
+            node.replica.refuse_disk()
+            await trio.sleep(1)
+    await disk.aclose()
+    assert disk.load().hard_state.starts.refusal
+
+
+@pytest.mark.virtual_time
+async def test_an_unexpected_error_of_the_storage_is_raised_by_run_raft():
+    disk = MemoryStorage()
+    disk.submit = lambda *_, prompt: 1 / 0
+    with pytest.raises(ZeroDivisionError):
+        async with run_raft(alone_on(disk)) as node:
+            await trio.sleep(1)
+    assert node.failure is None
+
+
+@pytest.mark.virtual_time
+async def test_a_members_failure_does_not_hide_an_error_of_the_block():
+    disk = FailingDisk()
+    disk.error = WriteFailed("broken")
+    with pytest.RaisesGroup(WriteFailed, KeyError):
+        async with run_raft(alone_on(disk)):
+            try:
+                await trio.sleep(1)
+            finally:
+                raise KeyError

@@ -4,8 +4,11 @@ import pytest
 import trio
 
 from pyswarm.errors import DiskLost
+from pyswarm.raftnode import MemoryTransport, RaftNode
 from pyswarm.raftnode.handshake import Handshakes, Profile, are_strangers
+from pyswarm.storage import FileDirectory, Identity
 from support.disk_machines import Host, disk_group, until
+from support.raft_nodes import Log
 
 
 def profile(name, addresses, *, epoch=0, is_on_disk=False):
@@ -36,8 +39,17 @@ def test_disks_are_compared_only_within_one_name():
     handshakes = Handshakes(1, b"own", lambda: profile("g", "abc"))
     assert handshakes.take("b", (1, False, 2, b"first"))
     assert handshakes.take("x", (1, False, 2, b"other", (*profile("h", ""), "a later field")))
-    with pytest.raises(DiskLost):
-        handshakes.take("b", (1, False, 2, b"second", profile("g", "abc")))
+    for name in ("g", ""):
+        with pytest.raises(DiskLost):
+            handshakes.take("b", (1, False, 2, b"second", profile(name, "abc")))
+
+
+async def test_a_log_on_disk_provides_the_groups_name_and_sync_times(tmp_path):
+    directory = FileDirectory.open(tmp_path)
+    log = directory.log(Identity("g", "1"))
+    node = RaftNode(Log(), log, MemoryTransport({}, "a"), id=1, founders={1: "a"})
+    assert node._profile() == profile("g", "a") and node.metrics().syncs is not None
+    await directory.aclose()
 
 
 @pytest.mark.virtual_time

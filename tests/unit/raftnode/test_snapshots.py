@@ -7,7 +7,7 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Configuration, Snapshot
-from pyswarm.raftnode.snapshots import MemberSnapshots
+from pyswarm.raftnode.snapshots import Checkpoints, MemberSnapshots
 from pyswarm.raftnode.statemachine import SLICED, can_snapshot, restore_snapshot
 from support.disk_machines import disk_group
 
@@ -100,3 +100,13 @@ async def test_slices_reach_a_member_that_lags_and_survive_its_restart():
             assert host.node.metrics().snapshots_installed == installed
             await group.write(1)
             host.crash()
+
+
+def test_checkpoints_are_saved_one_at_a_time_and_only_move_forward():
+    replica, storage = Mock(id=5, applied_index=0, log_size=lambda *_: 0), Mock()
+    replica.status().snapshot_index = 10
+    disk = Mock(index=0, full_index=0)  # every command was refused
+    checkpoints = Checkpoints(None, replica, storage, 10, 1, Mock(), disk=disk)
+    for index, saved in ((10, 0), (19, 0), (20, 1), (30, 1)):
+        checkpoints.take_if_due(index)
+        assert storage.save_snapshot.call_count == saved

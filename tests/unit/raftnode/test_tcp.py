@@ -145,3 +145,20 @@ async def test_incoming_connections_are_limited_and_can_be_polled(monkeypatch):
         nursery.cancel_scope.cancel()
     tcp.send(tcp.address, b"after the end")
     assert not tcp._links
+
+
+@pytest.mark.virtual_time
+async def test_a_peer_has_one_queue_which_waits_for_a_full_connection():
+    tcp = TcpTransport("127.0.0.1:1")
+    tcp._nursery = Mock()
+    channel = Mock(push=lambda: False, drain=AsyncMock(side_effect=OSError))
+    for frame in (b"a", b"b"):
+        tcp.send("127.0.0.1:2", frame)
+    (link,) = tcp._links.values()
+    with trio.fail_after(1), pytest.raises(OSError):
+        await link.feed(channel)
+    channel.queue.assert_called_once_with(b"\0\0\0\1a\0\0\0\1b")
+    assert not link.stuck.is_set()
+    with trio.move_on_after(1):
+        await link.feed(channel)
+    assert link.channel is None
