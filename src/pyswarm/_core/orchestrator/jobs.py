@@ -230,7 +230,10 @@ def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> Non
     tasks = [
         task for task in tx.tasks_of_slot(service.id, 0, node_id) if task.job_iteration == iteration
     ]
-    if node is None or is_invalid_node(node):
+    if node is None:
+        kept = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
+        change_slot(tx, because("node-removed", node_id), stop=kept, desired=TaskState.REMOVE)
+    elif is_invalid_node(node):
         unfinished = [task for task in tasks if not has_ended(task)]
         change_slot(tx, because("node-unfit", node_id), stop=unfinished)
     elif _takes_jobs(node, service) and not _is_satisfied(tasks):

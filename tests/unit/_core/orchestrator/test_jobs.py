@@ -139,6 +139,20 @@ def test_global_job_on_a_lost_node_is_shut_down_and_made_again() -> None:
     assert sorted(done) == ["n1", "n2"]
 
 
+def test_global_job_forgets_the_tasks_of_removed_nodes() -> None:
+    world = ReconcilerHarness(2)
+    service_id = job(world, GlobalJob())
+    world.run(5)
+    world.programs["app:1"] = Program(ends_after=30.0)
+    world.node("n3")
+    world.run(2)
+    assert len(world.tasks(service_id)) == 3
+    world.forget_node("n2")
+    world.forget_node("n3")
+    world.run(5)
+    assert [task.node_id for task in world.tasks(service_id)] == ["n1"]
+
+
 def test_job_larger_than_one_turn_completes() -> None:
     world = ReconcilerHarness(changes_max=30)
     service_id = job(world, ReplicatedJob(40, 40))
