@@ -52,10 +52,10 @@ from pyswarm._api.sdk.options import NodeFilters
 from pyswarm._api.sdk.options import ServiceFilters
 from pyswarm._api.sdk.options import SwarmSettings
 from pyswarm._api.sdk.options import TaskFilters
+from pyswarm._api.sdk.ownership import S as S_
 from pyswarm._api.sdk.rebalancing import Rebalanced
 from pyswarm._api.sdk.recovery_plan import Recovery
 from pyswarm._api.sdk.resolution import Resolved
-from pyswarm._api.sdk.services import S as S_
 from pyswarm._api.sdk.sources import Source
 from pyswarm._api.sdk.stacks import D as D__
 from pyswarm._api.sdk.stacks import StackOutcome
@@ -1435,6 +1435,7 @@ class Networks(Collection[NetworkHandle]):
         subnet: str = '',
         gateway: str = '',
         ip_range: str = '',
+        owner: Lease | ObjectHandle[S_] | None = None,
         **fields: Unpack[NetworkOptions],
     ) -> NetworkHandle:
         """Create a network from a spec, or from a name and fields of ``NetworkSpec``.
@@ -1443,6 +1444,9 @@ class Networks(Collection[NetworkHandle]):
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
         ``AlreadyExists``, ``PoolExhausted``, ``FailedPrecondition`` if an IPAM driver fails, and
         ``DeadlineExceeded`` if it has not answered after 20 seconds.
+
+        With an ``owner`` (a lease or an object), the swarm removes the network once the owner has
+        ended and no service or task uses it. Raises ``NotFound`` if the owner has already ended.
         """
 
 class NodeHandle(Handle[Node]):
@@ -1613,13 +1617,17 @@ class _Payloads(Collection[H]):
         templating: str = '',
         driver: str = '',
         driver_options: Mapping[str, str] | None = None,
+        owner: Lease | ObjectHandle[S_] | None = None,
     ) -> H:
         """Store a payload of 1 to 511,999 bytes.
 
         ``data`` is bytes, a string (stored as UTF-8), a ``pathlib.Path`` or an object with
         ``read``. With a ``driver`` instead (see :meth:`register_driver`), the payload is fetched
         when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
-        ``NotFound`` (the driver).
+        ``NotFound`` (the driver, or the owner).
+
+        With an ``owner`` (a lease or an object), the swarm removes it once the owner has ended and
+        no service uses it.
         """
     def rotate(
         self,
@@ -1639,9 +1647,9 @@ class _Payloads(Collection[H]):
         If a service sets ``update_monitor`` or rolls back on failure, the old version stays until
         the new tasks have survived the monitor period.
 
-        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large, or the new name would be
-        too long), ``FailedPrecondition`` if the update of a service was paused or rolled back (the
-        old version stays), ``DeadlineExceeded`` after ``timeout`` seconds.
+        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large), ``FailedPrecondition``
+        if the update of a service was paused or rolled back (the old version stays),
+        ``DeadlineExceeded`` after ``timeout`` seconds.
         """
 
 class ServiceHandle(Handle[Service]):

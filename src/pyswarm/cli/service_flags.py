@@ -55,6 +55,8 @@ SHORT = {"env": "-e", "label": "-l", "publish": "-p", "tty": "-t", "user": "-u",
 WITHOUT_FLAG = ("dir", "force_update", "registry_auth")
 """Keywords that get no flag of their own, because ``--workdir``, ``--force`` and
 ``--with-registry-auth`` cover them."""
+WITH_OWN_FLAG = ("env_secrets",)
+"""Lists that have a flag for all entries. An update has their add and remove options as well."""
 HEALTH_FIELDS = tuple(name for name in attrs.fields_dict(Healthcheck) if name != "test")
 
 SYNTAX: dict[str, Callable[[str], object]] = {
@@ -90,7 +92,7 @@ def _option(keyword: str, flag: str, **settings: Any) -> click.Option:
 
 
 def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
-    lists = {option.keyword for option in LIST_OPTIONS.values()}
+    lists = {option.keyword for option in LIST_OPTIONS.values()}.difference(WITH_OWN_FLAG)
     for keyword, hint in _hints().items():
         if keyword in lists or keyword in WITHOUT_FLAG or (settings := _settings(hint)) is None:
             continue
@@ -102,6 +104,8 @@ def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
         elif settings.get("is_flag"):
             settings["is_negatable"] = is_update
         flag = RENAMED.get(keyword, keyword).replace("_", "-")
+        if is_update and keyword in WITH_OWN_FLAG:
+            text = f"Replace all entries. To keep the others, use --{flag}-add."
         yield _option(keyword, flag, help=text, **settings)
 
 
@@ -129,7 +133,7 @@ def _list_flags(is_update: bool) -> Iterator[click.Option]:
         name, _, action = keyword.rpartition("_")
         if is_update:
             flag, text = keyword, _docstrings(ListEdits).get(keyword, "")
-        elif action == "add":
+        elif action == "add" and LIST_OPTIONS[name].keyword not in WITH_OWN_FLAG:
             option = LIST_OPTIONS[name]
             is_dns = option.keyword == "dns"
             flag = name

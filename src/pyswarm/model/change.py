@@ -28,11 +28,13 @@ from pyswarm.model.build import (
     ConfigLike,
     Duration,
     Environment,
+    HandleOf,
     NetworkLike,
     SecretLike,
     ServiceOptions,
     with_options,
 )
+from pyswarm.model.env_secrets import env_secrets_of, variable_of
 from pyswarm.model.grants import GRANTS_LABEL
 from pyswarm.model.keyword_rules import config, contradiction, network, secret
 from pyswarm.model.label_settings import fields_as_labels, fields_from_labels
@@ -51,12 +53,15 @@ from pyswarm.model.list_options import (
     removed_mounts,
     removed_networks,
     removed_ports,
+    removed_secret_variable,
+    removed_secret_variables,
+    secret_variable,
     single_entry,
     ulimit_entries,
     variable_entries,
     variable_name,
 )
-from pyswarm.model.objects import Endpoint
+from pyswarm.model.objects import Endpoint, Secret
 from pyswarm.model.parse import (
     check_port_count,
     parse_host,
@@ -81,6 +86,7 @@ from pyswarm.model.states import FailureAction, UpdateOrder
 
 Names: TypeAlias = Sequence[str] | str
 Pairs: TypeAlias = Mapping[str, str] | Sequence[str] | str
+SecretVariables: TypeAlias = Mapping[str, str | Secret | HandleOf[Secret]] | Sequence[str] | str
 Preferences: TypeAlias = Sequence[str | Preference] | str | Preference
 Ports: TypeAlias = Sequence[int | str | PortConfig] | int | str | PortConfig
 
@@ -186,6 +192,20 @@ class ListEdits(TypedDict, total=False):
     """Secrets to add."""
     secret_rm: Sequence[SecretLike] | SecretLike
     """Secrets to remove. With a target, the secret's other files stay."""
+    env_secret_add: Annotated[
+        SecretVariables,
+        ListOption(
+            "secret variable",
+            "env_secrets",
+            single_entry(secret_variable),
+            variable_of,
+            removed_secret_variables,
+            accepts_pairs=True,
+        ),
+    ]
+    """Environment variables to set from secrets: ``VARIABLE=SECRET``."""
+    env_secret_rm: SecretVariables
+    """Secret variables to remove: ``VARIABLE``, or ``VARIABLE=SECRET``."""
     config_add: Annotated[Sequence[ConfigLike] | ConfigLike, reference_option("config", config)]
     """Configs to add."""
     config_rm: Sequence[ConfigLike] | ConfigLike
@@ -283,6 +303,12 @@ def changed(
     edited = apply_list_edits(spec, edits, network_id=network_id, endpoint=endpoint)
     result = with_options(edited, options)
     _check_settings(spec, edited, result, options, edits)
+    if "env_secret" in map(_name, edits) and (
+        env_secrets_of(result.task.container) != env_secrets_of(edited.task.container)
+    ):
+        raise contradiction(
+            "secrets", "the change of secret variables", "list only files in secrets"
+        )
     if force:
         return with_options(result, {"force_update": result.task.force_update + 1})
     return result
@@ -316,9 +342,10 @@ LIST_OPTIONS: dict[str, ListOption] = {
 }
 """The options by their names without ``_add`` and ``_rm``."""
 
-REFERENCE_REMOVALS: dict[str, Callable[[Any], SecretReference | ConfigReference]] = {
+REFERENCE_REMOVALS: dict[str, Callable[[Any], SecretReference | ConfigReference | None]] = {
     "secret_rm": secret,
     "config_rm": config,
+    "env_secret_rm": removed_secret_variable,
 }
 """The options that remove references, each with the function that parses its items."""
 
@@ -413,6 +440,11 @@ def items_of(content: Any) -> list[Any]:
     if isinstance(content, (str, bytes, int)) or not isinstance(content, Iterable):
         return [content]
     return list(content)
+
+
+def edit_items(key: str, content: Any) -> list[Any]:
+    """Return the items in the argument of the add or remove option ``key``."""
+    return _arguments(LIST_OPTIONS[_name(key)], content)
 
 
 def _arguments(option: ListOption, content: Any) -> list[Any]:

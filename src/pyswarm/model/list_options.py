@@ -16,13 +16,14 @@ import attrs
 from pyswarm._base.ids import abbreviates
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import KEYWORDS
-from pyswarm.model.keyword_rules import environment, network
+from pyswarm.model.env_secrets import variable_of
+from pyswarm.model.keyword_rules import environment, network, variable_secret
 from pyswarm.model.parse import parse_host, parse_mount, parse_ports
 from pyswarm.model.references import reference_parts
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.shares import parse_reservation
 from pyswarm.model.spec_paths import Path
-from pyswarm.model.specs import Mount, PortConfig, Preference, Ulimit
+from pyswarm.model.specs import Mount, PortConfig, Preference, SecretReference, Ulimit
 from pyswarm.model.states import PublishMode
 
 _spaced_operator = re.compile(r"(?<!\s)\s*([=!<>]+)\s*")
@@ -57,6 +58,24 @@ def variable_entries(item: Any) -> tuple[str, ...]:
     if not isinstance(item, str) or not item.partition("=")[0]:
         raise InvalidArgument(f"expected NAME=VALUE, not {item!r}")
     return (item,)
+
+
+def secret_variable(item: Any) -> SecretReference:
+    """Parse ``VARIABLE=SECRET``, or a pair of a variable and a secret's name or handle."""
+    if isinstance(item, SecretReference) and variable_of(item) is not None:
+        return item
+    pair = item.partition("=")[::2] if isinstance(item, str) else item
+    if not isinstance(pair, tuple) or len(pair) != 2 or "" in pair:
+        raise InvalidArgument(
+            "a secret variable needs the names of a variable and a secret",
+            hint='write it like "TOKEN=api-token"',
+        )
+    return variable_secret(*pair)
+
+
+def removed_secret_variable(item: Any) -> SecretReference | None:
+    """Like :func:`secret_variable`, but return None for the name of a variable alone."""
+    return None if isinstance(item, str) and "=" not in item else secret_variable(item)
 
 
 def ulimit_entries(item: Any) -> tuple[Ulimit]:
@@ -231,6 +250,15 @@ def removed_references(option: ListOption, item: Any, present: Present) -> Remov
         yield f"{name} with the target {file}", at_target
     else:
         yield name, at_target if wanted is item and at_target else matches
+
+
+def removed_secret_variables(option: ListOption, item: Any, present: Present) -> Removals:
+    """Select a secret variable by its name. If the argument has a secret, that must match too."""
+    if (wanted := removed_secret_variable(item)) is None:
+        yield item, present.by_key.get(item, [])
+        return
+    for _, matches in removed_references(option, wanted, present):
+        yield f"{variable_of(wanted)} from the secret {wanted.secret_name}", matches
 
 
 # -- the lists

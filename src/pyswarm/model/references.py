@@ -8,6 +8,7 @@ names.
 from __future__ import annotations
 
 import posixpath
+from binascii import crc32
 from collections.abc import Callable, Iterable
 from typing import Any, Literal, NamedTuple
 
@@ -171,3 +172,18 @@ def check_account(container: ContainerSpec) -> None:
             f"CredentialSpec references config '{account.config}', but that config isn't in "
             "config references with RuntimeTarget"
         )
+
+
+STEM_MAX = 52
+"""A name of this length leaves room for ``_v`` and ten digits."""
+
+
+def version_stem(base: str) -> str:
+    """Shorten the name of a secret or config so that a version's suffix fits behind it.
+
+    A name and its shortened form have the same stem. Stored names depend on this function.
+    """
+    if len(base) <= STEM_MAX:
+        return base
+    checksum = f"-{crc32(base.lower().encode(errors='replace')):08x}"
+    return base[: STEM_MAX - len(checksum)] + checksum

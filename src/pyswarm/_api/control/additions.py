@@ -52,9 +52,10 @@ ADDITIONS = {
         services.create:env_secrets services.create:owner
     """,
     8: """
-        node.update:label_add node.update:label_rm objects._apply objects._create:case_sensitive
-        objects._create:deadline objects._find:case_sensitive objects._is_case_sensitive
-        objects._remove:if_stamp objects._remove_together objects._renew objects._update:deadline
-        objects._update:if_stamp
+        configs.create:owner networks.create:owner node.update:label_add node.update:label_rm
+        objects._apply objects._create:case_sensitive objects._create:deadline
+        objects._find:case_sensitive objects._is_case_sensitive objects._remove:if_stamp
+        objects._remove_together objects._renew objects._update:deadline objects._update:if_stamp
+        secrets.create:owner service.update:env_secret_add service.update:env_secret_rm
     """,
 }

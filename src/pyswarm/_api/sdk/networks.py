@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, ClassVar, Unpack
 
 import attrs
 
+import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import supports
 from pyswarm._api.sdk.handles import Collection, Handle
 from pyswarm._api.sdk.operations import reads, writes
 from pyswarm._api.sdk.options import NetworkFilters, NetworkOptions
+from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import (
@@ -74,7 +76,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         """Return the networks that match every filter (see :class:`NetworkFilters`)."""
         return await self._list(filters, stale)
 
-    @writes(in_any_loop=True)
+    @writes(prepare=prepare_owner, in_any_loop=True)
     async def create(
         self,
         spec: NetworkSpec | str,
@@ -82,6 +84,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         subnet: str = "",
         gateway: str = "",
         ip_range: str = "",
+        owner: pyswarm.Lease | pyswarm.ObjectHandle[S] | None = None,
         **fields: Unpack[NetworkOptions],
     ) -> NetworkHandle:
         """Create a network from a spec, or from a name and fields of ``NetworkSpec``.
@@ -90,9 +93,13 @@ class Networks(Collection[NetworkHandle], target="networks"):
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
         ``AlreadyExists``, ``PoolExhausted``, ``FailedPrecondition`` if an IPAM driver fails, and
         ``DeadlineExceeded`` if it has not answered after 20 seconds.
+
+        With an ``owner`` (a lease or an object), the swarm removes the network once the owner has
+        ended and no service or task uses it. Raises ``NotFound`` if the owner has already ended.
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
-        network = await self._store_backend.request(core.requests.CreateNetwork(spec))
+        backend = with_owner(self._store_backend, id_of_owner(owner))
+        network = await backend.request(core.requests.CreateNetwork(spec))
         if supports(self._backend, "own_store") and core.awaits_subnets(network):
             network = await self._backend.loop.run(self._with_subnets, network.id, spec)
         handle = self._wrap(network)

@@ -10,10 +10,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, ClassVar
 
+import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import require_node, with_timeout
 from pyswarm._api.sdk.handles import Collection, H, Handle
 from pyswarm._api.sdk.operations import reads, writes
+from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
 from pyswarm._api.sdk.rotation import rotate
 from pyswarm._api.sdk.sources import Source, read_payload
 from pyswarm._base.arguments import check_type
@@ -108,6 +110,11 @@ async def _read_data(collection: _Payloads[Any], arguments: dict[str, Any]) -> N
         arguments["data"] = await read_payload(kind, arguments["data"])
 
 
+async def _prepare_create(collection: _Payloads[Any], arguments: dict[str, Any]) -> None:
+    await prepare_owner(collection, arguments)
+    await _read_data(collection, arguments)
+
+
 class _Payloads(Collection[H]):
     """The common part of secrets and configs."""
 
@@ -122,7 +129,7 @@ class _Payloads(Collection[H]):
         """
         require_node(self._backend, "driver_functions").drivers.register(name, function)
 
-    @writes(prepare=_read_data, in_any_loop=True)
+    @writes(prepare=_prepare_create, in_any_loop=True)
     async def create(
         self,
         name: str,
@@ -132,14 +139,19 @@ class _Payloads(Collection[H]):
         templating: str = "",
         driver: str = "",
         driver_options: Mapping[str, str] | None = None,
+        owner: pyswarm.Lease | pyswarm.ObjectHandle[S] | None = None,
     ) -> H:
         """Store a payload of 1 to 511,999 bytes.
 
         ``data`` is bytes, a string (stored as UTF-8), a ``pathlib.Path`` or an object with
         ``read``. With a ``driver`` instead (see :meth:`register_driver`), the payload is fetched
         when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
-        ``NotFound`` (the driver).
+        ``NotFound`` (the driver, or the owner).
+
+        With an ``owner`` (a lease or an object), the swarm removes it once the owner has ended and
+        no service uses it.
         """
+        backend = with_owner(self._store_backend, id_of_owner(owner))
         check_type("name", name, str, "a string")
         name = trimmed(name)
         core.check_name(name)
@@ -162,7 +174,7 @@ class _Payloads(Collection[H]):
                 raise InvalidArgument(f"{self.handle.kind} needs a payload, or a driver")
             sealed = await self._seal_payload(data, templating)
         create: Any = self.create_class
-        return self._wrap(await self._store_backend.request(create(spec, sealed)))
+        return self._wrap(await backend.request(create(spec, sealed)))
 
     async def _seal_payload(self, data: Source, templating: str = "") -> Sealed:
         kind: Any = self.handle.kind
@@ -193,9 +205,9 @@ class _Payloads(Collection[H]):
         If a service sets ``update_monitor`` or rolls back on failure, the old version stays until
         the new tasks have survived the monitor period.
 
-        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large, or the new name would be
-        too long), ``FailedPrecondition`` if the update of a service was paused or rolled back (the
-        old version stays), ``DeadlineExceeded`` after ``timeout`` seconds.
+        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large), ``FailedPrecondition``
+        if the update of a service was paused or rolled back (the old version stays),
+        ``DeadlineExceeded`` after ``timeout`` seconds.
         """
         check_type("name", name, str, "a string")
         kind: Any = self.handle.kind

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
 
@@ -22,6 +22,7 @@ from pyswarm._api.sdk.last_lines import (
 from pyswarm._api.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
+from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
 from pyswarm._api.sdk.pinning import pin_image
 from pyswarm._api.sdk.sources import resolve_host_paths, with_host_paths
 from pyswarm._api.sdk.streams import Stream
@@ -64,8 +65,6 @@ from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader, Store
-
-S = TypeVar("S")
 
 
 async def _prepare_keywords(target: Any, arguments: dict[str, Any]) -> None:
@@ -363,28 +362,8 @@ async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
 
 
 async def _prepare_apply(services: object, arguments: dict[str, Any]) -> None:
-    """Replace the owner, which lives in the client's process, by a scope with its id."""
-    if arguments.get("owner") is not None:
-        arguments["owner"] = core.requests.RequestScope(owner=_owner_id(arguments["owner"]))
+    await prepare_owner(services, arguments)
     await _prepare_keywords(services, arguments)
-
-
-def _owner_id(owner: object) -> str:
-    """Return the id of the lock or object that stands for ``owner``, or "" for None."""
-    if owner is None:
-        return ""
-    if isinstance(owner, core.requests.RequestScope):
-        return owner.owner
-    if isinstance(owner, pyswarm.ObjectHandle):
-        return owner.id
-    check_type("owner", owner, pyswarm.Lease, "a lease or the handle of an object")
-    assert isinstance(owner, pyswarm.Lease)
-    if owner._fence.partition is not None:
-        raise InvalidArgument(
-            "the lease of a partition cannot own a service",
-            hint="hold a lock within the partition's function, and pass its lease",
-        )
-    return owner._id
 
 
 @exported_by("pyswarm")
@@ -419,7 +398,7 @@ class Services(Collection[ServiceHandle], target="services"):
         ``AlreadyExists``, ``NotFound`` (a network, or the owner), ``FailedPrecondition``.
         """
         check_keywords(options)
-        if owner_id := _owner_id(owner):
+        if owner_id := id_of_owner(owner):
             require(self._backend, "owners")
         options = await with_uploaded_code(self._backend, options)
         return await self._create(spec_from_arguments(spec, name, options), owner_id)
@@ -427,10 +406,7 @@ class Services(Collection[ServiceHandle], target="services"):
     async def _create(self, spec: ServiceSpec, owner: str) -> ServiceHandle:
         backend = self._store_backend
         wanted, warnings = await pin_image(backend, await resolve_references(backend, spec))
-        if owner:
-            scope = backend.scope or core.requests.RequestScope()
-            backend = backend.scoped(attrs.evolve(scope, owner=owner))
-        created = await backend.request(core.requests.CreateService(wanted))
+        created = await with_owner(backend, owner).request(core.requests.CreateService(wanted))
         return self._wrap_with_warnings(created, warnings)
 
     def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
@@ -471,7 +447,7 @@ class Services(Collection[ServiceHandle], target="services"):
         A service keeps the owner with which it was created. Raises ``FailedPrecondition`` if it
         exists and does not belong to the given ``owner``.
         """
-        if owner_id := _owner_id(owner):
+        if owner_id := id_of_owner(owner):
             require(self._backend, "owners")
         options = await with_uploaded_code(self._backend, options)
         wanted = spec_from_arguments(spec, name, options)

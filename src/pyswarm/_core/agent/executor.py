@@ -33,6 +33,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model.engine import TaskFile as TaskFile
 from pyswarm.model.objects import Network, NodeDescription, Task
+from pyswarm.model.references import version_stem
 from pyswarm.model.resources import Platform
 from pyswarm.model.specs import ContainerSpec, PortConfig
 
@@ -93,7 +94,8 @@ class _Contents(dict[str, bytes]):
                 is_first = name.lower() == file.first_name.lower()
             else:
                 is_first = name == base != _split_version(target)[0]
-            if number and other_base == base and (target == name or is_first):
+            is_similar = version_stem(other_base) == version_stem(base)
+            if number and is_similar and (target == name or is_first):
                 versions.append((number, file.name))
         if not versions:
             raise KeyError(name)

@@ -16,7 +16,7 @@ import attrs
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import Config, Predecessors, Secret, Service, ServiceSpec
-from pyswarm.model.change import REFERENCE_REMOVALS, items_of
+from pyswarm.model.change import REFERENCE_REMOVALS, edit_items
 from pyswarm.model.limits import recorded_names
 from pyswarm.model.references import (
     Reference,
@@ -24,12 +24,14 @@ from pyswarm.model.references import (
     names_in,
     reference_parts,
     references,
+    version_stem,
     with_id_and_name,
     with_references,
 )
 from pyswarm.secretstore.rules import version_of
 
 ROTATIONS_FORMAT = 5  # the format that introduced ``predecessors``
+SHORT_NAMES_FORMAT = 8  # earlier nodes do not find a version whose name was shortened
 
 DIGESTS_MAX = 16
 """How many replaced payloads a version remembers: the first, which a stack file is most likely to
@@ -55,7 +57,8 @@ def similarly_named(view: Reader, kind: str, name: str) -> list[Payload]:
     first."""
     base, first = version_of(name.lower())
     numbered = [(version_of(obj.spec.name.lower()), obj) for obj in view.all(kind)]
-    found = [obj for (other, number), obj in numbered if other == base and number >= first]
+    stem = version_stem(base)
+    found = [obj for (other, n), obj in numbered if version_stem(other) == stem and n >= first]
     return sorted(found, key=_number, reverse=True)
 
 
@@ -123,7 +126,9 @@ def predecessors_of(view: Reader, kind: str, replaced: Sequence[Payload]) -> Pre
 def rotated_versions(view: Reader, kind: str, name: str) -> list[Any]:
     """Return the rotated versions of the secret or config called ``name``, latest first."""
     base, number = version_of(name.lower())
-    later = [one for one in view.select(kind, "rotated", base) if number < _number(one)]
+    later = [
+        one for one in view.select(kind, "rotated", version_stem(base)) if number < _number(one)
+    ]
     exact = view.by_name(kind, name)
     first = name.lower() if exact is None else first_name(exact)
     if exact is not None or any(first_name(one) == first for one in later):
@@ -193,10 +198,12 @@ def with_current_removals(
     view: Reader, changes: Mapping[str, Any], current: ServiceSpec
 ) -> Mapping[str, Any]:
     """Return the keywords of an update, with the versions that ``current`` has in place of the
-    names of rotated secrets and configs in ``secret_rm`` and ``config_rm``."""
+    names of rotated secrets and configs in the remove options."""
     used = names_in(current.task)
 
-    def change(item: object, reference: Reference) -> object:
+    def change(item: object, reference: Reference | None) -> object:
+        if reference is None:
+            return item
         kind, id, name, _ = reference_parts(reference)
         if id or ((exact := view.by_name(kind, name)) and (kind, exact.id) in used):
             return item
@@ -206,7 +213,7 @@ def with_current_removals(
         return item
 
     removals = {
-        key: [change(item, parse(item)) for item in items_of(changes[key])]
+        key: [change(item, parse(item)) for item in edit_items(key, changes[key])]
         for key, parse in REFERENCE_REMOVALS.items()
         if key in changes
     }

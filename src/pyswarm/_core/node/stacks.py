@@ -20,6 +20,7 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm._core.node.rotations import (
+    SHORT_NAMES_FORMAT,
     Payload as Payload,
     first_name,
     has_replaced,
@@ -40,6 +41,7 @@ from pyswarm.model.references import (
     names_in,
     reference_parts,
     references,
+    version_stem,
     with_id_and_name,
     with_names,
     with_networks,
@@ -60,6 +62,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.validate import NAME_MAX
 from pyswarm.secretstore import Kind, version_of
 
 PAYLOAD_KINDS: tuple[Kind, Kind] = ("secret", "config")
@@ -188,8 +191,15 @@ def next_name(
         version_of(similarly_named(view, kind, name)[0].spec.name)[1],
     )
     used = {reserved.lower() for reserved in reserved_names}
-    names = (f"{base}_v{later}" for later in count(number + 1))
+    names = (_version_name(view, base, later) for later in count(number + 1))
     return next(name for name in names if name.lower() not in used)
+
+
+def _version_name(view: Reader, base: str, number: int) -> str:
+    name = f"{base}_v{number}"
+    if len(name) > NAME_MAX and view.has_swarm and view.swarm.format >= SHORT_NAMES_FORMAT:
+        return f"{version_stem(base)}_v{number}"
+    return name
 
 
 # -- the steps of a deployment

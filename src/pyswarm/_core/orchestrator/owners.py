@@ -78,6 +78,7 @@ class OwnedObjects:
     def __init__(self, view: Reader, now: float) -> None:
         """Find the objects whose owner is gone."""
         self._ownerless: dict[tuple[str, str], str] = {}  # (kind, id) → the former owner's name
+        self._owner_ids: dict[tuple[str, str], str] = {}  # for former owners without a name
         self._is_due = False
         for kind in OWNABLE_KINDS:
             for obj in view.all(kind):
@@ -86,6 +87,8 @@ class OwnedObjects:
         finalizing = self._finalizing_owners(view)
         for (kind, id), name in self._ownerless.items():
             obj = view.get(kind, id)
+            if not name:
+                self._owner_ids[kind, id] = obj.owner
             is_early = (name or obj.owner) in finalizing
             self._is_due |= _is_removable(view, kind, obj, is_early) or bool(_new_owner(view, name))
 
@@ -132,13 +135,21 @@ class OwnedObjects:
     def _collect(self, tx: Transaction) -> bool:
         """Make one pass over the ownerless objects. Return whether another pass may remove more."""
         mark, finalizing = tx.mark(), self._finalizing_owners(tx)
+        searched: set[tuple[str, str]] = set()
         for (kind, id), name in list(self._ownerless.items()):
             obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
+            if obj is not None and not name:
+                self._owner_ids[kind, id] = obj.owner
             if obj is None:
                 del self._ownerless[kind, id]
-                if kind in ("secret", "config"):  # a rotation may have replaced it
-                    for version in tx.select(kind, "owner", name):
+                owner = self._owner_ids.pop((kind, id), name)
+                # A rotation may have replaced it.
+                if kind in ("secret", "config") and (kind, owner) not in searched:
+                    searched.add((kind, owner))
+                    for version in tx.select(kind, "owner", owner):
                         self._ownerless[kind, version.id] = name
+                        if not name:
+                            self._owner_ids[kind, version.id] = owner
             elif new_owner is not None and new_owner.version < tx.version:
                 continue  # the new owner's controller may already have seen the object
             elif _is_removable(tx, kind, obj, (name or obj.owner) in finalizing):

@@ -19,7 +19,7 @@ from typing import Any
 from pyswarm.model import EndpointSpec
 from pyswarm.model.grants import account_of
 from pyswarm.model.objects import Node, Resource, Service, Task
-from pyswarm.model.references import reference_parts, references
+from pyswarm.model.references import reference_parts, references, version_stem
 from pyswarm.model.states import EndpointMode, PublishMode
 
 Keys = Callable[[Any], tuple[Hashable, ...]]
@@ -266,7 +266,8 @@ def _owner(obj: Any) -> tuple[str, ...]:
 
 def _rotated(payload: Any) -> tuple[str, ...]:
     """Return ``key`` for a ``key_v2`` that a rotation created."""
-    return (payload.spec.name.lower().rpartition("_v")[0],) if payload.predecessors else ()
+    base = payload.spec.name.lower().rpartition("_v")[0]
+    return (version_stem(base),) if payload.predecessors else ()
 
 
 SIZE_CLASSES = tuple(2**bits for bits in range(9, 24))

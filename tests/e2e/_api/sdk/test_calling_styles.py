@@ -36,8 +36,13 @@ def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> No
         options = {"image": "greeter", "replicas": 2, "env_secrets": {"TOKEN": token}}
         async with entered(cluster.lock("mine")) as lease:
             await done(cluster.services.create("leased", image="greeter", owner=lease))
+            key = await done(cluster.secrets.create("key", "1", owner=lease))
+            config = await done(cluster.configs.create("site", "1", owner=session))
+            network = await done(cluster.networks.create("net", owner=lease))
+            assert key.owner == network.owner != "" and config.owner == session.id
             web = await done(cluster.services.apply("web", owner=session, **options))
         assert await done(cluster.services.list()) == [web] and web.owner == session.id
+        await done(web.update(env_secret_add={"TOKEN": token}))
         await done(web.wait_converged(timeout=WAIT_S))
         first, second = sorted(await done(web.running()), key=lambda task: task.slot)
         await done(web.scale(1, remove=[first, first.value]))

@@ -98,6 +98,37 @@ async def test_a_rotation_keeps_the_working_version_until_the_monitor_period_is_
         assert set(has_name) == {(True, False)}
 
 
+async def test_variables_are_added_and_removed_one_by_one(swarm, seen) -> None:
+    async with swarm:
+        cluster = swarm["node-1"]
+        a, b = await cluster.secrets.create("a", "1"), await cluster.secrets.create("b", "2")
+        web = await cluster.services.create("web", image="app", secrets=[a], env_secrets={"A": a})
+
+        async def after(**changes):
+            await web.update(**changes)
+            await web.wait_converged()
+            assert {*seen[-1].secrets} == {"a"}
+            return {name: seen[-1].env[name] for name in "ABC" if name in seen[-1].env}
+
+        assert await after(env_secret_add={"B": b, "C": "a"}) == {"A": "1", "B": "2", "C": "1"}
+        started = len(seen)
+        assert await after(env_secret_add="A=a") and len(seen) == started
+        assert await after(env_secret_add="C=b", env_secret_rm=["A"]) == {"B": "2", "C": "2"}
+        await cluster.secrets.rotate("b", "3")
+        assert await after(env_secret_rm={"B": "b"}, env_add="B=0") == {"B": "0", "C": "3"}
+        for error, changes in (
+            (NotFound, {"env_secret_rm": "a"}),
+            (NotFound, {"env_secret_rm": "C=a"}),
+            (NotFound, {"env_secret_add": "A=missing"}),
+            (InvalidArgument, {"env_secret_add": "A"}),
+            (InvalidArgument, {"env_secret_add": "B=a"}),
+            (InvalidArgument, {"env_secret_add": "A=a", "env_secrets": {}}),
+            (InvalidArgument, {"env_secret_rm": "C", "secrets": web.spec.task.container.secrets}),
+        ):
+            with pytest.raises(error):
+                await web.update(**changes)
+
+
 async def test_files_and_variables_are_changed_separately_and_rolled_back(swarm, seen) -> None:
     async with swarm:
         cluster = swarm["node-1"]

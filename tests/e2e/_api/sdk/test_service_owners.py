@@ -63,6 +63,30 @@ async def test_a_service_ends_with_its_lease_or_its_object(method: str) -> None:
         assert await names(cluster) == ["free"]
 
 
+@pytest.mark.parametrize("kind", ["secrets", "configs", "networks"])
+async def test_a_dependency_ends_with_its_owner_once_it_is_unused(kind: str) -> None:
+    async with local_swarm() as swarm:
+        cluster = swarm["node-1"]
+        collection, data = getattr(cluster, kind), [] if kind == "networks" else ["1"]
+        before = await collection.list()
+        notebook = await cluster.objects(Notebook).create("ada", Notebook("ada"))
+        await collection.create("unused", *data, owner=notebook)
+        async with cluster.lock("work") as lease:
+            used = await collection.create("used", *data, owner=lease)
+            web = await cluster.services.create("web", image="sleeper", **{kind: [used]})
+        await notebook.remove()
+        for owner, error in ((lease, NotFound), (notebook, NotFound), ("work", InvalidArgument)):
+            with pytest.raises(error):
+                await collection.create("late", *data, owner=owner)
+        assert [one for one in await collection.list() if one not in before] == [used]
+        if data:
+            await collection.rotate("used", "2")
+            await collection.rotate("used", "3")
+        await web.remove(wait=True)
+        await swarm.advance(1)
+        assert await collection.list() == before
+
+
 async def test_the_service_of_a_killed_leader_is_removed_by_its_successor() -> None:
     async with local_swarm(3) as swarm, trio.open_nursery() as nursery:
         leader = await swarm.leader()

@@ -144,7 +144,7 @@ DOCKER: Unsupported = {
     "objects": _not_on_docker(
         "objects()", "custom objects and controllers need a pyswarm node or daemon"
     ),
-    "owners": _not_on_docker("owner=", "remove the service yourself"),
+    "owners": _not_on_docker("owner=", "omit it, and remove the object yourself"),
     "plugins": _not_on_docker("remove_plugin()", "Docker's managers have no admission functions"),
     "recover": _not_on_docker(
         "recover()", "if the quorum is lost for good: docker swarm init --force-new-cluster"
