@@ -115,5 +115,5 @@ def restarts_every_lease_with_its_manager(patch: Patch) -> None:
     """A leader that has been restarted gives each lease a full ``ttl`` from its own start."""
     sync = ExpiryTimers.sync_with_store
     patch.setattr(
-        ExpiryTimers, "sync_with_store", lambda self, view, now, *_: sync(self, view, now)
+        ExpiryTimers, "sync_with_store", lambda self, view, now, *_, **__: sync(self, view, now)
     )
