@@ -209,6 +209,15 @@ def test_the_fences_of_a_job_are_stored_as_numbers():
     assert job.depends_on == (("door", token, WHOLE), ("door", token, 1))
 
 
+@pytest.mark.parametrize("ended", ["a", "b"])
+def test_a_write_under_nested_locks_needs_both_leases(ended):
+    door = Door(acquire("a"), acquire("b", name="inner"))
+    fences = Fence("door", door["a"].token), Fence("inner", door["b"].token)
+    assert door.admits(*fences)
+    door.turn(expire(ended))
+    assert not door.admits(*fences)
+
+
 def test_a_waiter_does_not_satisfy_the_fence_of_an_ended_lease():
     door = Door(*callers(1, 1))
     assert door["b"].token == 0 and not door.admits(Fence("door", 0))
