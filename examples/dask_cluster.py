@@ -37,6 +37,7 @@ class ServiceCluster(distributed.deploy.cluster.Cluster):
     def __init__(self, scheduler: Scheduler, service: ServiceHandle) -> None:
         super().__init__(asynchronous=True, name=service.name)
         self.scheduler_comm, self.service = rpc(scheduler.address), service
+        self.scheduler = scheduler
         self.workers: set[str] = set()
 
     async def refresh(self) -> None:
@@ -45,13 +46,24 @@ class ServiceCluster(distributed.deploy.cluster.Cluster):
         self.workers = {task.id for task in tasks if task.desired_state <= TaskState.RUNNING}
 
     async def scale(self, n: int) -> None:  # type: ignore[override]  # Dask awaits it if needed
-        await self.service.scale(n)
+        """Add workers, or retire those with the least data. A worker stays if no other can take
+        its results, so release all futures before you scale to zero."""
+        await self.refresh()
+        if n >= len(self.workers):
+            await self.service.scale(n)
+            return
+        sizes = {worker.name: worker.nbytes for worker in self.scheduler.workers.values()}
+        surplus = sorted(self.workers, key=lambda name: sizes.get(name, -1), reverse=True)[n:]
+        await self.scheduler.retire_workers(names=surplus, close_workers=True)
+        await self.scale_down(surplus)
 
     async def scale_down(self, workers: list[str]) -> None:
-        # These workers have handed over their results and exited. Their replicas go even if the
-        # swarm has restarted them meanwhile.
-        retired = self.workers.intersection(workers)
-        await self.service.scale(len(self.workers) - len(retired), remove=sorted(retired))
+        # A worker that is still connected could not hand over its results. The replicas of the
+        # others go even if the swarm has restarted them meanwhile.
+        connected = {worker.name for worker in self.scheduler.workers.values()}
+        retired = self.workers.intersection(workers).difference(connected)
+        if retired:
+            await self.service.scale(len(self.workers) - len(retired), remove=sorted(retired))
 
     def adapt(self, **options: object) -> Adaptive:  # type: ignore[override]
         return super().adapt(RefreshingAdaptive, **options)

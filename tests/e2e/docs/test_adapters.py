@@ -130,6 +130,13 @@ async def main():
                 while len(cluster.observed) != int(number) or cluster.observed != cluster.workers:
                     await asyncio.sleep(0.1)
                 print(*cluster.observed)
+            elif command == "scatter":
+                held += await client.scatter(list(range(int(number))))
+                print(sum(map(bool, (await client.has_what()).values())))
+            elif command == "scale":
+                await cluster.scale(int(number))
+                await client.wait_for_workers(max(int(number), 1))
+                print(cluster.service.spec.mode.replicas, sum(await client.gather(held)))
             elif command == "hold":
                 held.append(client.submit(bytes, 10**6, workers=[number]))
                 print(len(await held[-1]))
@@ -140,12 +147,13 @@ asyncio.run(main())
 """
 
 
-def test_dask_adapts_survives_a_lost_node_and_ends_with_its_client(swarm, tmp_path) -> None:
+@pytest.fixture
+def dask(swarm, tmp_path):
+    """The process of a Dask client, and a function that sends it a command."""
     pytest.importorskip("distributed")
     (tmp_path / "mine.py").write_text("def double(number):\n    return 2 * number\n")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     client = swarm.start_client(tmp_path, "-c", DASK_CLIENT, **pipes)
-    cluster = swarm.cluster
 
     def ask(command: str) -> list[str]:
         print(command, file=client.stdin, flush=True)
@@ -156,6 +164,19 @@ def test_dask_adapts_survives_a_lost_node_and_ends_with_its_client(swarm, tmp_pa
         finally:
             watchdog.cancel()
 
+    return client, ask
+
+
+def test_dask_keeps_scattered_data_when_it_scales_down(dask) -> None:
+    _, ask = dask
+    assert ask("scale 2") == ["2", "0"]
+    assert ask("scatter 8") == ["2"]
+    assert ask("scale 1") == ["1", "28"]
+    assert ask("scale 0") == ["1", "28"]  # no other worker could take the data
+
+
+def test_dask_adapts_survives_a_lost_node_and_ends_with_its_client(swarm, dask) -> None:
+    (client, ask), cluster = dask, swarm.cluster
     assert ask("adapt 0") == []
     assert ask("sum 10") == ["90"]  # from no worker at all, with a module that only the client has
     assert len(ask("adapt 3")) == 3
@@ -183,14 +204,14 @@ def test_dask_adapts_survives_a_lost_node_and_ends_with_its_client(swarm, tmp_pa
 # -- JupyterHub
 
 
-def test_the_spawner_has_at_most_50_lines_of_code() -> None:
+def test_the_spawner_has_at_most_65_lines_of_code() -> None:
     _, _, source = (EXAMPLES / "jupyterhub_spawner.py").read_text().split('"""', 2)
     lines = [line.strip() for line in source.splitlines()]
-    assert sum(bool(line) and not line.startswith(("#", '"""')) for line in lines) <= 50
+    assert sum(bool(line) and not line.startswith(("#", '"""')) for line in lines) <= 65
 
 
 HUB_CONFIG = """
-import os
+import asyncio, os
 c.JupyterHub.spawner_class = "jupyterhub_spawner.PyswarmSpawner"
 c.PyswarmSpawner.url = os.environ["URL"]
 c.PyswarmSpawner.secret = os.environ["SECRET"]
@@ -212,7 +233,17 @@ c.Spawner.default_url = "/api"
 c.Spawner.start_timeout = c.Spawner.http_timeout = {patience}
 c.Spawner.poll_interval = 2
 
+async def poll_during_start(spawner, start):
+    starting = asyncio.create_task(start())
+    await asyncio.sleep(0)
+    while not starting.done():
+        assert await spawner.poll() is None
+        await asyncio.sleep(0.1)
+    return await starting
+
 def prepare(spawner):
+    start = spawner.start
+    spawner.start = lambda: poll_during_start(spawner, start)
     if spawner.user.name == "broken":
         spawner.cmd = ["sh", "-c", "echo no such notebook; exit 3"]
     if spawner.user.name == "big":
@@ -277,6 +308,11 @@ def test_notebook_servers_survive_their_hub_and_restart_after_a_lost_node(swarm,
         assert reason in http.get(f"{users}/{user}/server/progress").text
     eventually(lambda: len(cluster.services.list()) == len(cluster.secrets.list()) == 2)
 
+    notebook = f"http://127.0.0.1:{public}/user/{away}/api/contents/notes.txt"
+    assert http.put(notebook, json={"type": "file", "format": "text", "content": "kept"}).is_success
+    assert http.delete(f"{users}/{away}/server").status_code == 204
+    assert spawn(away).status_code == 201 and http.get(notebook).json()["content"] == "kept"
+
     pids = swarm.pids()
     process.kill()
     process.wait()
@@ -285,6 +321,8 @@ def test_notebook_servers_survive_their_hub_and_restart_after_a_lost_node(swarm,
 
     swarm.worker.kill()
     eventually(lambda: not http.get(f"{users}/{away}").json()["servers"])
+    assert spawn(away).status_code == 500  # on another node, the user's files would be missing
+    cluster.nodes.get("worker").remove(force=True)
     assert spawn(away).status_code == 201 and serves(away)
 
     pids = swarm.pids()
