@@ -19,6 +19,7 @@ if TYPE_CHECKING:
         RotationProgress as RotationProgress,
     )
     from pyswarm._api.sdk.backends.local.restoring import restore as restore
+    from pyswarm._api.sdk.code_files import list_code as list_code
     from pyswarm._api.sdk.controllers import (
         Controller as Controller,
         ControllerMetrics as ControllerMetrics,
@@ -302,6 +303,7 @@ _NAMES_BY_MODULE = {
     "pyswarm._runtime.task_usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
     "pyswarm._api.sdk.authority": "Rotation RotationProgress",
+    "pyswarm._api.sdk.code_files": "list_code",
     "pyswarm._api.sdk.controllers": "Controller ControllerMetrics Requeue",
     "pyswarm._api.sdk.convergence": "Chained",
     "pyswarm._api.sdk.credentials": "Credential Credentials",

@@ -19,6 +19,8 @@ CODE_FORMAT = 7  # an earlier leader would neither avoid older nodes nor remove 
 CODE_ROOT = "/run/pyswarm/code"
 """The directory of the parts' targets, and of the unpacked code in a container."""
 
+CODE_VARIABLE = "PYSWARM_CODE_DIR"  # tells a task where its code is
+
 CODE_PLUGIN = Plugin("Code", "tar")
 """An executor lists this plugin if it can run tasks with code. Other nodes get no such tasks."""
 

@@ -44,7 +44,8 @@ def function_name(function: object) -> str:
     if reason:
         raise InvalidArgument(
             f"a node cannot import {name}, because {reason}",
-            hint="define the function at the top level of a module that the nodes can import",
+            hint="define the function at the top level of another module, and send that module "
+            "with code= unless the nodes can already import it",
         )
     if not all(part.isidentifier() for part in (*module.split("."), *path.split("."))):
         raise InvalidArgument(f'invalid function {shown(name)}: expected "module:name"')

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from pyswarm.runner.calls import CALL, run_and_reply
+from pyswarm.runner.shadowing import protect_imports as protect_imports  # for RUNNER_PROGRAM
 
 
 def main(mode: str, name: str) -> int:

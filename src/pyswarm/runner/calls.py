@@ -6,12 +6,14 @@ lines, so it reaches the caller as logs do: straight from the node, and not thro
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable
 from contextlib import suppress
 
+from pyswarm.runner.ending import abandon_background_work, flush_files
 from pyswarm.runner.functions import finish, load
 from pyswarm.runner.packing import pack, unpack
 from pyswarm.runner.plain import are_plain_arguments, is_plain_result
@@ -44,6 +46,7 @@ def run_and_reply(name: str) -> NoReturn:
     output = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
     pid = os.getpid()
+    atexit.register(flush_files, pid)
     try:
         reply = _call(name)
     except BaseException as error:
@@ -59,8 +62,9 @@ def run_and_reply(name: str) -> NoReturn:
     output.write("\n")  # an interpreter's start-up code may have left a line open
     for start in range(0, len(text), LINE_CHARACTERS):
         output.write(f"{MARK}{text[start : start + LINE_CHARACTERS]}\n")
-    output.flush()
-    os._exit(0)  # threads that the function has left running must not delay the result
+    output.close()
+    abandon_background_work()
+    sys.exit(0)
 
 
 def _call(name: str) -> bytes:
@@ -68,7 +72,7 @@ def _call(name: str) -> bytes:
     with suppress(FileNotFoundError):
         tags = _read_secret(ARGUMENT_TYPES_FILE)
     function = load(name)
-    args, kwargs = unpack(packed)
+    args, kwargs, *_ = unpack(packed)
     if tags or not are_plain_arguments(function, args, kwargs):
         from pyswarm.runner.values import unpack_arguments
 

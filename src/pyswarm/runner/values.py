@@ -2,11 +2,16 @@
 
 Type tags travel beside the data, so a caller and a runner of different releases understand each
 other.
+
+A decorator may supply or consume arguments, or change the result, while it shows the signature of
+the function that it wraps. So several signatures are tried for such a function, and the sender
+names the one that it has used, unless that is the declared one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from inspect import Parameter, Signature
 from typing import Any
 
 from pyswarm.model import converters
@@ -36,7 +41,8 @@ def pack_arguments(
 
     Raises ``TypeError`` if the arguments do not fit the function.
     """
-    data, tags = split_tags([*_convert_arguments(function, args, kwargs, to_data)])
+    *converted, choice = _convert_by_first_fit(_signatures(function), args, kwargs, to_data)
+    data, tags = split_tags([*converted, choice] if choice else converted)
     return pack(data), pack(tags) if tags else b""
 
 
@@ -44,29 +50,72 @@ def unpack_arguments(
     function: Function, packed: bytes, tags: bytes
 ) -> tuple[list[object], dict[str, object]]:
     """Undo :func:`pack_arguments`."""
-    args, kwargs = join_tags(unpack(packed), unpack(tags) if tags else {})
-    return _convert_arguments(function, args, kwargs, from_data)
+    args, kwargs, *choice = join_tags(unpack(packed), unpack(tags) if tags else {})
+    signatures = _signatures(function)
+    if choice:
+        signatures = signatures[choice[0] :] or signatures  # the node may have other code
+    return _convert_by_first_fit(signatures, args, kwargs, from_data)[:2]
 
 
 def pack_result(function: Function, result: object) -> bytes:
     """Return the reply that carries a result. Raises ``ConversionError``."""
-    data, tags = split_tags(to_data(result, _result_hint(function)))
+    try:
+        data, tags = split_tags(to_data(result, _result_hint(function)))
+    except ConversionError:
+        if not hasattr(function, "__wrapped__"):
+            raise
+        data, tags = split_tags(to_data(result, Any))
+        return pack({"result": data, "types": tags, "ignores_hint": True})
     return pack({"result": data, "types": tags})
 
 
 def decode_result(function: Function, reply: Mapping[str, Any]) -> object:
     """Return the result in a decoded reply. Raises ``ConversionError``."""
-    return from_data(join_tags(reply["result"], reply.get("types", {})), _result_hint(function))
+    hint = Any if reply.get("ignores_hint") else _result_hint(function)
+    return from_data(join_tags(reply["result"], reply.get("types", {})), hint)
+
+
+def _signatures(function: Function) -> list[Signature]:
+    """Return the signatures that a function may have. Their order is part of the protocol."""
+    declared = function and signature_of(function)
+    if declared and not hasattr(function, "__wrapped__"):
+        return [declared]
+    unknown = signature_of(_any_function)
+    assert unknown is not None
+    if not declared:
+        return [unknown]
+    optional = [
+        parameter if parameter.kind is Parameter.VAR_POSITIONAL else parameter.replace(default=None)
+        for parameter in declared.parameters.values()
+        if parameter.kind is not Parameter.VAR_KEYWORD
+    ]
+    consumed = Parameter("_keywords", Parameter.VAR_KEYWORD, annotation=Any)
+    shortened = [Signature([*optional[supplied:], consumed]) for supplied in range(len(optional))]
+    return [declared, *shortened, unknown]
+
+
+def _convert_by_first_fit(
+    signatures: Sequence[Signature],
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
+    convert: Callable[[object, Any], object],
+) -> tuple[list[object], dict[str, object], int]:
+    """Return the converted arguments, and the index of the first signature that they fit."""
+    errors = []
+    for index, signature in enumerate(signatures):
+        try:
+            return *_convert_arguments(signature, args, kwargs, convert), index
+        except TypeError as error:
+            errors.append(error)
+    raise errors[0]
 
 
 def _convert_arguments(
-    function: Function,
+    signature: Signature,
     args: Sequence[object],
     kwargs: Mapping[str, object],
     convert: Callable[[object, Any], object],
 ) -> tuple[list[object], dict[str, object]]:
-    signature = (function and signature_of(function)) or signature_of(_any_function)
-    assert signature is not None
     bound = signature.bind(*args, **kwargs)
     for name, argument in bound.arguments.items():
         parameter = signature.parameters[name]

@@ -6,29 +6,46 @@ changed, or if the swarm lacks a part.
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 import stat
-import sys
+import zlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import cache, lru_cache
 from hashlib import sha256
 from pathlib import Path, PurePosixPath
 from types import ModuleType
 from typing import NamedTuple
+from zipfile import BadZipFile, ZipFile
 
 import attrs
 
+from pyswarm._api.sdk.code_exclusions import (
+    ENVIRONMENT_MARKERS,
+    IGNORE_FILE,
+    Rule,
+    check_not_swarm_state,
+    holds_swarm_state,
+    is_ignored,
+    looks_secret,
+    read_rules,
+)
+from pyswarm._api.sdk.code_packages import distribution_files, module_roots
 from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.code_archive import Entry, write_archive
+from pyswarm._io.ioutil.code_archive import Entry, write_parts
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.code import PART_BYTES, part_name
 from pyswarm.model.limits import CODE_BYTES, MIB
 
+logger: logging.Logger = logging.getLogger("pyswarm")
+
 HEADER_BYTES = 512  # what each file adds to the archive, at least
 FILES_MAX = CODE_BYTES.maximum // HEADER_BYTES
 
-ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
+_WHEEL_LIBRARY = re.compile(r"^[^/]+\.data/(pure|plat)lib/")  # installed at the top level
 
 TICK_S, COARSE_TICK_S = 0.02, 2.0
 """For how long a file can change again without getting a new timestamp: in general, and on a file
@@ -47,6 +64,23 @@ class _File(NamedTuple):
     inode: int
     modified_at: float
     changed_at: float
+    member: str = ""
+    """The file's name in the wheel at ``path``, if it comes from one."""
+
+    @classmethod
+    def of(cls, path: str, info: os.stat_result) -> _File:
+        return cls(path, info.st_size, info.st_mode, info.st_ino, info.st_mtime, info.st_ctime)
+
+
+def list_code(code: Sequence[ModuleType | str | os.PathLike[str]]) -> list[tuple[str, int]]:
+    """Return the files that ``code=`` would ship, as sorted pairs of a path and a size in bytes.
+
+    The paths are relative to the task's ``PYSWARM_CODE_DIR``. This function needs no swarm, and
+    also lists code that is too large to ship. Raises ``InvalidArgument`` for an invalid item.
+    """
+    if not isinstance(code, list | tuple):
+        raise InvalidArgument(f"code must be a list of modules and paths, not {shown(code)}")
+    return sorted((name, file.size) for name, file in _list_files(code).items())
 
 
 def part_names(code: Sequence[object]) -> list[str]:
@@ -73,46 +107,75 @@ def _may_change_unnoticed(file: _File, now: float) -> bool:
 
 
 def _pack(files: dict[str, _File]) -> list[tuple[str, bytes]]:
+    _check_size(files)
     parents = {name.rpartition("/")[0] for name in files}
     directories = {path for name in parents for path in PurePosixPath(name, "file").parents[:-1]}
     entries = dict.fromkeys(map(str, directories), Entry())
-    with _read_errors():
+    suspects = []
+    with ExitStack() as stack:
+        open_wheel = cache(lambda path: stack.enter_context(ZipFile(path)))
         for name, file in files.items():
             if name in entries:
                 raise InvalidArgument(f"code has {name} as a directory and as the file {file.path}")
-            entries[name] = Entry(Path(file.path).read_bytes(), bool(file.mode & stat.S_IXUSR))
-    archive = write_archive(entries)
-    _check_size(len(archive), files)
-    parts = (archive[at : at + PART_BYTES] for at in range(0, len(archive), PART_BYTES))
+            with _read_errors(path := file.path):
+                data = (
+                    open_wheel(path).read(file.member) if file.member else Path(path).read_bytes()
+                )
+            entries[name] = Entry(data, bool(file.mode & stat.S_IXUSR))
+            if looks_secret(name, data):
+                suspects.append(str(Path(path, file.member)))
+    parts = write_parts(entries, PART_BYTES)
+    _check_size(files, sum(map(len, parts)))
+    if suspects:
+        _warn_once(*suspects)
     return [(part_name(part), part) for part in parts]
+
+
+@lru_cache(TREES_MAX)
+def _warn_once(*paths: str) -> None:
+    logger.warning(
+        "code includes files that look like private keys or env files: %s. Whoever may read "
+        "configs can read them. To leave them out, list them in a %s file in their directory.",
+        ", ".join(map(repr, paths)),
+        IGNORE_FILE,
+    )
 
 
 def _list_files(code: Sequence[object]) -> dict[str, _File]:
     """Return the files by their names in the archive."""
     files: dict[str, _File] = {}
+    implied: dict[str, _File] = {}  # these give way to the files that the caller has named
     for item in code:
         is_empty = True
-        with _read_errors():
-            for name, file in (found for root in _roots(item) for found in _walk(*root)):
-                is_empty = False
-                if (other := files.setdefault(name, file)).path != file.path:
-                    raise InvalidArgument(f"code has {name} twice: {other.path} and {file.path}")
-                if len(files) > FILES_MAX:  # the tree may be a whole disk
-                    break
+        with _read_errors(item):
+            for root, root_name in _roots(item):
+                check_not_swarm_state(root)
+                for name, file in _walk(root, root_name):
+                    is_empty = False
+                    if (other := files.setdefault(name, file)).path != file.path:
+                        raise InvalidArgument(
+                            f"code has {name} twice: {other.path} and {file.path}"
+                        )
+                    if len(files) > FILES_MAX:  # the tree may be a whole disk
+                        _check_size(files)
+                if isinstance(item, ModuleType):
+                    for path, name in distribution_files(root, root_name):
+                        implied.setdefault(name, _File.of(path, os.stat(path)))
+                elif root_name.lower().endswith(".whl") and root_name in files:
+                    implied = dict(_wheel_members(files[root_name])) | implied
         if is_empty:
-            hint = "hidden files, __pycache__ and virtual environments are left out"
-            raise InvalidArgument(f"the code {shown(item)} has no files", hint=hint)
-    _check_size(sum(file.size + HEADER_BYTES for file in files.values()), files)
-    return files
+            raise InvalidArgument(
+                f"the code {shown(item)} has no files",
+                hint="hidden files, __pycache__, virtual environments, state directories, backups "
+                f"and whatever {IGNORE_FILE} lists are left out",
+            )
+    return implied | files
 
 
 def _roots(item: object) -> list[tuple[str, str]]:
     """Return the paths of a module or path, each with its name in the archive."""
-    if isinstance(item, ModuleType):
-        top = sys.modules.get(item.__name__.partition(".")[0], item)
-        if hasattr(top, "__path__"):
-            return [(os.path.realpath(path), top.__name__) for path in top.__path__]
-        item = getattr(top, "__file__", None) or item
+    if isinstance(item, ModuleType) and (roots := module_roots(item)):
+        return roots
     if not isinstance(item, str | os.PathLike) or item == "" or "\0" in os.fsdecode(item):
         raise InvalidArgument(f"code must be a module with a file, or a path, not {shown(item)}")
     path = os.path.abspath(os.path.expanduser(os.fsdecode(item)))
@@ -120,25 +183,42 @@ def _roots(item: object) -> list[tuple[str, str]]:
     return [(os.path.realpath(path), os.path.basename(path) if is_importable else "")]
 
 
-def _walk(path: str, name: str) -> Iterator[tuple[str, _File]]:
-    """Yield the files at and below a path, without hidden ones, caches and virtual environments."""
+def _walk(path: str, name: str, rules: Sequence[Rule] = ()) -> Iterator[tuple[str, _File]]:
+    """Yield the files at and below a path, except for those that are left out."""
     info = os.lstat(path)
     if stat.S_ISREG(info.st_mode):
-        times = info.st_mtime, info.st_ctime
-        yield name, _File(path, info.st_size, info.st_mode, info.st_ino, *times)
-    elif not stat.S_ISDIR(info.st_mode):
+        yield name, _File.of(path, info)
+        return
+    if not stat.S_ISDIR(info.st_mode):
         raise InvalidArgument(
             f"code cannot contain a symbolic link or a special file: {path}",
-            hint="replace it with a copy, or name only the packages that tasks need",
+            hint=f"replace it with a copy, or list it in a {IGNORE_FILE} file",
         )
-    elif set(children := os.listdir(path)).isdisjoint(ENVIRONMENT_MARKERS):
-        for child in sorted(children):
-            if not child.startswith(".") and child != "__pycache__":
-                yield from _walk(f"{path}{os.sep}{child}", f"{name}/{child}".lstrip("/"))
+    children = {entry.name: entry for entry in os.scandir(path)}
+    if children.keys() & ENVIRONMENT_MARKERS or holds_swarm_state(path, children):
+        return
+    if IGNORE_FILE in children:
+        rules = [*rules, *read_rules(path)]
+    for child, entry in sorted(children.items()):
+        if not is_ignored(entry.path, entry.is_dir(follow_symlinks=False), rules):
+            yield from _walk(entry.path, f"{name}/{child}".lstrip("/"), rules)
 
 
-def _check_size(size: int, files: dict[str, _File]) -> None:
+def _wheel_members(wheel: _File) -> Iterator[tuple[str, _File]]:
+    """Yield the files in a wheel, under the names that they have once it is installed."""
+    with ZipFile(wheel.path) as archive:
+        members = [member for member in archive.infolist() if not member.is_dir()]
+    identity = wheel.inode, wheel.modified_at, wheel.changed_at
+    for member in members:
+        name, mode = _WHEEL_LIBRARY.sub("", member.filename), member.external_attr >> 16
+        if {"", ".", ".."} & {*name.split("/")}:
+            raise BadZipFile(f"its entry {shown(name)} is not allowed")
+        yield name, _File(wheel.path, member.file_size, mode, *identity, member.filename)
+
+
+def _check_size(files: dict[str, _File], archive_bytes: int = 0) -> None:
     """Refuse too much code, and name the deepest path that holds most of it."""
+    size = archive_bytes or sum(file.size + HEADER_BYTES for file in files.values())
     if size <= CODE_BYTES.maximum:
         return
     sizes: Counter[str] = Counter()
@@ -154,10 +234,12 @@ def _check_size(size: int, files: dict[str, _File]) -> None:
 
 
 @contextmanager
-def _read_errors() -> Iterator[None]:
+def _read_errors(item: object) -> Iterator[None]:
     try:
         yield
     except OSError as error:
         raise InvalidArgument(f"code cannot be read: {error.filename}: {error.strerror}") from None
+    except (BadZipFile, zlib.error) as error:
+        raise InvalidArgument(f"the code {item} is not a valid wheel: {error}") from None
     except UnicodeEncodeError as error:
         raise InvalidArgument(f"code: the path {error.object!a} cannot be encoded") from None

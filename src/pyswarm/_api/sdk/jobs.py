@@ -64,7 +64,7 @@ from pyswarm.model.requests import (
     Together,
 )
 from pyswarm.model.serializable import Serializable
-from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, extract_reply
+from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, MARK, extract_reply
 from pyswarm.runner.packing import unpack
 
 if TYPE_CHECKING:
@@ -89,6 +89,7 @@ RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
 output."""
 
 ERROR_CHARACTERS = 2000  # how much of the end of stderr an error quotes if there was no reply
+ERROR_LINES = 200  # how many lines are fetched for that
 
 _RESERVED_KEYWORDS = (
     *("mode", "replicas", "max_concurrent", "schedule", "timezone", "overlap", "pause_after"),
@@ -135,6 +136,8 @@ class Job:
     retries: int = 0
     files: Mapping[str, bytes] = attrs.field(factory=dict, repr=False)
     """Secrets that exist only for this job, by their file names."""
+    discards_stderr: bool = False
+    """Whether only the end of stderr is fetched, and only if the job has sent no reply."""
 
     def __attrs_post_init__(self) -> None:
         check_count("retries", self.retries, may_be_zero=True)
@@ -272,7 +275,7 @@ class _Attempt:
             task, node = await self.cluster._wait_for_job(service, version, self.obstacle)
             if _has_finished(task):
                 self.obstacle = ""
-                return await _result(TaskHandle(self.cluster._backend, task), node)
+                return await _result(TaskHandle(self.cluster._backend, task), node, self.job)
             self.obstacle = task.err
 
 
@@ -366,7 +369,7 @@ def _task_lost_error(node: str, reason: str) -> TaskLost:
     )
 
 
-async def _result(task: TaskHandle, node: str) -> CompletedRun:
+async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
     if task.err == NODE_RESTARTED:
         raise _task_lost_error(node, "the node restarted")
     if task.state not in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED):
@@ -375,9 +378,13 @@ async def _result(task: TaskHandle, node: str) -> CompletedRun:
         raise FailedPrecondition(f"node {node} could not run the job: {task.err}")
     streams = {"stdout": _Tail(), "stderr": _Tail()}
     try:
-        async with task.logs() as lines:
+        async with task.logs(stderr=not job.discards_stderr) as lines:
             async for line in lines:
                 streams[line.stream].add(line.data)
+        if job.discards_stderr and (task.exit_code or MARK not in streams["stdout"].text()):
+            async with task.logs(stdout=False, tail=ERROR_LINES) as lines:
+                async for line in lines:
+                    streams[line.stream].add(line.data)
     except Unavailable as error:
         raise _task_lost_error(node, "its output could not be read") from error
     stdout, stderr = streams.values()
@@ -473,7 +480,9 @@ class FunctionCaller(ApiObject):
         name = function_name(function)
         importable = _importable(function, name) if callable(function) else None
         files = _argument_files(name, importable, args, kwargs)
-        job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), files=files)
+        job = attrs.evolve(
+            self._job, command=(*RUNNER, CALL, name), files=files, discards_stderr=True
+        )
         return _decode_reply(name, importable, await run_job(self._cluster, job))
 
 
@@ -522,5 +531,7 @@ def _decode_reply(name: str, function: core.values.Function, result: CompletedRu
     except RemoteError:
         raise
     except Exception as error:  # the reply may be malformed in any way
-        raise RemoteError.of(f"{context} sent an invalid result: {error}") from error
-    raise RemoteError.of(f"{context} raised {kind}: {message}", kind, message, traceback)
+        advice = "; it may exceed the limits in log_options" if result.stdout_truncated else ""
+        raise RemoteError.of(f"{context} sent an invalid result: {error}{advice}") from error
+    advice = "; install it there, or send it with code=" if kind == "ModuleNotFoundError" else ""
+    raise RemoteError.of(f"{context} raised {kind}: {message}{advice}", kind, message, traceback)

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import io
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from hashlib import sha256
 from typing import NamedTuple
 
 from pyswarm.errors import InvalidArgument, shown
@@ -29,6 +30,37 @@ class Entry(NamedTuple):
 
 def write_archive(entries: Mapping[str, Entry], modified_at: int = 0) -> bytes:
     """Return the archive of these entries, which are given by name and all get the same time."""
+    return _write(entries, modified_at)[0]
+
+
+def write_parts(entries: Mapping[str, Entry], part_bytes: int) -> list[bytes]:
+    """Return the archive in parts of at most ``part_bytes``, most of which survive an edit.
+
+    A range of entries that is too large is cut before the name with the lowest digest. That choice
+    does not depend on offsets, so a file that grows does not move the cuts behind it.
+    """
+    archive, offsets = _write(entries, 0)
+    if len(archive) <= part_bytes:
+        return [archive]
+    offsets[-1] += 2 * tarfile.BLOCKSIZE  # the end marker, without padding that depends on the size
+    ranks = [sha256(ascii(name).encode()).digest() for name in sorted(entries)]
+
+    def split(first: int, last: int) -> Iterator[bytes]:
+        start, end = offsets[first], offsets[last]
+        if end - start > part_bytes and last - first > 1:
+            middle = min(range(first + 1, last), key=ranks.__getitem__)
+            yield from split(first, middle)
+            yield from split(middle, last)
+        else:
+            for at in range(start, end, part_bytes):
+                yield archive[at : min(at + part_bytes, end)]
+
+    return [*split(0, len(ranks))]
+
+
+def _write(entries: Mapping[str, Entry], modified_at: int) -> tuple[bytes, list[int]]:
+    """Return the archive, and the offsets at which its entries begin and the last one ends."""
+    offsets = [0]
     with tarfile.open(fileobj=(out := io.BytesIO()), mode="w", encoding="utf-8") as archive:
         for name, entry in sorted(entries.items()):
             header = tarfile.TarInfo(name)
@@ -36,7 +68,8 @@ def write_archive(entries: Mapping[str, Entry], modified_at: int = 0) -> bytes:
             header.size, header.mode = len(entry.data or b""), entry.mode
             header.mtime = modified_at
             archive.addfile(header, io.BytesIO(entry.data or b""))
-    return out.getvalue()
+            offsets.append(out.tell())
+    return out.getvalue(), offsets
 
 
 def read_archive(data: bytes) -> dict[str, Entry]:

@@ -73,6 +73,8 @@ class TaskContainer:
     warn: Callable[[str], None] = drop_line
     disconnects_seen: int | None = None
     """The value of ``watch.disconnects`` when the container was last seen running."""
+    code_eraser: bytes = b""
+    """An archive that overwrites the task's code, as long as the container has any."""
 
     def adopt(self, details: Mapping[str, Any]) -> None:
         """Take over the settings and the state of a container that another process created."""

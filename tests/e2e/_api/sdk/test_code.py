@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gzip
-import importlib
+import importlib.util
 import os
 import shutil
 import subprocess
@@ -23,7 +23,23 @@ from support.swarms import WAIT_S, free_ports
 
 MAIN = [sys.executable, "-m", "shipped"]
 PACKAGE = """
+import dataclasses, functools
+
 RELEASE = 1
+
+@dataclasses.dataclass
+class Order:
+    count: int
+
+def with_session(function):
+    @functools.wraps(function)
+    def wrapper(*args, repeat):
+        return [function("session", *args)] * repeat
+    return wrapper
+
+@with_session
+def describe(session, order: Order) -> str:
+    return f"{session} {order.count}"
 
 def release() -> int:
     return RELEASE
@@ -80,7 +96,7 @@ def output(service) -> list[bytes]:
 
 
 def test_calls_commands_and_services_import_the_callers_package(cluster, package):
-    with pytest.raises(RemoteError, match="No module named 'shipped'"):
+    with pytest.raises(RemoteError, match=r"No module named 'shipped'.*code="):
         cluster.call(package.release)
     assert cluster.call.options(code=[package])(package.release) == 1
     job = cluster.services.create(
@@ -160,6 +176,71 @@ def test_a_credential_can_neither_upload_nor_read_code(package, tmp_path):
                 limited.configs.list()
 
 
+def test_a_finished_task_keeps_its_log_but_not_its_code(node, package, state_dir):
+    script = ["sh", "-c", 'ls "$PYSWARM_CODE_DIR"']
+    job = node.services.create("done", command=script, code=[package], mode="replicated-job")
+    assert output(job) == [b"shipped"]
+    (task,) = job.tasks()
+    (work,) = state_dir.glob(f"tasks/**/{task.id}/work")
+    assert not [*work.iterdir()]
+    job.remove()
+
+
+def test_a_decorator_may_change_the_arguments_and_the_result(node, package):
+    call = node.call.options(code=[package])
+    assert call(package.describe, package.Order(3), repeat=2) == ["session 3"] * 2
+
+
+BUFFERED = """
+import atexit, gzip, threading, time
+
+def write(directory, leaves_thread):
+    global plain, packed
+    plain = open(f"{directory}/plain", "w")
+    atexit.register(plain.write, "at exit")
+    packed = gzip.open(f"{directory}/packed", "wt")
+    packed.write("buffered")
+    if leaves_thread:
+        threading.Thread(target=time.sleep, args=[1000]).start()
+"""
+
+
+@pytest.mark.parametrize("leaves_thread", [False, True])
+def test_a_call_runs_exit_handlers_and_flushes_open_files(node, tmp_path, leaves_thread):
+    (tmp_path / "audit.py").write_text(BUFFERED)
+    node.call.options(code=[tmp_path], timeout=WAIT_S)("audit:write", str(tmp_path), leaves_thread)
+    assert (tmp_path / "plain").read_text() == "at exit"
+    assert gzip.decompress((tmp_path / "packed").read_bytes()) == b"buffered"
+
+
+SHADOWING = """
+import token
+
+async def pair(numbers: tuple[int, ...]) -> tuple[str, int]:
+    return token.OWNER, numbers[0]
+
+async def serve(task):
+    print(token.OWNER)
+"""
+
+
+@pytest.mark.long
+def test_shipped_modules_do_not_replace_those_of_the_runner(node, tmp_path):
+    standard = filter(importlib.util.find_spec, sys.stdlib_module_names - {"distutils"})
+    names = {*standard, "attr", "attrs", "cattrs", "msgpack", "pyswarm"}
+    for name in names - {"encodings", "linecache"}:  # Python needs these before any program runs
+        (tmp_path / f"{name}.py").write_text("OWNER = 'shop'")
+    (tmp_path / "shop.py").write_text(SHADOWING)
+    call = node.call.options(code=[tmp_path])
+    assert [*call("shop:pair", [1])] == ["shop", 1]
+    with pytest.raises(RemoteError, match="raised IndexError"):
+        call("shop:pair", [])
+    options = {"mode": "replicated-job", "restart_condition": "none"}
+    job = node.services.create("shadow", function="shop:serve", code=[tmp_path], **options)
+    assert b"shop" in output(job)
+    job.remove()
+
+
 # -- archives that pyswarm did not write
 
 
@@ -195,6 +276,11 @@ def wheels(tmp_path):
         wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
         wheel.writestr(f"{info}/RECORD", "")
     return ["--no-index", "--find-links", str(tmp_path / "wheels")]
+
+
+def test_a_wheel_is_importable(node, package, wheels, tmp_path):
+    code = [package, *tmp_path.glob("wheels/*.whl")]
+    assert node.call.options(code=code)(package.dependency) == "tiny"
 
 
 def tool(name: str) -> str:

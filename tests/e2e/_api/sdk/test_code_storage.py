@@ -135,6 +135,28 @@ async def test_an_edit_is_noticed_although_it_keeps_the_size_and_the_time(shop):
     assert len(seen) == 11
 
 
+async def test_a_small_edit_keeps_the_other_parts(shop):
+    write(shop, {f"vendor/{n}.py": f"{n:05}" * 10_000 for n in range(40)})
+    write(shop, {"weights": "".join(map(str, range(200_000)))})
+    async with swarm() as (_, cluster):
+        assert len(await shipped(cluster, shop)) == 42
+        before = await stored(cluster)
+        write(shop, {"__init__.py": "# a comment\n" * 100})
+        assert len(await shipped(cluster, shop)) == 42
+        assert len(await stored(cluster) - before) == 1
+
+
+async def test_one_warning_names_the_files_that_look_secret(shop, caplog):
+    key = '{"key": "-----BEGIN PRIVATE KEY-----\\nMIIE"}'
+    write(shop, {"id_rsa": "", "id_rsa.pub": "", "PROD.ENV": "", "account.json": key})
+    async with swarm() as (_, cluster):
+        for release in "12":
+            assert len(await shipped(cluster, write(shop, {"__init__.py": release}))) == 5
+    (warning,) = [message for message in caplog.messages if ".pyswarmignore" in message]
+    named = {path.name for path in shop.iterdir() if repr(str(path)) in warning}
+    assert named == {"id_rsa", "PROD.ENV", "account.json"}
+
+
 async def test_configs_and_code_change_independently(shop):
     async with swarm() as (_, cluster):
         await cluster.configs.create("motd", "hello")
@@ -277,7 +299,7 @@ async def test_managers_can_upload_the_same_code_at_once(shop):
             for number, manager in enumerate(local.managers):
                 create = partial(manager.services.create, image="sleeper", code=[shop])
                 nursery.start_soon(create, f"web{number}")
-        assert [len(await stored(cluster)), len(await cluster.services.list())] == [2, 3]
+        assert [len(await stored(cluster)), len(await cluster.services.list())] == [4, 3]
 
 
 # -- other features

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import trio
@@ -88,11 +89,24 @@ def test_containers_get_the_callers_code_in_a_volume_that_ends_with_them(
 ) -> None:
     (tmp_path / "shop/deep").mkdir(parents=True, mode=0o700)
     (tmp_path / "shop/deep/grüße.py").write_text("def report(): return 'shipped'")
+    (tmp_path / "types.py").write_text("")
     options = {**WITH_PYTHON, "code": [tmp_path], "networks": ["host"]}
     assert cluster.call.options(**options)("shop.deep.grüße:report") == "shipped"
     script = ["sh", "-c", 'cat "$PYTHONPATH"/shop/deep/*']
     options = {"image": IMAGE, "code": [tmp_path], "user": "guest", "read_only": True}
     assert cluster.run(script, **options).stdout == "def report(): return 'shipped'\n"
+    secret = cluster.secrets.create("token", b"x")
+    script = ["sh", "-c", 'ls "$PYSWARM_CODE_DIR/shop"']
+    job = cluster.services.create(
+        "job", command=script, mode="replicated-job", secrets=[secret], **options
+    )
+    job.wait_converged(timeout=WAIT_S)
+    assert [line.text for line in job.logs()] == ["deep"]
+    volumes = [Path(volume["Mountpoint"]) for volume in an_engine.ask("GET", "/volumes")["Volumes"]]
+    assert any((volume / "shop").is_file() for volume in volumes)
+    assert not [file for volume in volumes for file in volume.glob("shop/deep/*")]
+    job.remove()
+    secret.remove()
     with pytest.raises(FailedPrecondition, match="code cannot be unpacked"):
         cluster.run(["true"], image=IMAGE, configs=as_code(cluster, INVALID["link"]))
     trio.run(until, lambda: not an_engine.ask("GET", "/volumes")["Volumes"])

@@ -1,0 +1,124 @@
+"""Decides which files ``code=`` leaves out, and which ones deserve a warning."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.errors import InvalidArgument
+
+IGNORE_FILE = ".pyswarmignore"
+
+ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
+BUNDLED_LIBRARIES = (".libs", ".dylibs")  # hidden directories that native wheels need
+
+STORAGE_MAGIC = b"PYSWM"  # begins a node's key ring, and every object of a continuous backup
+_NODE_FILE = re.compile(r"keys|state|raft|certificates|backup\.json|set-aside-\d+")
+
+_SECRET_NAME = re.compile(
+    r"id_(rsa|dsa|ecdsa|ed25519)|\.env(rc|\..*)?|.*\.(env|key|p12|pfx|ppk)", re.IGNORECASE
+)
+_PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY( BLOCK)?-----(\s|\\n)+[\w+/-]{4}")
+
+
+class Rule(NamedTuple):
+    """One line of an ignore file."""
+
+    directory: str
+    pattern: str
+    is_negated: bool
+    matches_path: Callable[[str], bool]
+    matches_name: Callable[[str], bool]
+
+    def matches(self, path: str, is_directory: bool) -> bool:
+        """Return whether the pattern names this very entry. pathspec also matches everything below
+        a matching directory, whereas Git decides again at each level."""
+        parts = path.removeprefix(self.directory).lstrip(os.sep).split(os.sep)
+        has_fixed_depth = "/" in self.pattern.rstrip("/") and "**" not in self.pattern
+        if has_fixed_depth and len(parts) != len(self.pattern.strip("/").split("/")):
+            return False
+        suffix = "/" if is_directory and self.pattern.endswith("/") else ""
+        return self.matches_name(parts[-1] + suffix) and self.matches_path("/".join(parts) + suffix)
+
+
+def read_rules(directory: str) -> list[Rule]:
+    """Return the rules of a directory's ignore file."""
+    from pathspec import GitIgnoreSpec  # slow to import
+
+    path, rules = Path(directory, IGNORE_FILE), []
+    data = path.read_bytes()
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        for line in data.decode("utf-16" if is_utf16 else "utf-8-sig").splitlines():
+            pattern = (line if line.endswith("\\ ") else line.rstrip()).removeprefix("!")
+            if pattern.strip("/") and not line.startswith("#"):
+                name = "/" + pattern[pattern.rstrip("/").rfind("/") + 1 :]
+                by_path, by_name = (GitIgnoreSpec.from_lines([text]) for text in (pattern, name))
+                is_negated = line.startswith("!")
+                rules += [
+                    Rule(directory, pattern, is_negated, by_path.match_file, by_name.match_file)
+                ]
+    except (ValueError, re.error) as error:
+        hint = "save it as UTF-8, in the syntax of .gitignore"
+        raise InvalidArgument(f"{path} is not valid: {error}", hint=hint) from None
+    return rules
+
+
+def is_ignored(path: str, is_directory: bool, rules: Sequence[Rule]) -> bool:
+    """Return whether an entry of a shipped directory is left out because of its name."""
+    name = os.path.basename(path)
+    if name == "__pycache__":
+        return True
+    is_hidden = name.startswith(".") and name not in BUNDLED_LIBRARIES
+    for rule in reversed(rules):
+        if rule.matches(path, is_directory):
+            if not rule.is_negated:
+                return True
+            # A broad exception such as "!src/**" must not bring back .env or .git.
+            if not is_hidden or Path(rule.pattern).name.startswith("."):
+                return False
+    return is_hidden
+
+
+def holds_swarm_state(directory: str, children: Collection[str]) -> bool:
+    """Return whether a directory is the state of a node or executor, or holds a backup."""
+    may_be_backup = os.path.basename(directory) in ("log", "snapshots")
+    return (
+        any(
+            _is_stored_file(Path(directory, name))
+            for name in children
+            if may_be_backup or name == "keys"
+        )
+        or ("tasks.lock" in children and "tasks" in children)
+        or (".making" in children and directory.endswith(".part"))  # an unfinished backup
+    )
+
+
+def check_not_swarm_state(path: str) -> None:
+    """Refuse an item of ``code`` that is a state directory, a backup, or a part of either."""
+    item = Path(path)
+    is_state = holds_swarm_state(path, os.listdir(path)) if item.is_dir() else _is_stored_file(item)
+    if is_state or any(
+        _NODE_FILE.fullmatch(entry.name) and _is_stored_file(entry.with_name("keys"))
+        for entry in (item, *item.parents)
+    ):
+        raise InvalidArgument(
+            f"code cannot include {path}, which belongs to a state directory or a backup",
+            hint="name only the modules and packages that tasks need",
+        )
+
+
+def _is_stored_file(path: Path) -> bool:
+    if not os.path.isfile(path) or not os.access(path, os.R_OK):
+        return False
+    with path.open("rb") as file:
+        return file.read(len(STORAGE_MAGIC)) == STORAGE_MAGIC
+
+
+def looks_secret(name: str, data: bytes = b"") -> bool:
+    """Return whether a file looks like a private key or an env file."""
+    return bool(_SECRET_NAME.fullmatch(name.rpartition("/")[2]) or _PRIVATE_KEY.search(data))

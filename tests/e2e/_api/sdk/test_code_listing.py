@@ -1,0 +1,114 @@
+"""Which files ``code=`` ships, as ``list_code`` shows them."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import zipfile
+from types import ModuleType
+
+import pytest
+
+from pyswarm import InvalidArgument, blocking, list_code
+from pyswarm._core.backups import layout
+
+
+def create(root, names, text=""):
+    for name in names.split():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+
+
+def listed(*code) -> str:
+    return " ".join(name for name, _ in list_code(code))
+
+
+def module(name, file=None, path=()):
+    created = ModuleType(name)
+    created.__file__, created.__path__ = file and str(file), [*map(str, path)]
+    return created
+
+
+def test_code_that_is_too_large_is_listed_with_its_sizes(tmp_path):
+    create(tmp_path, "b a/c", "abc")
+    os.truncate(tmp_path / "b", 2**30)
+    assert list_code([tmp_path]) == [("a/c", 3), ("b", 2**30)]
+    with pytest.raises(InvalidArgument, match="must be a list"):
+        list_code(str(tmp_path))
+
+
+def test_state_directories_and_backups_are_never_shipped(tmp_path):
+    create(tmp_path, "app/keys app/log/today app/raft/a app/state")
+    create(tmp_path, ".pyswarmignore", "!state\n!state/**")
+    create(tmp_path, f"stream/{layout.LOG}/a stream/{layout.SNAPSHOTS}/a", layout.MAGIC.decode())
+    with blocking.Cluster.open_or_init(tmp_path / "state") as cluster:
+        cluster.backup(tmp_path / "copy")
+        assert listed(tmp_path) == "app/keys app/log/today app/raft/a app/state"
+    for name in ("state", "state/keys", "state/raft", "copy", "copy/state", "stream/log/a"):
+        with pytest.raises(InvalidArgument, match="state directory or a backup"):
+            listed(tmp_path / name)
+
+
+@pytest.mark.parametrize(
+    ("patterns", "expected"),
+    [
+        ("#a.py", "a.py d/a.py d/b.log d/e/c.log"),
+        ("*.log !c.log", "a.py d/a.py d/e/c.log"),
+        ("/a.py e/ b.log/", "d/a.py d/b.log"),
+        ("d/ !d/a.py", "a.py"),
+        ("d/** !d/a.py", "a.py d/a.py"),
+        ("d/* !d/e", "a.py d/e/c.log"),
+        ("* !*/ !*.py", "a.py d/a.py"),
+        ("*.log !d/", "a.py d/a.py"),
+        ("* !d !d/**", "d/a.py d/b.log d/e/c.log"),
+        ("**/*.log !.known/", "a.py d/.known/f.py d/a.py"),
+    ],
+)
+def test_an_ignore_file_has_the_syntax_of_gitignore(tmp_path, patterns, expected):
+    create(tmp_path, "a.py d/a.py d/b.log d/e/c.log d/.known/f.py d/.known/.env .gitignore", "*")
+    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        (tmp_path / ".pyswarmignore").write_text(patterns.replace(" ", " \r\n"), encoding)
+        assert listed(tmp_path) == expected
+
+
+def test_an_inner_ignore_file_overrides_an_outer_one(tmp_path):
+    create(tmp_path, "build/a d/build/a d/build/b.log")
+    (tmp_path / "link").symlink_to("d")
+    create(tmp_path, ".pyswarmignore", "build/\n*.log\nlink")
+    create(tmp_path, "d/.pyswarmignore", "!/build/")
+    assert listed(tmp_path) == "d/build/a"
+    (tmp_path / "d/.pyswarmignore").write_bytes(b"caf\xe9")
+    with pytest.raises(InvalidArgument, match=r"d/\.pyswarmignore is not valid"):
+        listed(tmp_path)
+
+
+def test_an_installed_package_brings_the_rest_of_its_distribution(tmp_path):
+    needed = "_img.so art-1.dist-info/METADATA art.libs/z.so img/.data/a img/__init__.py"
+    installed = f"{needed} art-1.dist-info/direct_url.json img/.env ../script"
+    create(site := tmp_path / "site", f"{installed} other.py other-1.dist-info/METADATA")
+    create(site, "art-1.dist-info/RECORD", f"{installed} deleted.py ".replace(" ", ",,\n"))
+    assert listed(module("img", site / "img/__init__.py", [site / "img"])) == needed
+    assert listed(module("other", site / "other.py")) == "other.py"
+
+
+def test_an_editable_package_in_a_namespace_brings_its_metadata(tmp_path, monkeypatch):
+    create(project := tmp_path / "my project", "lib/__init__.py")
+    origin = json.dumps({"url": project.as_uri(), "dir_info": {"editable": True}})
+    create(tmp_path / "site/tools-1.dist-info", "METADATA direct_url.json", origin)
+    monkeypatch.syspath_prepend(tmp_path / "site")
+    monkeypatch.setitem(sys.modules, "acme", module("acme", path=["finder.__path_hook__"]))
+    tools = module("acme.tools", project / "lib/__init__.py", [project / "lib"])
+    assert listed(tools) == "acme/tools/__init__.py tools-1.dist-info/METADATA"
+
+
+def test_a_wheel_is_unpacked_or_refused(tmp_path):
+    with zipfile.ZipFile(path := tmp_path / "a.whl", "w") as wheel:
+        wheel.writestr("a-1.data/purelib/a.py", "")
+    assert listed(path) == "a.py a.whl"
+    with zipfile.ZipFile(path, "a") as wheel:
+        wheel.writestr("../b.py", "")
+    create(tmp_path, "text.whl")
+    for invalid in (path, tmp_path / "text.whl"):
+        with pytest.raises(InvalidArgument, match="not a valid wheel"):
+            listed(invalid)
