@@ -16,6 +16,7 @@ from collections.abc import Collection as Collection_
 from collections.abc import Coroutine
 from collections.abc import Mapping
 from collections.abc import Sequence
+from collections.abc import Set
 from datetime import datetime
 from os import PathLike
 from prometheus_client.registry import Collector
@@ -1673,7 +1674,7 @@ class ServiceHandle(Handle[Service]):
         replicas: int,
         *,
         because: str = '',
-        remove: Sequence[TaskHandle | Task | str] = (),
+        remove: Sequence[TaskHandle | Task | str] | Set[TaskHandle | Task | str] = (),
     ) -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).

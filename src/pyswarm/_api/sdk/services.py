@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
@@ -67,6 +67,12 @@ if TYPE_CHECKING:
     from pyswarm._core.store import Reader, Store
 
 
+async def _prepare_scale(service: object, arguments: dict[str, Any]) -> None:
+    """Replace a set of tasks by their ids, since handles cannot be sent in a set."""
+    if isinstance(arguments.get("remove"), Set):
+        arguments["remove"] = named_tasks(arguments["remove"])
+
+
 async def _prepare_keywords(target: Any, arguments: dict[str, Any]) -> None:
     """Resolve paths and upload code in the client, since a daemon cannot see its files."""
     await resolve_host_paths(target, arguments)
@@ -108,9 +114,13 @@ class ServiceHandle(Handle[Service], target="service"):
         }
 
     @chained
-    @writes(in_any_loop=True)
+    @writes(prepare=_prepare_scale, in_any_loop=True)
     async def scale(
-        self, replicas: int, *, because: str = "", remove: Sequence[TaskHandle | Task | str] = ()
+        self,
+        replicas: int,
+        *,
+        because: str = "",
+        remove: Sequence[TaskHandle | Task | str] | Set[TaskHandle | Task | str] = (),
     ) -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).

@@ -47,6 +47,10 @@ def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> No
         first, second = sorted(await done(web.running()), key=lambda task: task.slot)
         await done(web.scale(1, remove=[first, first.value]))
         assert await done(web.running()) == [second]
+        await done(web.scale(2))
+        await done(web.wait_converged(timeout=WAIT_S))
+        await done(web.scale(1, remove={*await done(web.running())} - {second}))
+        assert await done(web.running()) == [second]
         await done(web.remove(wait=True, timeout=WAIT_S))
         assert second not in await done(cluster.tasks.list())
 
