@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from threading import get_ident
 
 import msgpack
 import pytest
@@ -416,6 +417,9 @@ async def test_a_forced_recovery_that_cannot_be_written_stops_the_member():
         await node.drive()
     with pytest.raises(Unavailable, match="has stopped: full"):
         await node.read()
+    disk.error = OSError("unexpected")
+    with pytest.raises(OSError, match="unexpected"):
+        await RaftNode(Log(), disk, node.transport, id=1, force_new_cluster=True).drive()
 
 
 @pytest.mark.virtual_time
@@ -475,7 +479,10 @@ async def test_writes_that_waited_for_a_full_disk_follow_in_order():
         await members.write(1)
         assert host.rows == leader.rows[:2]
         assert leader.node.replica.match_index(host.id) == host.log._log.last_index == 2
+        host.write_seconds = 0.3
         await trio.sleep(1.1)
+        await members.write(1)  # while the failed writes are repeated
+        await trio.sleep(0.7)
         assert host.log.load().entries == leader.log.load().entries
 
 
@@ -537,3 +544,51 @@ async def test_a_members_failure_does_not_hide_an_error_of_the_block():
                 await trio.sleep(1)
             finally:
                 raise KeyError
+
+
+async def test_frames_from_another_thread_are_received_in_the_members_own():
+    hub, threads = {}, []
+    async with trio.open_nursery() as nursery:
+        await nursery.start(MemoryTransport(hub, "a").run, lambda _: threads.append(get_ident()))
+        await trio.to_thread.run_sync(hub["a"], [b"frame"])
+        await until(lambda: threads)
+        nursery.cancel_scope.cancel()
+    assert threads == [get_ident()]
+
+
+@pytest.mark.virtual_time
+async def test_a_checkpoint_does_not_sync_the_machine_of_a_stopped_member():
+    async with disk_group() as members:
+        leader, host, _ = await members.roles()
+        host.crash()
+        await members.write(20)
+
+        def stop_at_the_checkpoint(source, target, frame):
+            if b"state on disk" in frame:
+                target.node.end()
+            return [0]
+
+        host.rows, members.route = leader.rows, stop_at_the_checkpoint
+        with pytest.raises(Unavailable, match="has stopped"):
+            await (await host.start()).read()
+        await trio.sleep(0.1)
+        assert not host.calls["sync"]
+
+
+@pytest.mark.virtual_time
+async def test_a_snapshot_that_is_due_gives_way_to_the_leaders():
+    async with disk_group(machine=lambda host: Log(), snapshot_entries=5) as members:
+        leader, host, _ = await members.roles()
+        host.crash()
+        await members.write(20)
+        node = await host.start()
+        step = node.replica.step
+
+        def become_due(message):
+            step(message)
+            if node.status().snapshot_index > node.status().applied_index:
+                node._snapshots._due_at = 0
+
+        node.replica.step = become_due
+        await node.read()
+        assert node.machine.commands == leader.node.machine.commands

@@ -110,3 +110,9 @@ def test_checkpoints_are_saved_one_at_a_time_and_only_move_forward():
     for index, saved in ((10, 0), (19, 0), (20, 1), (30, 1)):
         checkpoints.take_if_due(index)
         assert storage.save_snapshot.call_count == saved
+
+
+def test_a_leaders_checkpoint_advances_the_applied_index():
+    checkpoints = Checkpoints(None, Mock(id=5, applied_index=0), Mock(), 10, 1, Mock(), disk=Mock())
+    checkpoints.restore(Mock(index=35))
+    assert (checkpoints.step(), checkpoints.installed) == (35, 1)

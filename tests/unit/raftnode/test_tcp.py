@@ -2,6 +2,7 @@
 
 import os
 import select
+import socket
 from functools import partial
 from unittest.mock import AsyncMock, MagicMock, Mock
 
@@ -117,7 +118,9 @@ async def test_chunks_become_frames_and_are_acknowledged_once_in_an_interval(cha
     channel.pass_on = pass_on
     channel.send = lambda _: not acknowledged.append(trio.current_time())
     with trio.fail_after(5):
-        await tcp._serve(Mock(), lambda frames: received.append(*frames))
+        await tcp._serve(stream := Mock(), lambda frames: received.append(*frames))
+    stream.setsockopt.assert_called_with(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    assert transport.Channel.call_args.kwargs == {"server": True}
     assert (received, acknowledged, tcp._incoming) == ([b"a", b"\0\0\0\1b", b"c"], [1, 1.5], {})
 
 
