@@ -193,7 +193,11 @@ class LogBroker(Broker):
                 try:
                     async with aclosing(lines) as open_lines:
                         async for line in open_lines:
-                            if query.includes(line):
+                            if not query.includes(line):
+                                continue
+                            try:  # a checkpoint after each line would make batches of one
+                                send.send_nowait(line)
+                            except trio.WouldBlock:
                                 await send.send(line)
                 except TaskGone:
                     pass  # nothing was written, or all of it is gone: the log is empty

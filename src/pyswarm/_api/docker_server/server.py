@@ -57,6 +57,7 @@ from pyswarm._io.ioutil.outcomes import TrackedWrites
 from pyswarm._io.ioutil.tls_server import TlsAcceptor, TlsStream
 from pyswarm._io.registry.resolver import ImageResolver, LoginResolver
 from pyswarm._runtime import callers
+from pyswarm._runtime.log_broker import BATCH_LINES_MAX
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
@@ -251,7 +252,7 @@ class Engine:
             "stderr": request.stderr,
         }
         lines = read_logs(self.host.member(), operation.tasks, options, task_id=operation.task_id)
-        return _lines_with_missing_marker(lines)
+        return _log_batches(lines)
 
     # -- operations of the host
 
@@ -266,13 +267,13 @@ class Engine:
         return await self.images.resolve(image, operation.auth)
 
 
-async def _lines_with_missing_marker(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
+async def _log_batches(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
     async with lines:
         try:
-            async for line in lines:
-                yield line
+            while batch := await lines.take(BATCH_LINES_MAX):
+                yield batch
         except SwarmError as error:
-            yield operations.LogsMissing(error.message)
+            yield [operations.LogsMissing(error.message)]
 
 
 class _LocalError(Exception):

@@ -36,6 +36,8 @@ STDOUT = b"\1\0\0\0"
 FRAME_HEADS = {"stdout": STDOUT, "stderr": b"\2\0\0\0", "system": b"\3\0\0\0"}
 TAIL = 'tail value must be a positive integer or "all"'
 NEGATIVE_TAIL = "negative tail values not supported"
+ROUNDING_S = 1e-6
+"""Times are shown rounded, so a period is widened to include the lines shown at its ends."""
 
 
 # -- parameters
@@ -59,8 +61,8 @@ def log_options(request: HttpRequest, *, supports_until: bool = True) -> Contain
         stderr=is_true(request.param("stderr")),
         follow=is_true(request.param("follow")),
         tail=_parse_tail(request.param("tail")),
-        since=_parse_time(request, "since"),
-        until=_parse_time(request, "until") if until else None,
+        since=max(_parse_time(request, "since") - ROUNDING_S, 0.0),
+        until=_parse_time(request, "until") + ROUNDING_S if until else None,
     )
 
 
@@ -99,7 +101,13 @@ def log_response(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
     """Stream the lines of ``source``: in frames, or raw if they come from a terminal."""
     timestamps, details = is_true(request.param("timestamps")), is_true(request.param("details"))
     encode = partial(encode_line, tty=tty, timestamps=timestamps, details=details)
+    if isinstance(source, ReadLogs):
+        encode = partial(_encode_batch, encode)
     return Streamed(source, encode, content_type=_content_type(request, tty))
+
+
+def _encode_batch(encode: Callable[[Any], bytes], lines: Iterable[Any]) -> bytes:
+    return b"".join(map(encode, lines))
 
 
 def attached_stream(

@@ -137,8 +137,8 @@ class FollowCommits:
 
 @frozen(kw_only=True)
 class ReadLogs:
-    """The log lines of tasks on any node, as the source of a ``Streamed``: values with ``stream``,
-    ``time``, ``data``, ``task_id``, ``service_id`` and ``node_id``.
+    """The log lines of tasks on any node, as the source of a ``Streamed``: lists of values with
+    ``stream``, ``time``, ``data``, ``task_id``, ``service_id`` and ``node_id``.
 
     It raises nothing. If some lines could not be read, the stream ends with a :class:`LogsMissing`.
     """

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import Any
 
 from pyswarm._core.docker_api.messages import Response
@@ -61,8 +62,13 @@ def format_time(seconds: float) -> str:
 
 def format_log_time(seconds: float) -> str:
     """Format the time of a log line, with all nine digits."""
-    at = _EPOCH + timedelta(microseconds=round(seconds * 1e6))
-    return at.strftime("%Y-%m-%dT%H:%M:%S") + f".{at.microsecond:06}000Z"
+    whole, microseconds = divmod(round(seconds * 1e6), 10**6)
+    return f"{_format_second(whole)}.{microseconds:06}000Z"
+
+
+@lru_cache(64)  # the lines of a busy log share their second
+def _format_second(seconds: int) -> str:
+    return (_EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S")
 
 
 def nanoseconds(seconds: float) -> int:

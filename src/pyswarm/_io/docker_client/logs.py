@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from functools import partial
+from math import nextafter
 
 import trio
 
@@ -53,7 +54,8 @@ async def read_lines(
     """Yield the lines of the log at ``path``, as :meth:`pyswarm._core.agent.Executor.logs` does.
     Raises ``EngineRefusal``, and without ``follow`` also ``Unavailable``. ``may_continue`` tells
     whether more may come though the stream has ended."""
-    log = _LogCursor(client, path, is_terminal, since, tail)
+    # `since` may be the time of a line, whose nanoseconds were rounded up to a float.
+    log = _LogCursor(client, path, is_terminal, nextafter(since, 0), tail)
     while True:
         if follow and may_continue is not None:
             batches = (

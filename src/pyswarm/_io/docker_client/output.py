@@ -11,6 +11,7 @@ import struct
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import lru_cache
 
 from pyswarm._core.agent import LogLine
 from pyswarm._core.agent.executor import Stream
@@ -108,10 +109,16 @@ def _exact_seconds(text: str) -> Decimal:
     head, dot, rest = text.partition(".")
     digits = rest[: len(rest) - len(rest.lstrip("0123456789"))] if dot else ""
     zone = rest[len(digits) :] if dot else ""
+    whole = _whole_seconds(head + zone)
+    return Decimal(0 if whole is None else f"{whole}.{digits or 0}")
+
+
+@lru_cache(64)  # the lines of a busy log share their second
+def _whole_seconds(text: str) -> int | None:
     try:
-        moment = datetime.fromisoformat(head + zone)
+        moment = datetime.fromisoformat(text)
     except ValueError:
-        return Decimal(0)
+        return None
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
-    return Decimal(0 if moment.year <= 1 else f"{int(moment.timestamp())}.{digits or 0}")
+    return None if moment.year <= 1 else int(moment.timestamp())

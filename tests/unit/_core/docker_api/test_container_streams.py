@@ -171,3 +171,12 @@ def test_wait_validates_its_condition_by_api_version() -> None:
     refused = told(ask("POST", "/containers/t1/wait?condition=bogus")[0])
     assert refused == (400, 'invalid condition: "bogus"')
     assert streamed("POST", "/v1.41/containers/t1/wait?condition=bogus").source == WaitForExit("t1")
+
+
+@pytest.mark.parametrize("fraction", [0.0000013, 0.0000017])
+def test_a_period_includes_a_line_that_is_shown_at_its_ends(fraction: float) -> None:
+    line = LogLine("stdout", 1_700_000_000 + fraction, b"")
+    shown = streamed("GET", "/containers/t2/logs?stdout=1&timestamps=1").encode(line)
+    at = f"1700000000.{shown.decode().partition('.')[2][:9]}"
+    options = streamed("GET", f"/containers/t2/logs?stdout=1&since={at}&until={at}").source.options
+    assert options.since <= line.time <= options.until

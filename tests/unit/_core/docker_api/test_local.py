@@ -265,7 +265,9 @@ def test_elapsed_time_is_formatted_as_docker_does(seconds: float, text: str) -> 
 def test_lines_are_framed_unless_they_come_from_a_terminal(node: Node) -> None:
     found = node.talk("GET", "/v1.42/containers/t1/logs?stdout=1&timestamps=1&tail=3&since=1.5")
     assert isinstance(found, Streamed)
-    assert found.source == ReadLocalLogs("t1", ContainerLogOptions(stderr=False, tail=3, since=1.5))
+    assert found.source == ReadLocalLogs(
+        "t1", ContainerLogOptions(stderr=False, tail=3, since=1.499999)
+    )
     assert found.content_type == MULTIPLEXED
     text = b"1970-01-12T13:46:40.250000000Z hi\n"
     assert found.encode(LogLine("stdout", NOW + 0.25, b"hi")) == b"\1\0\0\0\0\0\0\x22" + text
