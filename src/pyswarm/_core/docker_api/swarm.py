@@ -31,11 +31,6 @@ SUBNET_SIZE = 24
 ALL_INTERFACES = "0.0.0.0"
 AVAILABILITIES = ("", "active", "pause", "drain")
 
-NO_ROOT_AT_INIT = (
-    "a custom root CA cannot be given to a new swarm: set it afterwards, with docker swarm "
-    "ca --rotate --ca-cert"
-)
-
 INIT = Struct(
     "swarm.InitRequest",
     ListenAddr=STRING,
@@ -76,8 +71,6 @@ def init(request: HttpRequest) -> Conversation:
     if body.get("AutoLockManagers"):
         encryption = {**spec.get("EncryptionConfig", {}), "AutoLockManagers": True}
         spec = {**spec, "EncryptionConfig": encryption}
-    if spec.get("CAConfig", {}).get("SigningCACert"):
-        raise Refused(400, NO_ROOT_AT_INIT)
     settings = spec_from(spec)
     availability = _availability(body)
     _check_settings(settings)

@@ -96,7 +96,7 @@ def spec_json(spec: SwarmSpec) -> dict[str, Any]:
             "ElectionTick": raft.election_tick,
             "HeartbeatTick": raft.heartbeat_tick,
         },
-        "Dispatcher": {"HeartbeatPeriod": nanoseconds(spec.heartbeat_period)},
+        "Dispatcher": {"HeartbeatPeriod": round(spec.heartbeat_period * 1e9)},
         "CAConfig": _ca_json(spec.ca),
         "TaskDefaults": _defaults_json(spec.default_log_driver),
         "EncryptionConfig": {"AutoLockManagers": spec.autolock},

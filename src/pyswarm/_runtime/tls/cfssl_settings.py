@@ -51,6 +51,10 @@ class Signers:
         if servers:  # `docker swarm init` has no option for the root
             fetch, key = Cfssl(servers).fetch_root, None
             cert = cert or servers[0].ca_cert or await run_sync(fetch, abandon_on_cancel=True)
+        elif not cert or not (key or self._function):
+            raise InvalidArgument(
+                "a custom root needs its certificate, and either its key or an external CA"
+            )
         root = check_desired_root(cert, key, SystemClock().realtime())
         ca = attrs.evolve(ca, signing_ca_cert=b"", signing_ca_key=b"")
         return await self._adopt(ca, servers, root.cert_pem, "probe"), root

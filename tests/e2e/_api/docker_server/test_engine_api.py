@@ -23,6 +23,7 @@ from pyswarm._api.docker_server.server import Engine, serve
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._io.ioutil.listener import parse_address
+from pyswarm.ca import RootCA
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from support.engine_api_server import hosted
 from support.swarms import free_ports, until
@@ -251,3 +252,17 @@ async def test_a_forced_cluster_takes_settings_that_equal_the_defaults(tmp_path:
         spec = await host.member().read(lambda store: store.swarm.spec)
     assert spec.task_history_retention_limit == 5
     assert (spec.raft.keep_old_snapshots, spec.raft.snapshot_interval) == (0, 77)
+
+
+async def test_a_new_swarm_takes_a_custom_root_with_its_own_key(tmp_path: Path) -> None:
+    root, other = RootCA.create(time.time()), RootCA.create(time.time())
+    async with hosted(tmp_path, network=TlsNetwork()) as host:
+        respond = Engine(host).respond
+        for key, status in ((b"", 400), (other.key_pem, 400), (root.key_pem, 200)):
+            ca = {"SigningCACert": root.cert_pem.decode(), "SigningCAKey": key.decode()}
+            body = {"ListenAddr": "127.0.0.1:0", "Spec": {"CAConfig": ca}}
+            answer = await respond("POST", "/v1.41/swarm/init", {}, json.dumps(body).encode())
+            assert answer.status == status, answer.body
+        shown = (await respond("GET", "/swarm", {}, b"")).body
+        assert json.loads(shown)["TLSInfo"]["TrustRoot"] == root.cert_pem.decode()
+        assert b"PRIVATE KEY" not in shown

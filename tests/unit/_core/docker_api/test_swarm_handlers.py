@@ -270,13 +270,6 @@ def test_init_passes_everything_on() -> None:
         ("init", {}, 400, 'invalid ListenAddr "": invalid empty address'),
         ("join", {}, 400, 'invalid ListenAddr "": invalid empty address'),
         ("join", {"ListenAddr": "x"}, 400, "at least 1 RemoteAddr is required to join"),
-        (
-            "init",
-            {"ListenAddr": "x", "Spec": {"CAConfig": {"SigningCACert": "PEM"}}},
-            400,
-            "a custom root CA cannot be given to a new swarm: set it afterwards, with docker "
-            "swarm ca --rotate --ca-cert",
-        ),
         ("init", {"ListenAddr": "x", "Availability": "y"}, 500, 'invalid Availability: "y"'),
         (
             "init",
