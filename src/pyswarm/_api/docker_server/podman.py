@@ -13,22 +13,15 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import parse_qs, quote, unquote, urlencode
 
+from pyswarm._api.docker_server.pruning import prune_request, prune_volumes
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import filters_of, is_true
 from pyswarm._core.docker_api.messages import HttpRequest, Response
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._core.docker_api.routes import request_of
-from pyswarm._core.docker_api.volumes import ANONYMOUS, prune_filter
-from pyswarm._io.docker_client.engine import (
-    EngineClient,
-    EngineRefusal,
-    NoSuchObject,
-    fields,
-    items,
-)
+from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.images import LOCAL_REGISTRY
-from pyswarm.executors.container.volumes import anonymous_volumes, borrows_volume, volume_of
+from pyswarm.executors.container.volumes import anonymous_volumes, borrows_volume
 from pyswarm.model.images import ImageReference
 
 Route = Sequence[str]
@@ -54,9 +47,9 @@ async def adapt(
         case "POST", "build", "prune":
             return json_response({"CachesDeleted": None, "SpaceReclaimed": 0})
         case "POST", "volumes", "prune":
-            return await _prune_volumes(client, _prune_request(target, body))
+            return await prune_volumes(client, prune_request(target, body))
         case "POST", "containers" | "images" | "networks" as kind, "prune":
-            return _with_query(target, filters=_prune_filters(kind, _prune_request(target, body)))
+            return _with_query(target, filters=_prune_filters(kind, prune_request(target, body)))
         case "POST", "containers", "create":
             await _check_auto_remove(client, body)
         case "DELETE", "containers", name:
@@ -91,12 +84,6 @@ def _with_query(target: str, **query: Any) -> str:
     return f"{target.partition('?')[0]}?{urlencode(values)}"
 
 
-def _prune_request(target: str, body: bytes) -> HttpRequest:
-    if "filters" in parse_qs(body.decode("latin-1")):
-        raise Refused(400, "Podman would ignore filters in the body: pass them in the query")
-    return request_of("POST", target, {})
-
-
 def _prune_filters(kind: str, request: HttpRequest) -> Mapping[str, Sequence[str]]:
     """Return the filters as lists, since Podman drops those of the form ``{"a": false}``. Raises
     ``Refused`` for filters that only Podman accepts."""
@@ -114,32 +101,6 @@ def _prune_filters(kind: str, request: HttpRequest) -> Mapping[str, Sequence[str
                 "exact key, either alone or with a value that is not empty",
             )
     return filters
-
-
-async def _prune_volumes(client: EngineClient, request: HttpRequest) -> Response:
-    """Remove the volumes one by one. Podman's own route ignores whether a volume has a name, and
-    removes those that match any one of several filters."""
-    is_pruned = prune_filter(request)
-    names = []
-    query = {"filters": {"dangling": ["true"]}}
-    for row in items(await client.ask("GET", "/libpod/volumes/json", query)):
-        labels = {**fields(row, "Labels"), **({ANONYMOUS: ""} if row.get("Anonymous") else {})}
-        if is_pruned(volume_of({**row, "Labels": labels})):
-            names.append(row["Name"])
-    usage = json.loads((await client.forward("GET", "/system/df", b""))[1]) if names else {}
-    sizes = {
-        row["Name"]: fields(row, "UsageData").get("Size") for row in items(usage.get("Volumes"))
-    }
-    removed = []
-    for name in names:
-        try:
-            await client.forward("DELETE", f"/volumes/{quote(name, safe='')}", b"")
-            removed.append(name)
-        except EngineRefusal as refusal:
-            if refusal.status not in (404, 409):  # it was removed or mounted meanwhile
-                raise
-    reclaimed = sum(sizes.get(name) or 0 for name in removed)
-    return json_response({"VolumesDeleted": removed, "SpaceReclaimed": reclaimed})
 
 
 async def _check_auto_remove(client: EngineClient, body: bytes) -> None:

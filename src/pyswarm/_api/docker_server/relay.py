@@ -74,7 +74,7 @@ class EngineRelay:
         parts = subject(target)
         if is_combined(parts) or (self._client.is_podman and podman.needs_body(parts)):
             return False
-        return self._is_for_engine(target)
+        return self._is_for_engine(target) and not self.translator.needs_body(target)
 
     def _is_for_engine(self, target: str) -> bool:
         kind = (subject(target) or [""])[0]
@@ -160,9 +160,14 @@ class EngineRelay:
         try:
             if is_combined(parts):
                 exchange = Exchange(method, target, parts, body, self._engine_response, swarm)
+                if method == "POST" and parts != ["networks", "create"]:
+                    # Endpoints that move to a holder never pass through `_engine_response`.
+                    await self.translator.check_fields(target, exchange.json())
                 return await self._combined.respond(exchange)
             if self._is_for_engine(target):
                 return await self._engine_response(method, target, body)
+            if method == "POST" and parts[:1] == ["services"]:
+                body = await self._combined.with_network_names(body)
             swarm_answer = await self._respond(method, target, headers, body)
             if isinstance(swarm_answer, Streaming):
                 return swarm_answer if parts != ["events"] else self._events(swarm_answer, target)
@@ -189,8 +194,8 @@ class EngineRelay:
             adapted = await self._adapt(method, target, body)
             if isinstance(adapted, Response):
                 return adapted
-            if self.translator.needs_body(adapted):
-                return await self.translator.respond(method, adapted, body)
+            if method == "POST" and self.translator.needs_body(adapted):
+                return await self.translator.respond(adapted, body)
             target = await self.translator.target(adapted)
             return Response(*await self._client.forward(method, target, body))
         except Unavailable:

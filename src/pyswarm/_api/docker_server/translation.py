@@ -11,17 +11,19 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode
 
 import trio
 
+from pyswarm._api.docker_server.pruning import prune_request, prune_volumes
+from pyswarm._core.docker_api.convert.networks import WITH_IPV4
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import filters_of
 from pyswarm._core.docker_api.messages import ApiVersion, HttpRequest, Response
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._core.docker_api.routes import PAGE_NOT_FOUND, request_of
+from pyswarm._core.docker_api.routes import request_of
 from pyswarm._core.docker_api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm._core.docker_api.volumes import ANONYMOUS, PRUNE_NAMED_SINCE, prunes_named
 from pyswarm._io.docker_client.engine import EngineClient, fields
@@ -33,15 +35,37 @@ VERSIONS_CACHED_S = 60.0  # the engine may be upgraded while the daemon runs
 _VERSION_PREFIX = re.compile(r"/v1\.\d{1,4}/")
 
 SEVERAL_NETWORKS_SINCE: ApiVersion = (1, 44)
+UNIQUE_NETWORK_NAMES_SINCE: ApiVersion = (1, 44)
+SEVERAL_PLATFORMS_SINCE: ApiVersion = (1, 52)
+IMPORTED_ARCHITECTURE_SINCE: ApiVersion = (1, 42)
 
-FIELDS_SINCE: Mapping[str, ApiVersion] = {
-    "HostConfig.Annotations": (1, 43),
-    "Healthcheck.StartInterval": (1, 44),
-    "HostConfig.Mounts.BindOptions.ReadOnlyForceRecursive": (1, 44),
-    "HostConfig.Mounts.VolumeOptions.Subpath": (1, 45),
-    "HostConfig.Mounts.TmpfsOptions.Options": (1, 46),
+
+def _endpoint_fields(path: str) -> dict[str, ApiVersion]:
+    return {
+        f"{path}.DriverOpts.com.docker.network.endpoint.sysctls": (1, 46),
+        f"{path}.DriverOpts.com.docker.network.endpoint.ifname": (1, 48),
+        f"{path}.GwPriority": (1, 48),
+    }
+
+
+FIELDS_SINCE: Mapping[tuple[str, str], Mapping[str, ApiVersion]] = {
+    ("containers", "create"): {
+        "HostConfig.Annotations": (1, 43),
+        "Healthcheck.StartInterval": (1, 44),
+        "HostConfig.Mounts.BindOptions.ReadOnlyForceRecursive": (1, 44),
+        "HostConfig.Mounts.VolumeOptions.Subpath": (1, 45),
+        "HostConfig.Mounts.TmpfsOptions.Options": (1, 46),
+        "HostConfig.Mounts.ImageOptions.Subpath": (1, 48),
+        **_endpoint_fields("NetworkingConfig.EndpointsConfig.*"),
+    },
+    ("networks", "connect"): _endpoint_fields("EndpointConfig"),
+    ("networks", "create"): {
+        "Options.com.docker.network.bridge.gateway_mode_ipv4": (1, 46),
+        "Options.com.docker.network.bridge.gateway_mode_ipv6": (1, 46),
+    },
+    ("volumes", "create"): {"ClusterVolumeSpec": (1, 42)},
 }
-"""Fields of a new container that older engines ignore."""
+"""Fields of a body that older engines ignore, by the first and last part of the path."""
 
 PARAMETERS_SINCE: Mapping[tuple[str, str, str], ApiVersion] = {
     ("containers", "stop", "signal"): (1, 42),
@@ -101,38 +125,65 @@ class VersionTranslator:
         return f"/v{format_version(version)}{path}" + (f"?{query}" if query else "")
 
     def needs_body(self, target: str) -> bool:
-        """Return whether a request's body must be rewritten, by :meth:`respond`."""
+        """Return whether a POST must be checked or rewritten by :meth:`respond`."""
         request = _versioned_request(target)
-        if request is None or request.path != "/containers/create":
+        if request is None:
             return False
+        if request.path == "/volumes/prune":
+            return self._newest < PRUNE_NAMED_SINCE <= request.version
+        if request.path not in ("/containers/create", "/networks/create", "/volumes/create"):
+            return False
+        return self._is_too_new(request)
+
+    def _is_too_new(self, request: HttpRequest) -> bool:
         return request.version > (PODMAN_FEATURES if self._client.is_podman else self._newest)
 
-    async def respond(self, method: str, target: str, body: bytes) -> Response:
-        """Answer a request for which :meth:`needs_body` is true. Raises the engine's refusal."""
-        request = request_of(method, target, {}, body)
-        await self.refresh()
-        query = target.partition("?")[2]
-        path = request.path + (f"?{query}" if query else "")
-        if (method, request.path) != ("POST", "/containers/create"):
-            raise Refused(404, PAGE_NOT_FOUND)
+    async def check_fields(self, target: str, config: Mapping[str, Any]) -> None:
+        """Raise ``Refused`` if the engine would ignore a field of a request's body."""
+        if (request := _versioned_request(target)) is None:
+            return
+        parts = request.path.strip("/").split("/")
+        for name, since in FIELDS_SINCE.get((parts[0], parts[-1]), {}).items():
+            if _is_set(config, name):
+                await self.refresh()
+                if self._is_too_new(request):
+                    self._check_option(name, since)
+
+    async def respond(self, target: str, body: bytes) -> Response:
+        """Answer a POST for which :meth:`needs_body` is true. Raises the engine's refusal."""
+        request = request_of("POST", target, {}, body)
+        if request.path == "/volumes/prune":
+            return await prune_volumes(self._client, prune_request(target, body))
         try:
             config = json.loads(body)
         except (ValueError, RecursionError) as problem:
             raise Refused(400, f"invalid JSON: {problem}") from None
-        return json_response(await self._create(path, dict(fields(config))), 201)
+        if not isinstance(config, dict):
+            raise Refused(400, "invalid JSON: expected an object")
+        await self.check_fields(target, config)
+        if request.path == "/containers/create":
+            query = target.partition("?")[2]
+            path = request.path + (f"?{query}" if query else "")
+            return json_response(await self._create(path, config), 201)
+        if request.path == "/networks/create":
+            if config.get("EnableIPv4") is False:
+                self._check_option("EnableIPv4", WITH_IPV4)
+            if request.version >= UNIQUE_NETWORK_NAMES_SINCE:
+                body = json.dumps({**config, "CheckDuplicate": True}).encode()
+        return Response(*await self._client.forward("POST", await self.target(target), body))
 
     async def _create(self, path: str, config: dict[str, Any]) -> Any:
         """Create a container. Older engines accept only one network at creation, so further
         networks are connected afterwards."""
-        for name, since in FIELDS_SINCE.items():
-            if _is_set(config, name.split(".")):
-                self._check_option(name, since)
         others = dict(fields(config, "NetworkingConfig", "EndpointsConfig"))
         if self._newest >= SEVERAL_NETWORKS_SINCE or not others:
             return await self._client.ask("POST", path, None, config)
         mode = str(fields(config, "HostConfig").get("NetworkMode"))
         first = mode if mode in others else next(iter(others))
         endpoint = others.pop(first)
+        has_address = any(fields(other).get("MacAddress") for other in others.values())
+        if has_address and not self._client.is_podman:
+            self._check_option("MacAddress on a second network", SEVERAL_NETWORKS_SINCE)
         config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoint}}
         if address := fields(endpoint).get("MacAddress"):
             config["MacAddress"] = address
@@ -153,6 +204,12 @@ class VersionTranslator:
             is_given = request.param(name) not in ("", "0")
             if is_route and is_given and since <= request.version:
                 self._check_option(name, since)
+        if parts[0] != "images" or self._client.is_podman or not self._is_too_new(request):
+            return
+        if len(request.query.get("platform", ())) > 1:
+            self._check_option("a second platform", SEVERAL_PLATFORMS_SINCE)
+        if request.param("fromSrc") and "/" in request.param("platform"):
+            self._check_option("an imported image's platform", IMPORTED_ARCHITECTURE_SINCE)
 
     def _check_option(self, name: str, since: ApiVersion) -> None:
         """Raise ``Refused`` if the engine would ignore an option."""
@@ -191,12 +248,16 @@ def _prune_query(request: HttpRequest, query: str, version: ApiVersion) -> str:
     return urlencode({**dict(parse_qsl(query)), "filters": json.dumps(flags)})
 
 
-def _is_set(value: Any, path: Sequence[str]) -> bool:
-    if not path:
+def _is_set(value: Any, path: str) -> bool:
+    """Look up a dotted path, in which ``*`` is any key. The last key may itself contain dots."""
+    if not path or not value:
         return bool(value)
     if isinstance(value, list):
-        return any(_is_set(item, path) for item in value)
-    return _is_set(fields(value).get(path[0]), path[1:]) if isinstance(value, dict) else False
+        return any(_is_set(fields(item), path) for item in value)
+    key, _, rest = path.partition(".")
+    entries = fields(value)
+    below = list(entries.values()) if key == "*" else entries.get(key)
+    return bool(entries.get(path)) or _is_set(below, rest)
 
 
 def _parse_version(text: Any, default: ApiVersion) -> ApiVersion:

@@ -17,7 +17,7 @@ from pyswarm._core.docker_api.local import container_id
 from pyswarm._core.docker_api.messages import ApiVersion
 from pyswarm._core.docker_api.operations import LiveState
 from pyswarm._core.store import Reader
-from pyswarm.model import Network, Node, Service, Task, TaskState
+from pyswarm.model import Network, NetworkSpec, Node, Service, Task, TaskState
 from pyswarm.model.validate import is_ip_address
 
 PEER_DIGITS = 12
@@ -96,16 +96,20 @@ def _running_tasks(network: Network, tasks: Iterable[Task]) -> list[tuple[Task, 
     return running
 
 
+def load_balancer_names(spec: NetworkSpec) -> tuple[str, str]:
+    """Return the name and the id under which a network lists the node's load balancer."""
+    if spec.ingress:
+        return "ingress-endpoint", "ingress-sbox"
+    return f"{spec.name}-endpoint", f"lb-{spec.name}"
+
+
 def _containers(network: Network, node: Node, tasks: Iterable[Task]) -> dict[str, Any]:
     """Return this node's tasks on the network, and its load balancer."""
     containers = {
         container_id(task.id, task.container_id): _endpoint(task.name, task.id, network.id, address)
         for task, address in _running_tasks(network, tasks)
     }
-    if network.spec.ingress:
-        name, owner = "ingress-endpoint", "ingress-sbox"
-    else:
-        name, owner = f"{network.spec.name}-endpoint", f"lb-{network.spec.name}"
+    name, owner = load_balancer_names(network.spec)
     address = _address(node.attachments, network.id)
     containers[owner] = _endpoint(name, node.id, network.id, address)
     return dict(sorted(containers.items()))

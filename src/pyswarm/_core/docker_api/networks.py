@@ -30,6 +30,7 @@ from pyswarm._core.docker_api.host_operations import NEVER_JOINED, HostState, Ho
 from pyswarm._core.docker_api.local import AttachedNetworks, Containers
 from pyswarm._core.docker_api.lookup import labels_match, parse_flag, sorted_by_id
 from pyswarm._core.docker_api.messages import (
+    EMPTY_OK,
     NO_CONTENT,
     ApiVersion,
     Conversation,
@@ -39,6 +40,7 @@ from pyswarm._core.docker_api.messages import (
 )
 from pyswarm._core.docker_api.network_view import (
     is_attached,
+    load_balancer_names,
     show_attached_network_row,
     show_network_on_manager,
     show_network_on_worker,
@@ -70,6 +72,7 @@ LOCAL = (
 )
 """The node-local networks of every engine."""
 
+SHORT_ID = 12
 LOCAL_ONLY = ("docker_gwbridge",)  # the node-local networks that services cannot use
 PREDEFINED = ("bridge", "host", "none")
 LOCAL_DRIVERS = ("bridge", "host", "null", "macvlan", "ipvlan")
@@ -105,7 +108,13 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one network; with ``verbose`` also its services. ``scope`` resolves ambiguities."""
     verbose = parse_flag(request, "verbose")
     scope = request.param("scope")
-    networks = yield from _all_networks(request.version, predefined=scope == SCOPE)
+    networks = yield from _all_networks(request.version, predefined=True)
+    if scope != SCOPE:  # services show a placeholder's id, but its name means the node's network
+        networks = [
+            network
+            for network in networks
+            if PREDEFINED_LABEL not in network.spec.labels or _abbreviates(reference, network.id)
+        ]
     chosen = _find_unique(
         [network for network in networks if scope in ("", network.scope)], reference
     )
@@ -185,8 +194,22 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
     return query
 
 
+def _local_id(spec: NetworkSpec, node_id: str) -> str:
+    return hashlib.sha256(f"{node_id} {spec.name}".encode()).hexdigest()
+
+
+def _abbreviates(reference: str, id: str) -> bool:
+    return len(reference) >= SHORT_ID and id.startswith(reference)
+
+
+def local_network_name(reference: str, node_id: str) -> str:
+    """Return the name of the node-local network with this id; "" if there is none."""
+    names = (spec.name for spec in LOCAL if _abbreviates(reference, _local_id(spec, node_id)))
+    return next(names, "")
+
+
 def _listed_local_network(spec: NetworkSpec, node_id: str, version: ApiVersion) -> ListedNetwork:
-    id = hashlib.sha256(f"{node_id} {spec.name}".encode()).hexdigest()
+    id = _local_id(spec, node_id)
     document = {
         **show_network(Network(id, spec), version),
         "Scope": "local",
@@ -295,6 +318,8 @@ def _check_create(request: HttpRequest, body: GoStruct, spec: NetworkSpec) -> No
         raise managers_refusal("driver name: if driver is specified name is required")
     if spec.driver == "null":
         raise managers_refusal("error during lookup of plugin null")
+    if body.given("EnableIPv4") is False:
+        raise Refused(400, "IPv4 cannot be disabled in a swarm-scoped network: omit EnableIPv4")
     _check_subnets(spec, is_legacy)
 
 
@@ -417,6 +442,17 @@ def _refuse_container(status: int, text: str, request: HttpRequest, reference: s
     raise Refused(404, f"No such container: {container_reference}")
 
 
+def disconnect(request: HttpRequest, reference: str) -> Conversation:
+    """Accept a forced disconnection of the load balancer, which clients send before they remove a
+    network. The load balancer stays for as long as the node uses the network."""
+    body = GoStruct(decode(request, NETWORK_CONNECT))
+    if body.flag("Force"):
+        network = _find_unique((yield from _all_networks(request.version)), reference)
+        if network.scope == SCOPE and body.text("Container") in load_balancer_names(network.spec):
+            return EMPTY_OK
+    return (yield from _refuse_container(403, NO_DISCONNECT, request, reference))
+
+
 ROUTES: tuple[Route, ...] = (
     Route("GET", "/networks", list_networks),
     Route("GET", "/networks/", list_networks),
@@ -425,5 +461,5 @@ ROUTES: tuple[Route, ...] = (
     Route("GET", "/networks/{id}", inspect),
     Route("DELETE", "/networks/{id}", remove),
     Route("POST", "/networks/{id}/connect", partial(_refuse_container, 501, NO_CONNECT)),
-    Route("POST", "/networks/{id}/disconnect", partial(_refuse_container, 403, NO_DISCONNECT)),
+    Route("POST", "/networks/{id}/disconnect", disconnect),
 )

@@ -8,6 +8,7 @@ or the previous spec. Images are not pinned: since API 1.30, clients do that.
 from __future__ import annotations
 
 from collections.abc import Generator
+from functools import partial
 from typing import Any
 
 import attrs
@@ -32,7 +33,7 @@ from pyswarm._core.docker_api.lookup import (
 )
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm._core.docker_api.names import free_name
-from pyswarm._core.docker_api.networks import LOCAL_ONLY
+from pyswarm._core.docker_api.networks import LOCAL_ONLY, local_network_name
 from pyswarm._core.docker_api.operations import ListWarnings, LiveState, PrepareSpec, Read, Submit
 from pyswarm._core.docker_api.rendering import array, created_response, fragment, json_response
 from pyswarm._core.docker_api.tasks import runtime_of
@@ -71,7 +72,7 @@ def create(request: HttpRequest) -> Conversation:
     body = GoStruct(decode(request, SERVICE_SPEC, _check_lengths))
     targets = _network_targets(body)
     # Only resolving network names needs a linearizable read.
-    spec = yield Read(lambda reader, _: _convert_spec(body, targets, reader), stale=not targets)
+    spec = yield Read(partial(_convert_spec, body, targets), stale=not targets)
     if spec.task.generic is not None:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
@@ -112,12 +113,17 @@ def _with_generated_name(spec: ServiceSpec, attempt: int) -> Generator[Any, Any,
     return attrs.evolve(spec, name=name)
 
 
-def _convert_spec(body: GoStruct, targets: list[str], reader: Reader) -> ServiceSpec:
+def _convert_spec(
+    body: GoStruct, targets: list[str], reader: Reader, live: LiveState
+) -> ServiceSpec:
     """Resolve the spec's networks to ids, with errors in the engine's order.
 
     This runs within a query, so that a worker reports "not a manager" before any error in the spec.
     """
-    ids = {target: _network_id(reader, target) for target in targets}
+    ids = {
+        target: _network_id(reader, local_network_name(target, live.node_id) or target)
+        for target in targets
+    }
     return with_networks(service_spec_of(body), ids.__getitem__)
 
 
@@ -126,14 +132,19 @@ def _network_targets(body: GoStruct) -> list[str]:
     return [network.text("Target") for network in networks]
 
 
+def unusable_by_services(network: str) -> Refused:
+    """Return the error for a service that names a network of one node."""
+    return Refused(
+        403,
+        f"The network {network} cannot be used with services. Only networks scoped to the "
+        "swarm can be used, such as those created with the overlay driver.",
+    )
+
+
 def _network_id(reader: Reader, target: str) -> str:
     """Return the id of a network that services can use."""
     if target in LOCAL_ONLY:
-        raise Refused(
-            403,
-            f"The network {target} cannot be used with services. Only networks scoped to the "
-            "swarm can be used, such as those created with the overlay driver.",
-        )
+        raise unusable_by_services(target)
     try:
         network_id: str = find(reader, "network", target).id
     except Refused as refused:
@@ -204,7 +215,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     version = version_of(request, "service")
 
     def query(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
-        spec = _convert_spec(body, _network_targets(body), reader)
+        spec = _convert_spec(body, _network_targets(body), reader, live)
         return spec, find(reader, "service", reference)
 
     spec, current = yield Read(query)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from pyswarm._core.docker_api.container_view import container_row as show_container
+from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import is_true
 from pyswarm._core.docker_api.images import image_row as show_image, images
 from pyswarm._core.docker_api.local import Containers
@@ -16,6 +17,12 @@ from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.volumes import show_volume
 
 UNKNOWN = -1
+LISTS = {
+    "container": "Containers",
+    "image": "Images",
+    "volume": "Volumes",
+    "build-cache": "BuildCache",
+}
 SUMMARIES_SINCE: ApiVersion = (1, 52)
 
 
@@ -25,7 +32,7 @@ def disk_usage(request: HttpRequest) -> Conversation:
     containers: Containers = yield LocalOperation("containers")
     all_volumes = yield LocalOperation("volumes")
     used = Counter(container.spec.image for container in containers.all)
-    usage = {
+    usage: dict[str, Any] = {
         "LayersSize": 0,
         "Images": [
             {**show_image(name), "SharedSize": 0, "Containers": _user_count(used, name)}
@@ -41,9 +48,18 @@ def disk_usage(request: HttpRequest) -> Conversation:
         "BuildCache": [],
         "BuilderSize": 0,
     }
+    usage = select_types(usage, request.query.get("type", ()))
     if request.version < SUMMARIES_SINCE:
         return json_response(usage)
     return json_response(with_summaries(usage, is_true(request.param("verbose"))))
+
+
+def select_types(usage: Mapping[str, Any], types: Sequence[str]) -> dict[str, Any]:
+    """Keep only the lists that the ``type`` parameters select. Raises ``Refused``."""
+    for name in types:
+        if name not in LISTS:
+            raise Refused(400, f"unknown object type: {name}")
+    return {**usage, **{key: None for name, key in LISTS.items() if types and name not in types}}
 
 
 def with_summaries(usage: Mapping[str, Any], verbose: bool) -> dict[str, Any]:

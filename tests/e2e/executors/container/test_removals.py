@@ -101,16 +101,17 @@ def test_pruning_removes_only_the_selected_volumes(daemon, version, filters, rem
     assert set((answer or {}).get("VolumesDeleted") or ()) == before - volumes(daemon)
 
 
-def test_podman_prunes_anonymous_volumes_and_reports_their_size(daemon):
-    if daemon.engine.name != "podman":
-        pytest.skip("Docker marks anonymous volumes only since 23.0")
+def test_pruning_removes_anonymous_volumes_and_reports_their_size(daemon):
     name = orphaned_volume(daemon)
     path = daemon.engine.ask("GET", f"/volumes/{name}")["Mountpoint"]
     with open(f"{path}/file", "wb") as file:
         file.write(bytes(5000))
     daemon.engine.ask("POST", "/volumes/create", None, {"Name": "named"})
-    assert send(daemon, "POST", "/volumes/prune", b"filters=%7B%7D") is None
-    answer = send(daemon, "POST", "/volumes/prune")
+    is_podman = daemon.engine.name == "podman"
+    target = "/volumes/prune" if is_podman else "/v1.52/volumes/prune"
+    if is_podman or daemon.engine.ask("GET", "/version")["ApiVersion"] == "1.41":
+        assert send(daemon, "POST", target, b"filters=%7B%7D") is None
+    answer = send(daemon, "POST", target)
     assert answer["VolumesDeleted"] == [name] and answer["SpaceReclaimed"] >= 5000
     assert volumes(daemon) == {"named"}
 

@@ -66,4 +66,32 @@ def test_an_option_that_the_engine_would_ignore_is_refused(daemon: Daemon) -> No
         ask(daemon, "POST", "/containers/create", None, body, version=(1, 44))
     with pytest.raises(EngineRefusal, match=f"signal {reason}"):
         ask(daemon, "POST", "/containers/x/stop", {"signal": "HUP"}, version=(1, 44))
+    sysctls = {"DriverOpts": {"com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.x=1"}}
+    routed = {"com.docker.network.bridge.gateway_mode_ipv4": "routed"}
+    for option, path, body in (
+        ("EnableIPv4", "/networks/create", {"Name": "six", "EnableIPv4": False}),
+        ("gateway_mode_ipv4", "/networks/create", {"Name": "routed", "Options": routed}),
+        ("GwPriority", "/networks/bridge/connect", {"EndpointConfig": {"GwPriority": 1}}),
+        (
+            "sysctls",
+            "/containers/create",
+            {"NetworkingConfig": {"EndpointsConfig": {"a": sysctls}}},
+        ),
+        ("ClusterVolumeSpec", "/volumes/create", {"ClusterVolumeSpec": {"Group": "a"}}),
+    ):
+        with pytest.raises(EngineRefusal, match=f"{option} {reason}"):
+            ask(daemon, "POST", path, None, body)
     assert not daemon.engine.containers()
+
+
+def test_newer_requests_keep_their_meaning(daemon: Daemon) -> None:
+    network = {"Name": "once", "Driver": "bridge", "EnableIPv4": True}
+    ask(daemon, "POST", "/networks/create", None, network)
+    with pytest.raises(EngineRefusal, match="already"):
+        ask(daemon, "POST", "/networks/create", None, network)
+    assert ask(daemon, "GET", "/networks/once")["EnableIPv4"] is True
+    ask(daemon, "POST", "/volumes/create", None, {"Name": "create"})
+    assert ask(daemon, "GET", "/volumes/create")["Name"] == "create"
+    usage = ask(daemon, "GET", "/system/df", {"type": "volume"}, version=(1, 44))
+    assert usage["Volumes"] and not usage["Images"]
+    assert ask(daemon, "GET", "/images/json", {"shared-size": 1})[0]["SharedSize"] == 0

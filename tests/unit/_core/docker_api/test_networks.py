@@ -285,3 +285,31 @@ def test_task_containers_cannot_be_connected_or_disconnected(api: InMemoryApi) -
     assert (
         api.status_and_message("POST", "/networks/nosuch/connect", {"Container": "cafe"})[0] == 404
     )
+
+
+@pytest.mark.parametrize("name", ["host", "bridge"])
+def test_a_service_can_name_a_predefined_network_by_its_listed_id(api: InMemoryApi, name) -> None:
+    task = {
+        "ContainerSpec": {"Image": "x"},
+        "Networks": [{"Target": api.get(f"/networks/{name}")["Id"]}],
+    }
+    api.post("/services/create", {"Name": "web", "TaskTemplate": task})
+    [shown] = api.get("/services/web")["Spec"]["TaskTemplate"]["Networks"]
+    assert api.get(f"/networks/{shown['Target']}")["Name"] == name
+
+
+@pytest.mark.parametrize(
+    ("member", "force", "status"),
+    [("ingress-endpoint", True, 200), ("ingress-endpoint", False, 404), ("x-endpoint", True, 404)],
+)
+def test_the_load_balancer_can_be_disconnected_by_force(
+    api: InMemoryApi, member, force, status
+) -> None:
+    body = {"Container": member, "Force": force}
+    assert api.status_and_message("POST", "/networks/ingress/disconnect", body)[0] == status
+
+
+def test_an_overlay_network_without_ipv4_is_refused(api: InMemoryApi) -> None:
+    body = {"Name": "six", "Driver": "overlay", "EnableIPv4": False}
+    assert api.status_and_message("POST", "/networks/create", body, "1.52")[0] == 400
+    assert "six" not in names(api)

@@ -90,7 +90,7 @@ def test_the_mode_of_an_endpoint_is_shown_once_there_is_one(api: InMemoryApi) ->
     nowhere = Endpoint(virtual_ips=(VirtualIP("host-id", ""),))
     api.desk.put(replace(service, endpoint=nowhere))
     shown = api.get("/services/web")["Endpoint"]
-    assert shown == {"Spec": {"Mode": "vip"}, "VirtualIPs": [{"NetworkID": "host-id"}]}
+    assert shown == {"Spec": {"Mode": "vip"}}, "Prometheus rejects a virtual IP without an address"
 
 
 def test_plugin_runtime_is_rejected() -> None:

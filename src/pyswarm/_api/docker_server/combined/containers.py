@@ -201,6 +201,7 @@ class ContainerViews:
                         attachment, aliases=(), addresses=attachment.addresses if is_running else ()
                     )
                     networks[network.spec.name] = show_endpoint(attached, task.id, id)
+        hostname = record.config.get("Hostname") if record is not None else None
         ids = record.network_ids if record is not None else {}
         for reference, settings in record.endpoints.items() if record is not None else ():
             network = lookup(reference)
@@ -209,7 +210,9 @@ class ContainerViews:
             endpoint = networks.setdefault(
                 name, show_endpoint(empty_attachment, "", id) | {"EndpointID": ""}
             )
-            endpoint["Aliases"] = [*items(settings.get("Aliases")), id[:12]]
+            aliases = [*items(settings.get("Aliases")), id[:12], hostname]
+            endpoint["Aliases"] = list(dict.fromkeys(filter(None, aliases)))
+            endpoint |= {key: settings[key] for key in ("Links", "DriverOpts") if settings.get(key)}
             endpoint["IPAMConfig"] = settings.get("IPAMConfig") or endpoint.get("IPAMConfig")
         return dict(sorted(networks.items()))
 

@@ -20,11 +20,14 @@ from pyswarm._api.docker_server.combined.containers import (
 )
 from pyswarm._api.docker_server.combined.standalone import StandaloneContainers
 from pyswarm._api.docker_server.combined.wiring import GATEWAY
+from pyswarm._core.docker_api.convert.networks import WITH_IPV4
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import Filters, filters_of, is_true
-from pyswarm._core.docker_api.messages import EMPTY_OK, HttpRequest, Response
+from pyswarm._core.docker_api.messages import EMPTY_OK, ApiVersion, HttpRequest, Response
+from pyswarm._core.docker_api.networks import PREDEFINED
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._core.docker_api.usage import SUMMARIES_SINCE, with_summaries
+from pyswarm._core.docker_api.services import unusable_by_services
+from pyswarm._core.docker_api.usage import SUMMARIES_SINCE, select_types, with_summaries
 from pyswarm._core.docker_api.versions import MAX_VERSION
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm._runtime.node import RunningNode
@@ -32,6 +35,9 @@ from pyswarm.errors import Unavailable
 from pyswarm.executors.container import networks as local_networks
 from pyswarm.executors.container.namespaces import HOLDER_NAME
 from pyswarm.executors.container.ownership import HOLDER_LABEL
+from pyswarm.model.objects import PREDEFINED_LABEL
+
+_ENGINE_ID = re.compile(r"[0-9a-f]{12,64}")
 
 Send = Callable[[str, str, bytes], Awaitable[Response]]  # ``send(method, target, body)``
 
@@ -58,13 +64,13 @@ class Exchange:
         query = {name: tuple(values) for name, values in self.query.items()}
         return filters_of(HttpRequest(self.method, "", MAX_VERSION, query), None)
 
+    def names_version(self, oldest: ApiVersion) -> bool:
+        """Return whether the path begins with this API version or a later one."""
+        version = re.match(r"/v1\.(\d{1,4})/", self.target)
+        return version is not None and (1, int(version[1])) >= oldest
+
     def json(self) -> dict[str, Any]:
-        """Return the JSON body, or an empty dict if it is not an object. The engine or the swarm's
-        handler reports that error when it gets the request."""
-        try:
-            return dict(fields(json.loads(self.body)))
-        except (ValueError, RecursionError):
-            return {}
+        return _json_object(self.body)
 
     def about(self, reference: str) -> Exchange:
         """Return the same request about another object."""
@@ -81,6 +87,24 @@ class Exchange:
 
     async def to_swarm(self) -> Response:
         return await self.swarm(self.method, self.target, self.body)
+
+
+def _json_object(body: bytes) -> dict[str, Any]:
+    """Parse a body; return an empty dict if it is not an object. The engine or the swarm's handler
+    reports that error when it gets the request."""
+    try:
+        return dict(fields(json.loads(body)))
+    except (ValueError, RecursionError):
+        return {}
+
+
+def _with_ipv4_flag(network: dict[str, Any], call: Exchange) -> dict[str, Any]:
+    """Set ``EnableIPv4``, which older engines lack and Podman always shows as false."""
+    if not call.names_version(WITH_IPV4):
+        return network
+    ranges = items(fields(network, "IPAM").get("Config"))
+    has_subnet = any("." in str(fields(config).get("Subnet")) for config in ranges)
+    return {**network, "EnableIPv4": has_subnet or network.get("EnableIPv4", True)}
 
 
 def is_combined(parts: list[str]) -> bool:
@@ -111,7 +135,7 @@ class CombinedRoutes:
             case "POST", "containers", "create":
                 return await self._create_container(call)
             case "GET", "images", "json":
-                return json_response(without_holder_image(items(await call.from_engine())))
+                return await self._list_images(call)
             case "GET", "system", "df":
                 return await self._disk_usage(call)
             case "GET", "networks":
@@ -165,14 +189,24 @@ class CombinedRoutes:
         created = await self.standalone.create(call.json(), create)
         return await call.to_engine() if created is None else json_response(created, 201)
 
+    async def _list_images(self, call: Exchange) -> Response:
+        images = without_holder_image(items(await call.from_engine()))
+        wants_sizes = is_true(call.query.get("shared-size", [""])[0])
+        if wants_sizes and any(image.get("SharedSize") == -1 for image in images):
+            # Before API 1.42, only the disk usage has these sizes.
+            usage = json.loads((await call.engine("GET", "/system/df", b"")).body)
+            sizes = {image["Id"]: image["SharedSize"] for image in items(usage.get("Images"))}
+            images = [{**image, "SharedSize": sizes.get(image["Id"], -1)} for image in images]
+        return json_response(images)
+
     async def _disk_usage(self, call: Exchange) -> Response:
         """Ask for the lists of older versions, so that totals can leave out the holders."""
-        version = re.match(r"/v1\.(\d{1,4})/", call.target)
-        has_totals = version is not None and (1, int(version[1])) >= SUMMARIES_SINCE
+        has_totals = call.names_version(SUMMARIES_SINCE)
         if has_totals:
             rest = call.target[1:].partition("/")[2]
             call = attrs.evolve(call, target=f"/v1.{SUMMARIES_SINCE[1] - 1}/{rest}")
         usage = await self.views.disk_usage(await call.from_engine())
+        usage = select_types(usage, call.query.get("type", ()))
         is_verbose = is_true(call.query.get("verbose", [""])[0])
         return json_response(with_summaries(usage, is_verbose) if has_totals else usage)
 
@@ -183,25 +217,36 @@ class CombinedRoutes:
         if swarm_response.status != 200:
             return swarm_response
         engine_networks = [
-            self._as_swarm_network(network) for network in items(await call.from_engine())
+            self._as_swarm_network(_with_ipv4_flag(network, call))
+            for network in items(await call.from_engine())
         ]
         swarm_listing = json.loads(swarm_response.body)
         swarm = [network for network in swarm_listing if network["Scope"] == "swarm"]
         ids = {network["Id"] for network in swarm}
-        names = {network["Name"] for network in engine_networks}
         scopes = call.filters.get("scope", ())
         engine_networks = [
             network
             for network in engine_networks
             if network["Id"] not in ids and (not scopes or network["Scope"] in scopes)
         ]
-        # Every Docker node has the gateway network, but here it is created only on demand.
-        gateway = [
-            network
-            for network in swarm_listing
-            if network["Name"] == GATEWAY and GATEWAY not in names
-        ]
-        return json_response([*swarm, *engine_networks, *gateway])
+        return json_response([*swarm, *engine_networks])
+
+    async def with_network_names(self, body: bytes) -> bytes:
+        """Return a service's spec with names in place of the engine's ids for ``host`` and
+        ``bridge``, which the swarm does not know."""
+        spec, is_changed = _json_object(body), False
+        networks = fields(spec, "TaskTemplate").get("Networks") or spec.get("Networks")
+        for network in items(networks):
+            target = str(fields(network).get("Target"))
+            if _ENGINE_ID.fullmatch(target) and not self.standalone.wiring.swarm_network(target):
+                try:
+                    name = fields(await self._client.ask("GET", f"/networks/{target}")).get("Name")
+                except NoSuchObject:
+                    break  # the swarm reports the unknown network
+                if name not in PREDEFINED:
+                    raise unusable_by_services(str(name))
+                network["Target"], is_changed = name, True
+        return json.dumps(spec).encode() if is_changed else body
 
     def _as_swarm_network(self, engine_network: dict[str, Any]) -> dict[str, Any]:
         """If an engine network implements a node-local network of the swarm, return it with the
@@ -236,16 +281,14 @@ class CombinedRoutes:
         if scope == "swarm":
             return await call.to_swarm()
         swarm_network = {} if scope else await self._find_in_swarm(call, reference)
-        if swarm_network.get("Driver") == "overlay":
+        is_placeholder = PREDEFINED_LABEL in fields(swarm_network, "Labels")
+        if is_placeholder or swarm_network.get("Driver") == "overlay":
             return await call.to_swarm()
         try:
             engine_answer = await call.about(swarm_network.get("Name", reference)).from_engine()
         except NoSuchObject:
-            swarm_response = await call.to_swarm()
-            if swarm_network or (
-                swarm_response.status == 200 and json.loads(swarm_response.body)["Name"] == GATEWAY
-            ):
-                return swarm_response
+            if swarm_network:
+                return await call.to_swarm()
             raise
         endpoints = {}
         for id, endpoint in fields(engine_answer, "Containers").items():
@@ -256,7 +299,8 @@ class CombinedRoutes:
                     owner = await self.views.owner(endpoint["Name"].removeprefix(HOLDER_NAME))
                     container = await self._client.ask("GET", f"/containers/{owner or id}/json")
                     endpoints[container["Id"]] = {**endpoint, "Name": container["Name"].lstrip("/")}
-        return json_response({**self._as_swarm_network(engine_answer), "Containers": endpoints})
+        network = self._as_swarm_network(_with_ipv4_flag(engine_answer, call))
+        return json_response({**network, "Containers": endpoints})
 
     async def _create_network(self, call: Exchange) -> Response:
         body = call.json()
@@ -304,4 +348,6 @@ class CombinedRoutes:
             return await call.to_engine()
         if network.is_node_local:
             return await call.about(network.spec.name).to_engine()
+        if not is_connect:  # it may name the load balancer
+            return await call.to_swarm()
         raise Refused(404, f"No such container: {call.json().get('Container') or ''}")

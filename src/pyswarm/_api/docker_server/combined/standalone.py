@@ -355,6 +355,8 @@ def _validate_endpoint(settings: Any) -> dict[str, Any]:
 
 def _ignored_setting_warnings(network: str, settings: Mapping[str, Any]) -> list[str]:
     """Return warnings about the settings of an endpoint that overlay networks do not support."""
-    names = [name for name in ("Links", "MacAddress", "DriverOpts") if settings.get(name)]
+    names = [
+        name for name in ("Links", "MacAddress", "DriverOpts", "GwPriority") if settings.get(name)
+    ]
     names += ["LinkLocalIPs"] * bool(fields(settings, "IPAMConfig").get("LinkLocalIPs"))
     return [f"{name} has no effect on the overlay network {network}" for name in names]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_network
 from typing import Any
 
 from pyswarm._core.docker_api.convert.parts import (
@@ -14,7 +16,7 @@ from pyswarm._core.docker_api.convert.parts import (
 )
 from pyswarm._core.docker_api.messages import ApiVersion
 from pyswarm._core.docker_api.rendering import format_time
-from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, replace
 
 SCOPE = "swarm"
 IPAM_DRIVER = "default"
@@ -86,7 +88,7 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
         "IPAM": {
             "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_allocated else "",
             "Options": (dict(spec.ipam.options) or None) if is_allocated else None,
-            "Config": [RANGE.show(config) for config in network.ipam],
+            "Config": [RANGE.show(_as_written(config, spec)) for config in network.ipam],
         },
         "Internal": spec.internal,
         "Attachable": spec.attachable,
@@ -97,6 +99,15 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
         "Options": _options(network) or None,
         "Labels": dict(spec.labels) or None,
     }
+
+
+def _as_written(allocated: IPAMConfig, spec: NetworkSpec) -> IPAMConfig:
+    """Return a range with its subnet spelled as in the request, because clients compare text."""
+    for given in spec.ipam.configs:
+        with suppress(ValueError):  # a range need not name a subnet
+            if ip_network(given.subnet, strict=False) == ip_network(allocated.subnet):
+                return replace(allocated, subnet=given.subnet, range=given.range or allocated.range)
+    return allocated
 
 
 def _options(network: Network) -> dict[str, str]:

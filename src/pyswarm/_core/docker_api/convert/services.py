@@ -274,6 +274,7 @@ def _show_endpoint(service: Service) -> dict[str, Any]:
             VirtualIPs=[
                 omitempty(NetworkID=vip.network_id, Addr=vip.address)
                 for vip in endpoint.virtual_ips
+                if vip.address  # an entry without one breaks Prometheus's service discovery
             ],
         ),
     }
