@@ -67,10 +67,6 @@ class _File(NamedTuple):
     member: str = ""
     """The file's name in the wheel at ``path``, if it comes from one."""
 
-    @classmethod
-    def of(cls, path: str, info: os.stat_result) -> _File:
-        return cls(path, info.st_size, info.st_mode, info.st_ino, info.st_mtime, info.st_ctime)
-
 
 def list_code(code: Sequence[ModuleType | str | os.PathLike[str]]) -> list[tuple[str, int]]:
     """Return the files that ``code=`` would ship, as sorted pairs of a path and a size in bytes.
@@ -160,9 +156,9 @@ def _list_files(code: Sequence[object]) -> dict[str, _File]:
                         _check_size(files)
                 if isinstance(item, ModuleType):
                     for path, name in distribution_files(root, root_name):
-                        implied.setdefault(name, _File.of(path, os.stat(path)))
+                        implied.update(_walk(os.path.realpath(path), name))
                 elif root_name.lower().endswith(".whl") and root_name in files:
-                    implied = dict(_wheel_members(files[root_name])) | implied
+                    implied.update(_wheel_members(files[root_name]))
         if is_empty:
             raise InvalidArgument(
                 f"the code {shown(item)} has no files",
@@ -187,7 +183,8 @@ def _walk(path: str, name: str, rules: Sequence[Rule] = ()) -> Iterator[tuple[st
     """Yield the files at and below a path, except for those that are left out."""
     info = os.lstat(path)
     if stat.S_ISREG(info.st_mode):
-        yield name, _File.of(path, info)
+        times = info.st_mtime, info.st_ctime
+        yield name, _File(path, info.st_size, info.st_mode, info.st_ino, *times)
         return
     if not stat.S_ISDIR(info.st_mode):
         raise InvalidArgument(

@@ -53,6 +53,8 @@ def distribution_files(path: str, name: str) -> Iterator[tuple[str, str]]:
             if row and _is_companion(row[0], name) and (site / row[0]).is_file():
                 yield str(site / row[0]), row[0]
     for info in owners or _editable_owners(Path(path), name):
+        if not owners:
+            yield from _editable_companions(info, Path(path))
         for file in METADATA_FILES:
             if (info / file).is_file():
                 yield str(info / file), f"{info.name}/{file}"
@@ -84,6 +86,16 @@ def _editable_owners(path: Path, name: str) -> list[Path]:
                 if origin["dir_info"]["editable"] and (not names or _top_level(name) in names):
                     projects.setdefault(Path(unquote(urlsplit(origin["url"]).path)).resolve(), info)
     return [projects[parent] for parent in (path, *path.parents) if parent in projects][:1]
+
+
+def _editable_companions(info: Path, package: Path) -> Iterator[tuple[str, str]]:
+    """Yield the libraries and declared modules beside a package that no ``RECORD`` lists."""
+    declared = {*_read(info / "top_level.txt").split()} - {"test", "tests"}
+    libraries = f"{info.name.partition('-')[0]}.libs"
+    for path in sorted({*package.parent.iterdir()} - {package}):
+        is_module = path.suffix in (".py", ".so") or os.path.exists(path / "__init__.py")
+        if path.name == libraries or (is_module and _top_level(path.name) in declared):
+            yield str(path), path.name
 
 
 def _top_level(name: str) -> str:

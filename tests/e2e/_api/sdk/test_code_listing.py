@@ -100,6 +100,10 @@ def test_an_editable_package_in_a_namespace_brings_its_metadata(tmp_path, monkey
     monkeypatch.setitem(sys.modules, "acme", module("acme", path=["finder.__path_hook__"]))
     tools = module("acme.tools", project / "lib/__init__.py", [project / "lib"])
     assert listed(tools) == "acme/tools/__init__.py tools-1.dist-info/METADATA"
+    create(project, "_fast.so tools.libs/z.so settings.py tests/__init__.py")
+    create(tmp_path / "site/tools-1.dist-info", "top_level.txt", "acme\n_fast\ntests")
+    files = [name for name in listed(tools).split() if "dist-info" not in name]
+    assert files == ["_fast.so", "acme/tools/__init__.py", "tools.libs/z.so"]
 
 
 def test_a_wheel_is_unpacked_or_refused(tmp_path):
