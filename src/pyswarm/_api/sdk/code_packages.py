@@ -53,7 +53,7 @@ def distribution_files(path: str, name: str) -> Iterator[tuple[str, str]]:
             if row and _is_companion(row[0], name) and (site / row[0]).is_file():
                 yield str(site / row[0]), row[0]
     for info in owners or _editable_owners(Path(path), name):
-        if not owners:
+        if not owners or info.suffix == ".egg-info":
             yield from _editable_companions(info, Path(path))
         for file in METADATA_FILES:
             if (info / file).is_file():

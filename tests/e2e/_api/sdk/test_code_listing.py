@@ -106,6 +106,11 @@ def test_an_editable_package_in_a_namespace_brings_its_metadata(tmp_path, monkey
     assert files == ["_fast.so", "acme/tools/__init__.py", "tools.libs/z.so"]
 
 
+def test_an_egg_info_directory_names_the_other_modules(tmp_path):
+    create(tmp_path, "a.py b.py c.py a.egg-info/top_level.txt", "a\nb")
+    assert listed(module("a", tmp_path / "a.py")) == "a.egg-info/top_level.txt a.py b.py"
+
+
 def test_a_wheel_is_unpacked_or_refused(tmp_path):
     with zipfile.ZipFile(path := tmp_path / "a.whl", "w") as wheel:
         wheel.writestr("a-1.data/purelib/a.py", "")
