@@ -173,7 +173,7 @@ class Fetcher:
                     else:
                         holdings.pop(id, None)
                 except (Unavailable, OSError, ValueError, TypeError) as error:
-                    self._log("state.not_fetched", "error", peer=id, error=exception_text(error))
+                    self._log("state.not-fetched", "error", peer=id, error=exception_text(error))
                     if download.request.position:  # the peer has answered
                         has_failed = True
                         holdings.pop(id, None)

@@ -195,7 +195,7 @@ class Supplier:
         """Report a failed transfer. This member keeps running, because a single peer could
         otherwise stop one member after another."""
         reason = exception_text(error)
-        log_member_event(self._replica.id, "state.not_sent", "error", peer=id, error=reason)
+        log_member_event(self._replica.id, "state.not-sent", "error", peer=id, error=reason)
         self._send(export.address, encode_piece(export.request, Piece.FAILED, ascii(reason)[1:-1]))
         self._end(id, export)
 

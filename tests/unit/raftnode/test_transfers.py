@@ -120,7 +120,7 @@ async def test_a_new_member_asks_the_next_peer_if_its_supplier(mishap, caplog):
         await (await host.start()).read(timeout=20)
         assert host.rows == follower.rows
         assert leader.is_up == ("no room" in caplog.text) == (mishap == "fails")
-        assert "state.not_fetched" in caplog.text
+        assert "state.not-fetched" in caplog.text
 
 
 async def test_failed_copies_are_repeated_less_and_less_often(caplog):
@@ -128,7 +128,7 @@ async def test_failed_copies_are_repeated_less_and_less_often(caplog):
         leader.hooks["snapshot"] = third.hooks["snapshot"] = fail
         await host.start()
         await trio.sleep(12)
-        assert (leader.calls["snapshot"], caplog.text.count("state.not_sent")) == (4, 8)
+        assert (leader.calls["snapshot"], caplog.text.count("state.not-sent")) == (4, 8)
         assert host.is_up
 
 
