@@ -209,8 +209,8 @@ def applies_a_request_twice(patch: Patch) -> None:
     """A request that comes again under its id is carried out again."""
 
     def careless(store: Any, tx: Any, work: Any, *position: Any) -> Any:
-        answer, growth = yield from run(store, tx, attrs.evolve(work, request_id=""), *position)
-        return attrs.evolve(answer, work=work), growth
+        answer = yield from run(store, tx, attrs.evolve(work, request_id=""), *position)
+        return attrs.evolve(answer, work=work)
 
     run = turn._run
     patch.setattr(turn, "_run", careless)
