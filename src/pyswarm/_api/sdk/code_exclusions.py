@@ -17,7 +17,10 @@ ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
 BUNDLED_LIBRARIES = (".libs", ".dylibs")  # hidden directories that native wheels need
 
 STORAGE_MAGIC = b"PYSWM"  # begins a node's key ring, and every object of a continuous backup
+_KEY_RING = STORAGE_MAGIC + b"KEY"
 _NODE_FILE = re.compile(r"keys|state|raft|certificates|backup\.json|set-aside-\d+")
+_DAEMON_FILES = frozenset({"page-address", "control.sock", "host.json", "containers.json"})
+"""A daemon can have these without being in a swarm. The first holds the dashboard's token."""
 
 _SECRET_NAME = re.compile(
     r"id_(rsa|dsa|ecdsa|ed25519)|\.env(rc|\..*)?|.*\.(env|key|p12|pfx|ppk)", re.IGNORECASE
@@ -93,6 +96,7 @@ def holds_swarm_state(directory: str, children: Collection[str]) -> bool:
             for name in children
             if may_be_backup or name == "keys"
         )
+        or ("host.lock" in children and not _DAEMON_FILES.isdisjoint(children))
         or ("tasks.lock" in children and "tasks" in children)
         or (".making" in children and directory.endswith(".part"))  # an unfinished backup
     )
@@ -102,6 +106,7 @@ def check_not_swarm_state(path: str) -> None:
     """Refuse an item of ``code`` that is a state directory, a backup, or a part of either."""
     item = Path(path)
     is_state = holds_swarm_state(path, os.listdir(path)) if item.is_dir() else _is_stored_file(item)
+    is_state |= item.name in _DAEMON_FILES and item.with_name("host.lock").exists()
     if is_state or any(
         _NODE_FILE.fullmatch(entry.name) and _is_stored_file(entry.with_name("keys"))
         for entry in (item, *item.parents)
@@ -121,4 +126,6 @@ def _is_stored_file(path: Path) -> bool:
 
 def looks_secret(name: str, data: bytes = b"") -> bool:
     """Return whether a file looks like a private key or an env file."""
+    if data.startswith(_KEY_RING) or b"\0" + _KEY_RING in data:  # a copy, or one in a tar file
+        return True
     return bool(_SECRET_NAME.fullmatch(name.rpartition("/")[2]) or _PRIVATE_KEY.search(data))

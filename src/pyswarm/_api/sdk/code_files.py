@@ -24,6 +24,7 @@ from zipfile import BadZipFile, ZipFile
 import attrs
 
 from pyswarm._api.sdk.code_exclusions import (
+    BUNDLED_LIBRARIES,
     ENVIRONMENT_MARKERS,
     IGNORE_FILE,
     Rule,
@@ -46,6 +47,9 @@ HEADER_BYTES = 512  # what each file adds to the archive, at least
 FILES_MAX = CODE_BYTES.maximum // HEADER_BYTES
 
 _WHEEL_LIBRARY = re.compile(r"^[^/]+\.data/(pure|plat)lib/")  # installed at the top level
+
+_STARTUP_MODULE = re.compile(r"(encodings|linecache)(/__init__)?\.py")
+"""Python imports these from ``PYTHONPATH`` before the runner can protect its imports."""
 
 TICK_S, COARSE_TICK_S = 0.02, 2.0
 """For how long a file can change again without getting a new timestamp: in general, and on a file
@@ -123,18 +127,22 @@ def _pack(files: dict[str, _File]) -> list[tuple[str, bytes]]:
     parts = write_parts(entries, PART_BYTES)
     _check_size(files, sum(map(len, parts)))
     if suspects:
-        _warn_once(*suspects)
+        _warn_once(
+            "code includes files that look like private keys or env files: "
+            f"{', '.join(map(repr, suspects))}. Whoever may read configs can read them. "
+            f"To leave them out, list them in a {IGNORE_FILE} file in their directory."
+        )
+    for name in filter(_STARTUP_MODULE.fullmatch, files):
+        _warn_once(
+            f"code includes {name}, which replaces a standard module and can keep Python from "
+            "starting. Rename it, or move it into a package."
+        )
     return [(part_name(part), part) for part in parts]
 
 
 @lru_cache(TREES_MAX)
-def _warn_once(*paths: str) -> None:
-    logger.warning(
-        "code includes files that look like private keys or env files: %s. Whoever may read "
-        "configs can read them. To leave them out, list them in a %s file in their directory.",
-        ", ".join(map(repr, paths)),
-        IGNORE_FILE,
-    )
+def _warn_once(message: str) -> None:
+    logger.warning("%s", message)
 
 
 def _list_files(code: Sequence[object]) -> dict[str, _File]:
@@ -165,7 +173,33 @@ def _list_files(code: Sequence[object]) -> dict[str, _File]:
                 hint="hidden files, __pycache__, virtual environments, state directories, backups "
                 f"and whatever {IGNORE_FILE} lists are left out",
             )
-    return implied | files
+    return _within_limit(implied | files, files)
+
+
+def _within_limit(files: dict[str, _File], named: dict[str, _File]) -> dict[str, _File]:
+    """Leave out the other modules of distributions if only they make the code too large.
+
+    Release 1.0 did not ship them, so a program may rely on the nodes to have them.
+    """
+    if _estimated_bytes(files) <= CODE_BYTES.maximum:
+        return files
+    tops = {name: name.partition("/")[0] for name in files}
+    needed = {top for name, top in tops.items() if name in named or files[name].member}
+    suffixes = (*BUNDLED_LIBRARIES, ".dist-info", ".egg-info")
+    others = {top for top in tops.values() if top not in needed and not top.endswith(suffixes)}
+    kept = {name: file for name, file in files.items() if tops[name] not in others}
+    if not others or sum(file.size for file in kept.values()) > CODE_BYTES.maximum:
+        return files
+    _warn_once(
+        f"code leaves out {', '.join(map(repr, sorted(others)))}, because whole distributions "
+        f"would exceed {CODE_BYTES.maximum // MIB} MiB. Install them on the nodes that need them."
+    )
+    return kept
+
+
+def _estimated_bytes(files: dict[str, _File]) -> int:
+    """Return the archive's size, with an allowance for padding and directories."""
+    return sum(file.size + 2 * HEADER_BYTES for file in files.values())
 
 
 def _roots(item: object) -> list[tuple[str, str]]:

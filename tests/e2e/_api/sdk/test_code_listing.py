@@ -11,6 +11,8 @@ from types import ModuleType
 import pytest
 
 from pyswarm import InvalidArgument, blocking, list_code
+from pyswarm._api.daemon import paths
+from pyswarm._api.daemon.process import DASHBOARD_URL_FILE
 from pyswarm._core.backups import layout
 
 
@@ -36,6 +38,13 @@ def test_code_that_is_too_large_is_listed_with_its_sizes(tmp_path):
     assert list_code([tmp_path]) == [("a/c", 3), ("b", 2**30)]
     with pytest.raises(InvalidArgument, match="must be a list"):
         list_code(str(tmp_path))
+
+
+def test_the_state_of_a_daemon_outside_a_swarm_is_never_shipped(tmp_path):
+    create(tmp_path, f"host.json daemon/{paths.LOCK} daemon/{DASHBOARD_URL_FILE}")
+    assert listed(tmp_path) == "host.json"
+    with pytest.raises(InvalidArgument, match="state directory"):
+        listed(tmp_path / "daemon" / DASHBOARD_URL_FILE)
 
 
 def test_state_directories_and_backups_are_never_shipped(tmp_path):
@@ -90,6 +99,14 @@ def test_an_installed_package_brings_the_rest_of_its_distribution(tmp_path):
     create(site, "art-1.dist-info/RECORD", f"{installed} deleted.py ".replace(" ", ",,\n"))
     assert listed(module("img", site / "img/__init__.py", [site / "img"])) == needed
     assert listed(module("other", site / "other.py")) == "other.py"
+
+
+def test_other_modules_of_a_distribution_give_way_to_the_size_limit(tmp_path, caplog):
+    create(tmp_path, names := "a.libs/z.so a.py models/large ")
+    create(tmp_path, "a-1.dist-info/RECORD", names.replace(" ", ",,\n"))
+    os.truncate(tmp_path / "models/large", 2**25)
+    assert listed(module("a", tmp_path / "a.py")) == "a.libs/z.so a.py"
+    assert "leaves out 'models'" in caplog.text
 
 
 def test_an_editable_package_in_a_namespace_brings_its_metadata(tmp_path, monkeypatch):
