@@ -5,18 +5,28 @@ Python first joins threads, then runs exit handlers, and then destroys objects, 
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import gc
 import io
 import os
 import sys
+import time
+from collections.abc import Callable
 from contextlib import suppress
 
 JOIN_S = 0.1  # enough for idle thread pools to end
 
+HANDLERS_S, FLUSH_S = 5.0, 1.0
+"""Exit handlers and flushes have time limits, because they can wait for a thread forever."""
+
+_timer_threads: set[int] = set()
+
 
 def abandon_background_work() -> None:
     """Keep the exit that follows from waiting for threads and child processes."""
+    _call_later(HANDLERS_S, flush_files, os.getpid())
+    _call_later(HANDLERS_S + FLUSH_S, os._exit, 0)
     if multiprocessing := sys.modules.get("multiprocessing.process"):
         for child in multiprocessing.active_children():
             if not child.daemon:
@@ -55,5 +65,20 @@ def flush_files(pid: int) -> None:
         os._exit(0)  # Python would abort if one of them held the lock of stderr
 
 
+def _call_later(delay_s: float, function: Callable[[int], object], argument: int) -> None:
+    """Call a function in a daemon thread. Importing ``threading`` would slow down every call."""
+
+    def run() -> None:
+        started.release()
+        time.sleep(delay_s)
+        function(argument)
+
+    started = _thread.allocate_lock()
+    started.acquire()
+    with suppress(RuntimeError):  # the task's limits allow no further thread
+        _timer_threads.add(_thread.start_new_thread(run, ()))
+        started.acquire()  # a thread that starts during the exit can crash Python 3.11
+
+
 def _has_threads() -> bool:
-    return len(sys._current_frames()) > 1
+    return len(sys._current_frames().keys() - _timer_threads) > 1

@@ -512,12 +512,21 @@ def _argument_files(
     return {ARGUMENTS_FILE: packed} | ({ARGUMENT_TYPES_FILE: tags} if tags else {})
 
 
+def _is_complete(reply: bytes) -> bool:
+    """Return whether a whole reply has arrived. It counts even if Python then crashed at exit."""
+    try:
+        unpack(reply)
+    except ValueError:
+        return False
+    return True
+
+
 def _decode_reply(name: str, function: core.values.Function, result: CompletedRun) -> object:
     """Return the result in the reply of a call, or raise its exception."""
     context = f"{name} on node {result.node}"
     try:
         packed = extract_reply(result.stdout)
-        if result.exit_code or not packed:
+        if not packed or (result.exit_code and not _is_complete(packed)):
             reason, stderr_tail = result.error or "exit code 0", result.stderr[-ERROR_CHARACTERS:]
             if "No module named 'pyswarm'" in stderr_tail:
                 reason += "; install pyswarm for the Python that runs the function"

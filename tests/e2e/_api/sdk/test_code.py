@@ -213,6 +213,47 @@ def test_a_call_runs_exit_handlers_and_flushes_open_files(node, tmp_path, leaves
     assert gzip.decompress((tmp_path / "packed").read_bytes()) == b"buffered"
 
 
+BAD_EXITS = """
+import atexit, multiprocessing, os, threading
+
+def crash(path):
+    atexit.register(os._exit, 3)
+    with open(path, "a") as file:
+        return file.write("once")
+
+def unread_queue(path):
+    global file, queue
+    file, queue = open(path, "a"), multiprocessing.Queue()
+    queue.put(bytes(10**6))
+    return file.write("once")
+
+def blocked_writer(path):
+    reader, writer = os.pipe()
+    threading.Thread(target=open(writer, "wb").write, args=[bytes(10**7)]).start()
+    os.read(reader, 1)
+    with open(path, "a") as file:
+        return file.write("once")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("function", ["crash", "unread_queue", "blocked_writer"])
+def test_a_call_returns_its_result_although_its_exit_fails_or_hangs(node, tmp_path, function):
+    (tmp_path / "exits.py").write_text(BAD_EXITS)
+    call = node.call.options(code=[tmp_path], timeout=WAIT_S, retries=1)
+    assert call(f"exits:{function}", str(tmp_path / "out")) == 4
+    assert (tmp_path / "out").read_text() == "once"
+
+
+def test_copied_keys_and_startup_modules_cause_warnings(node, state_dir, tmp_path, caplog):
+    shutil.copy(state_dir / "keys", tmp_path / "copied")
+    shutil.make_archive(tmp_path / "saved", "tar", state_dir, "keys")
+    (tmp_path / "encodings.py").touch()
+    node.run(["true"], code=[tmp_path])
+    for text in ("copied'", "saved.tar'", "encodings.py, which replaces"):
+        assert text in caplog.text
+
+
 SHADOWING = """
 import token
 
