@@ -254,8 +254,9 @@ def _is_set(value: Any, path: str) -> bool:
         return bool(value)
     if isinstance(value, list):
         return any(_is_set(fields(item), path) for item in value)
+    path = path.lower()  # engines ignore the letter case of field names
     key, _, rest = path.partition(".")
-    entries = fields(value)
+    entries = {name.lower(): entry for name, entry in fields(value).items() if entry}
     below = list(entries.values()) if key == "*" else entries.get(key)
     return bool(entries.get(path)) or _is_set(below, rest)
 

@@ -77,6 +77,7 @@ def test_an_option_that_the_engine_would_ignore_is_refused(daemon: Daemon) -> No
             "/containers/create",
             {"NetworkingConfig": {"EndpointsConfig": {"a": sysctls}}},
         ),
+        ("StartInterval", "/containers/create", {"HealthCheck": {"startInterval": 10**9}}),
         ("ClusterVolumeSpec", "/volumes/create", {"ClusterVolumeSpec": {"Group": "a"}}),
     ):
         with pytest.raises(EngineRefusal, match=f"{option} {reason}"):
