@@ -38,7 +38,7 @@ def function_name(function: object) -> str:
     if "<lambda>" in path:
         reason = "it is a lambda"
     elif "<locals>" in path:
-        reason = "it is defined inside another function"
+        reason = "it is defined inside another function, or its decorator lacks functools.wraps"
     elif module == "__main__":
         reason = "it is defined in __main__, which is a different program there"
     if reason:

@@ -237,6 +237,7 @@ def test_call_reports_results_that_cannot_be_returned(cluster) -> None:
     [
         (lambda: 1, (), "lambda"),
         ("__main__:work", (), "__main__"),
+        ("app:retry.<locals>.wrapper", (), "functools.wraps"),
         ("no name", (), "module:name"),
         (partial(math.sqrt, 4), (), "expected a function"),
         (remote.Order({}, datetime.min).__eq__, (1,), "cannot import"),
@@ -245,7 +246,7 @@ def test_call_reports_results_that_cannot_be_returned(cluster) -> None:
         (remote.with_trio, (object(),), "not plain data"),
         (remote.with_trio, (bytes(200_000),), "too many bytes"),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_call_rejects_functions_that_a_node_cannot_run(cluster, function, args, reason) -> None:
     with pytest.raises(InvalidArgument, match=reason):
