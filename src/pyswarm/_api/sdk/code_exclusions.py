@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
+from unicodedata import normalize
 
 from pyswarm.errors import InvalidArgument
 
@@ -40,7 +41,7 @@ class Rule(NamedTuple):
     def matches(self, path: str, is_directory: bool) -> bool:
         """Return whether the pattern names this very entry. pathspec also matches everything below
         a matching directory, whereas Git decides again at each level."""
-        parts = path.removeprefix(self.directory).lstrip(os.sep).split(os.sep)
+        parts = normalize("NFC", path.removeprefix(self.directory)).lstrip(os.sep).split(os.sep)
         has_fixed_depth = "/" in self.pattern.rstrip("/") and "**" not in self.pattern
         if has_fixed_depth and len(parts) != len(self.pattern.strip("/").split("/")):
             return False
@@ -53,10 +54,8 @@ def read_rules(directory: str) -> list[Rule]:
     from pathspec import GitIgnoreSpec  # slow to import
 
     path, rules = Path(directory, IGNORE_FILE), []
-    data = path.read_bytes()
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        for line in data.decode("utf-16" if is_utf16 else "utf-8-sig").splitlines():
+        for line in _read_text(path).splitlines():
             pattern = (line if line.endswith("\\ ") else line.rstrip()).removeprefix("!")
             if pattern.strip("/") and not line.startswith("#"):
                 name = "/" + pattern[pattern.rstrip("/").rfind("/") + 1 :]
@@ -65,10 +64,20 @@ def read_rules(directory: str) -> list[Rule]:
                 rules += [
                     Rule(directory, pattern, is_negated, by_path.match_file, by_name.match_file)
                 ]
-    except (ValueError, re.error) as error:
+    except (InvalidArgument, ValueError, re.error) as error:
         hint = "save it as UTF-8, in the syntax of .gitignore"
         raise InvalidArgument(f"{path} is not valid: {error}", hint=hint) from None
     return rules
+
+
+def _read_text(path: Path) -> str:
+    from pyswarm._base.document.reader import decode
+
+    data = path.read_bytes()
+    # A line that a shell has appended to PowerShell's UTF-16 would decode as other characters.
+    if data.startswith(codecs.BOM_UTF16_LE) and data.endswith(b"\n"):
+        raise ValueError("it begins in UTF-16 and ends in another encoding")
+    return normalize("NFC", decode(data, path.name))  # macOS may decompose accented letters
 
 
 def is_ignored(path: str, is_directory: bool, rules: Sequence[Rule]) -> bool:

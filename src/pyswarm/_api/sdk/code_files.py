@@ -231,6 +231,8 @@ def _walk(path: str, name: str, rules: Sequence[Rule] = ()) -> Iterator[tuple[st
     if IGNORE_FILE in children:
         rules = [*rules, *read_rules(path)]
     for child, entry in sorted(children.items()):
+        if child != IGNORE_FILE and child.lower().removesuffix(".txt") == IGNORE_FILE:
+            _warn_once(f"{entry.path!r} has no effect on code. Rename it to {IGNORE_FILE}.")
         if not is_ignored(entry.path, entry.is_dir(follow_symlinks=False), rules):
             yield from _walk(entry.path, f"{name}/{child}".lstrip("/"), rules)
 

@@ -81,6 +81,34 @@ def test_an_ignore_file_has_the_syntax_of_gitignore(tmp_path, patterns, expected
         assert listed(tmp_path) == expected
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_an_ignore_file_may_be_concatenated_from_files_in_any_unicode_encoding(tmp_path, encoding):
+    create(tmp_path, "a.py key data")
+    (tmp_path / ".pyswarmignore").write_bytes("key\r\n".encode(encoding) + "data".encode(encoding))
+    assert listed(tmp_path) == "a.py"
+
+
+@pytest.mark.parametrize(("first", "second"), [("utf-8", "utf-16-le"), ("utf-16", "utf-8")])
+def test_an_ignore_file_with_mixed_encodings_is_refused(tmp_path, first, second):
+    create(tmp_path, "a.py key data")
+    (tmp_path / ".pyswarmignore").write_bytes("data\n".encode(first) + "key\n".encode(second))
+    with pytest.raises(InvalidArgument, match="pyswarmignore is not valid"):
+        listed(tmp_path)
+
+
+def test_patterns_match_both_composed_and_decomposed_accents(tmp_path):
+    create(tmp_path, "a.py cle\u0301 priv\xe9")
+    (tmp_path / ".pyswarmignore").write_text("cl\xe9\nprive\u0301", "utf-8")
+    assert listed(tmp_path) == "a.py"
+
+
+@pytest.mark.parametrize("name", [".pyswarmignore.txt", ".PyswarmIgnore"])
+def test_a_misnamed_ignore_file_causes_a_warning(tmp_path, caplog, name):
+    create(tmp_path, f"key {name}", "key")
+    assert listed(tmp_path) == "key"
+    assert f"{name}' has no effect" in caplog.text
+
+
 def test_an_inner_ignore_file_overrides_an_outer_one(tmp_path):
     create(tmp_path, "build/a d/build/a d/build/b.log")
     (tmp_path / "link").symlink_to("d")
