@@ -139,7 +139,7 @@ class Spool:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._taken = 0
-        self.size = 0
+        self.size: int = 0
 
     @property
     def is_drained(self) -> bool:

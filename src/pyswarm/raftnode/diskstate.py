@@ -59,21 +59,22 @@ class DiskState:
     def __init__(
         self, machine: DiskMachine, refusals: Refusals, id: MemberID, recovered: Recovered
     ) -> None:
-        self.machine, self._refusals = machine, refusals
-        self.index = 0
+        self.machine = machine
+        self._refusals = refusals
+        self.index: int = 0
         """The machine's index. Commands up to it are skipped."""
-        self.required = (recovered.snapshot and required_by_snapshot(recovered.snapshot)) or 0
+        self.required: int = (recovered.snapshot and required_by_snapshot(recovered.snapshot)) or 0
         """The index that the log's checkpoint required when this member started."""
-        self.has_log = not recovered.is_empty
+        self.has_log: bool = not recovered.is_empty
         """False until the log's first write. The machine waits for it, so that a crash never
         leaves a state without a log."""
-        self.full_index = 0
+        self.full_index: int = 0
         """The index of the full snapshot from which the machine was restored, if any."""
         self.on_command: Callable[[int, bytes], None] = lambda index, command: None
         self.on_replaced: Callable[[], None] = lambda: None
         self._has_applied = False
         self._read_index()
-        self.index_at_start = self.index
+        self.index_at_start: int = self.index
         if self.index and not self.has_log:
             raise FailedPrecondition(
                 f"raft: {self._describe()}, but the log is empty",

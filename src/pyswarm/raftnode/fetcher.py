@@ -47,8 +47,9 @@ class Download:
     """The requests of one transfer."""
 
     def __init__(self, peers: Peers, source: MemberID, address: str, wanted: int) -> None:
-        self._peers, self.source, self._address = peers, source, address
-        self.request = Request(new_request_number(), 0, PIECE_BYTES_MIN, wanted)
+        self._peers, self._address = peers, address
+        self.source = source
+        self.request: Request = Request(new_request_number(), 0, PIECE_BYTES_MIN, wanted)
         self._waiter, self._attempts = Waiter(), 0
 
     async def next_piece(self) -> tuple[int, Any]:
