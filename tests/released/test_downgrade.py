@@ -183,7 +183,8 @@ async def test_the_manuals_ways_back_after_the_move_work(previous, tmp_path, mon
         assert sorted(one.name for one in await cluster.services.list()) == ["back", *expected]
 
 
-async def test_a_swarm_that_the_previous_release_stopped_at_a_copy_heals(previous, tmp_path):
+async def test_a_swarm_that_an_earlier_release_stopped_at_a_copy_heals(tmp_path_factory, tmp_path):
+    previous = package_of("bd098373", tmp_path_factory)  # the last release with that fault
     addr, state = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "state"
     original, copy = (BackupPolicy(tmp_path / name, secret=FORM_SECRET) for name in "ab")
     script = tmp_path / "script.py"

@@ -11,7 +11,7 @@ import trio
 
 from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
 from released.stored import options
-from support.mixed_versions import Lives, Upgrade, release as release
+from support.mixed_versions import Lives, Upgrade, before_format_7, release as release
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
@@ -19,6 +19,7 @@ pytestmark = pytest.mark.long
 WEB = {"image": "reader", "code": [json], "replicas": 4}
 
 
+@before_format_7
 async def test_code_waits_for_older_managers_and_avoids_older_workers(
     release: Path,
     tmp_path: Path,

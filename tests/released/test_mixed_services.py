@@ -12,7 +12,7 @@ from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
 from pyswarm.model.grants import GRANTS_FORMAT
 from released.releases import FORMATS
 from released.stored import options
-from support.mixed_versions import Lives, Upgrade, release as release
+from support.mixed_versions import Lives, Upgrade, before_format_7, release as release
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
@@ -20,6 +20,7 @@ pytestmark = pytest.mark.long
 WEB = {"image": "reader", "env_secrets": {"TOKEN": "token"}, "replicas": 4}
 
 
+@before_format_7
 async def test_each_option_works_or_is_refused_beside_older_nodes(
     release: Path,
     tmp_path: Path,

@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster
-from released.releases import NEWEST, OLDER, package_of
+from released.releases import FORMATS, NEWEST, OLDER, package_of
 from released.stored import options
 from support.swarms import WAIT_S, free_ports, until
 
@@ -204,3 +204,15 @@ class Upgrade:
 
 
 PEER = RELEASED / "socket_peer.py"
+
+
+before_format_7 = pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(commit, marks=() if format == 6 else pytest.mark.release)
+        for commit, format in FORMATS.items()
+        if format < 7
+    ],
+    indirect=True,
+)
+"""Runs a test with the releases that lack the features of 1.0."""
