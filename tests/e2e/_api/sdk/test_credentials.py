@@ -102,6 +102,7 @@ ANY_GRANT = """
     cluster.events cluster.wait_ready transactions._commit
     objects._create objects._find objects._is_permanent objects._last_change objects._list
     objects._list_all objects._remove objects._update objects._updates objects._wait_changed
+    objects._apply objects._is_case_sensitive objects._remove_together objects._renew
     locks._acquire locks._release locks._release_partitions locks._renew locks._wait_granted
     locks._wait_share locks._check_grant locks._records locks.list
 """
@@ -140,6 +141,9 @@ async def test_every_method_is_refused_unless_it_is_listed_for_that_kind_of_gran
             ("objects", "_create", "Report", "one", b"{}", ()): {"write"},
             ("objects", "_update", id, 99, b"{}", ()): {"write"},
             ("objects", "_remove", id, False, 99): {"write"},
+            ("objects", "_remove_together", ((id, 99),)): {"write"},
+            ("objects", "_renew", "Report", "one", 0, 0, False): {"write"},
+            ("objects", "_is_case_sensitive", "Report", False): {"read", "write"},
             ("transactions", "_commit", (("remove", "object", id, 99),)): {"write"},
             ("transactions", "_commit", (("create", "secret", None, b""),)): set(),
             ("locks", "list", "any"): {"locks"},
