@@ -34,6 +34,7 @@ class ProposalForwarder:
         self.waiting: dict[int, Waiter] = {}  # by request number
         self._number = UNIQUE_FROM + new_request_number()
         self._answers: OrderedDict[tuple[str, int], tuple[Any, ...]] = OrderedDict()
+        self._term_at_start = replica.term
         self._recent: dict[int, tuple[int, Any, BaseException | None]] = {}  # by index
 
     async def forward(
@@ -45,7 +46,11 @@ class ProposalForwarder:
         number = self._number = self._number + 1
         waiter = self.waiting[number] = Waiter()
         try:
-            self._peers.send(address, Frame.FORWARD, (number, command), to=self._replica.leader)
+            leader, request = self._replica.leader, (number, command, self._replica.term)
+            is_older = self._peers.profile_of(leader) is None  # release 1.0 takes no term
+            self._peers.send(
+                address, Frame.FORWARD, request[:2] if is_older else request, to=leader
+            )
             index, term = await waiter.wait()
             result = self._recent.get(index)
         finally:
@@ -68,11 +73,14 @@ class ProposalForwarder:
         if len(self._recent) > RECENT_RESULTS:
             del self._recent[next(iter(self._recent))]
 
-    def on_forward(self, address: str, number: int, command: bytes) -> None:
+    def on_forward(
+        self, address: str, number: int, command: bytes, term: int | None = None
+    ) -> None:
         """Propose another member's command, and answer it. A duplicate gets the same answer."""
         answer = self._answers.get((address, number))
         if answer is None:
             try:
+                self._check_is_first_copy(term)
                 self._check_ready()
                 answer = number, (self._replica.propose(command), self._replica.term), None
             except SwarmError as error:
@@ -82,6 +90,14 @@ class ProposalForwarder:
                 if len(self._answers) > RECENT_ANSWERS:
                     self._answers.popitem(last=False)
         self._peers.send(address, Frame.ANSWER, answer)
+
+    def _check_is_first_copy(self, term: int | None) -> None:
+        """Refuse a proposal for a term that this member led before its restart. It may be the
+        duplicate of one that it accepted then."""
+        replica = self._replica
+        leads_that_term = term == replica.term and replica.leader == replica.id
+        if term is not None and term <= self._term_at_start and not leads_that_term:
+            raise Unavailable("raft: the leader has restarted", outcome="unknown")
 
     def on_answer(self, number: int, place: tuple[int, int] | None, error: Any) -> None:
         waiter = self.waiting.get(number)

@@ -91,6 +91,30 @@ async def test_recent_duplicates_are_recognized_by_unique_numbers(first, propose
     assert log == proposed
 
 
+@pytest.mark.parametrize(
+    ("sent_in", "term", "leader", "expected"),
+    [
+        (2, 2, None, "unknown"),
+        (2, 3, 1, "unknown"),
+        (1, 2, 1, "unknown"),
+        (3, 3, 1, 7),
+        (3, 4, 1, 7),
+        (2, 2, 1, 7),  # the only voter leads from its start
+    ],
+)
+async def test_a_restarted_leader_cannot_rule_out_a_duplicate(sent_in, term, leader, expected):
+    async def committed(index, term):
+        return index
+
+    replica = Mock(id=1, term=2, propose=lambda command: 7)
+    restarted = ProposalForwarder(replica, Mock(), lambda: None)
+    replica.term, replica.leader = term, leader
+    follower = ProposalForwarder(Mock(term=sent_in), Mock(), lambda: None)
+    follower._peers.send = lambda address, kind, content, to: restarted.on_forward("a", *content)
+    restarted._peers.send = lambda address, kind, content: follower.on_answer(*content)
+    assert await outcome(lambda: follower.forward("b", b"", committed)) == expected
+
+
 async def test_reads_are_answered_or_retried_unless_they_were_abandoned():
     applier, _ = member()
     applier.reading |= {1: Waiter(), 2: Waiter()}
