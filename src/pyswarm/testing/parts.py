@@ -188,11 +188,14 @@ class _IpamCheck:
             _expect(
                 await self._allocate(id) == leases[id], "allocate() must repeat its first answer"
             )
-        await self._release(ids[0])
         rule = "release() must keep the subnets of other networks"
-        for id in reversed(ids[1:]):
-            _expect(await self._allocate(id) == leases[id], rule)
-        _expect(_are_disjoint([await self._allocate(_new_id()), *answers[1:]]), rule)
+        released, *kept = ids
+        for order in (kept, kept[::-1]):  # in one order, new leases can equal the old by chance
+            await self._release(released)
+            for id in order:
+                _expect(await self._allocate(id) == leases[id], rule)
+            released = _new_id()
+            _expect(_are_disjoint([await self._allocate(released), *answers[1:]]), rule)
         _expect(await self._can_release(leases), "release() must end the network's lease")
 
     async def _can_release(self, leases: Mapping[str, list[str]]) -> bool:
