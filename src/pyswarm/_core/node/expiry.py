@@ -29,7 +29,7 @@ from pyswarm.model import Lock, RequestRecord, Resource
 EXPIRIES_PER_TURN = 256
 """The most locks, and the most objects, that expire in one turn. Such a turn takes about 20 ms, so
 neither requests nor the expiry of locks wait long when many objects are due at once. While there is
-a backlog, the number of objects grows by as many as were written, so that it always shrinks."""
+a backlog, the number of objects grows by twice as many as were written, so that it soon ends."""
 
 CHECKPOINT_MIN_S, CHECKPOINT_SHARE = 0.5, 1 / 64
 """The pause between checkpoints is this share of the time since the restart. A crash loses at
@@ -142,7 +142,7 @@ class ExpiryTimers:
     def take_expired(self, now: float, cluster_now: float) -> list[Callable[[Transaction], None]]:
         """Return the removals for the next turn, and forget their timers. A removal does nothing if
         a renewal is decided before it. A checkpoint follows them if one is due."""
-        most = EXPIRIES_PER_TURN + (self._arrivals or 0)
+        most = EXPIRIES_PER_TURN + 2 * (self._arrivals or 0)
         locks = self._deadlines["lock"].pop_due(now, EXPIRIES_PER_TURN)
         leased = self._deadlines["resource"].pop_due(now, most)
         fixed = self._fixed.pop_due(cluster_now, most)

@@ -268,4 +268,4 @@ def test_a_backlog_shrinks_however_many_objects_are_created(create, monkeypatch)
     for turn in range(5):
         manager.commit(turn, *(create(f"{turn}/{number}") for number in range(7)))
         left.append(len(manager.left_at(turn + 1)))
-    assert left == [5, 3, 1, 0, 5]
+    assert left == [5, 0, 5, 0, 5]
