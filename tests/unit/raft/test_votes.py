@@ -174,3 +174,13 @@ def test_the_successors_of_a_dead_leader_campaign_one_after_another(timeout, tic
         member.receive(Heartbeat(id, 7, TERM, EPOCH, 0))
         member.suspect_leader()
         assert ticks_until_request(member) == expected
+
+
+def test_a_suspicion_leaves_a_timer_alone_that_has_reached_the_shortest_timeout():
+    suspicious, patient = follower(), follower()
+    for _ in range(5):  # each election draws another timeout
+        for member in suspicious, patient:
+            member.receive(LEADER)
+            member.wait(TIMEOUT)
+        suspicious.suspect_leader()
+        assert ticks_until_request(suspicious) == ticks_until_request(patient)

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable
+from pyswarm.errors import FailedPrecondition, InvalidArgument, MachineFailed, Unavailable
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.statemachine import AnyStateMachine
 from pyswarm.raftnode.transport import MemoryTransport
@@ -137,3 +137,25 @@ def test_exception_from_apply_is_raised_to_the_proposer() -> None:
 def test_async_state_machine_method_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match=r"Lazy.apply\(\) is async"):
         member(Lazy(), MemoryStorage())
+
+
+def test_a_method_named_snapshot_to_does_not_make_a_disk_machine(caplog) -> None:
+    class Exporter:
+        def apply(self, command): ...
+        def snapshot_to(self, path): ...
+
+    member(Exporter(), MemoryStorage())
+    assert "machine.incomplete" in caplog.text
+
+
+def test_a_stopped_leader_refuses_a_proposal_from_outside_trio() -> None:
+    async def lead():
+        async with run_raft(node := member(Words(), MemoryStorage())):
+            await node.propose(b"first")
+        return node
+
+    node = run(lead)
+    last_index = node.replica.last_index
+    with pytest.raises(FailedPrecondition, match="not running"):
+        node.propose(b"second").send(None)
+    assert node.replica.last_index == last_index

@@ -138,3 +138,9 @@ def test_modes_do_not_depend_on_the_umask(tmp_path: Path) -> None:
         0o700,
         0o600,
     ]
+
+
+def test_a_failed_cleanup_does_not_hide_the_original_error(tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match="original"), staged_directory(tmp_path / "it", "it") as it:
+        it.rename(tmp_path / "moved")
+        raise ValueError("original")

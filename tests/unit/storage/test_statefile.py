@@ -197,3 +197,11 @@ def test_a_journal_names_the_data_key_that_it_needs(tmp_path) -> None:
     state.ring.forget(())
     with pytest.raises(WrongDataKey):
         opened(tmp_path)
+
+
+def test_rewriting_a_state_that_was_never_written_creates_no_file(tmp_path) -> None:
+    state = opened(tmp_path)
+    state.rewrite()
+    state.disk.close()
+    state.close_blocking()
+    assert not state.path.exists()

@@ -705,3 +705,12 @@ async def test_a_released_lease_is_not_lost_with_its_node(link):
             replaced.set()
             await trio.sleep(1)
         assert link.now == about(1)
+
+
+async def test_an_early_release_of_a_revoked_lease_reports_the_loss(link, caplog):
+    async with link.cluster() as cluster:
+        with pytest.raises(LeaseLost, match="operator"):
+            async with cluster.lock("door") as lease:
+                await cluster.locks.release("door")
+                await lease.release()
+        assert caplog.text.count("lock.lost") == 1

@@ -248,3 +248,12 @@ def test_long_lived_leases_equal_rebuilt_ones(steps: list[tuple[str, str, str]])
                 tx.rollback(savepoint)
         leases.follow(tx)
         assert state(leases) == state(Leases.rebuild(tx))
+
+
+def test_a_removed_network_does_not_influence_the_next_vxlan_id() -> None:
+    store = founded()
+    leases, tx = Leases.rebuild(store), begin(store)
+    removed = add(tx, leases, "removed")
+    leases.follow(tx)
+    tx.delete("network", removed.id, WHY)
+    assert add(tx, leases, "next").driver_state[VXLAN_OPTION] == removed.driver_state[VXLAN_OPTION]

@@ -1,0 +1,63 @@
+"""The groups, scores, preferences, failures and expected room that decide a placement."""
+
+from fractions import Fraction
+
+from pyswarm import plan
+from pyswarm.model import ReplicatedJob, Task, TaskSpec, replace
+from pyswarm.scheduler.failures import FAILURE_SECONDS, Failures
+from pyswarm.scheduler.group import group_key
+from pyswarm.scheduler.plugins import mistake_in_score
+from pyswarm.testing.placement import node, service
+from support.scheduler_harness import SchedulerHarness
+
+
+def test_tasks_without_a_spec_version_do_not_share_a_group():
+    first, second = (Task(id, "web", TaskSpec(), spec_version=0) for id in "ab")
+    assert group_key(first) != group_key(second)
+
+
+def test_an_expired_failure_is_not_subtracted_again_with_its_task():
+    failures = Failures()
+    failures.add("task", ((("web", 1), "a", "task", 0.0),))
+    list(failures.expire(FAILURE_SECONDS))
+    list(failures.forget("task"))
+    assert not failures.counts
+
+
+def test_text_in_a_score_may_only_break_ties():
+    assert mistake_in_score(("name", 1)) and not mistake_in_score((1, "name"))
+
+
+def test_a_fraction_ranks_among_other_numbers():
+    class Mixed:
+        name = "mixed"
+
+        def score(self, node, group):
+            return (Fraction(1, 2) if node.id == "b" else 1,)
+
+    swarm = SchedulerHarness(Mixed(), a=1, b=1)
+    swarm.add("web")
+    assert swarm.where("web") == "b"
+
+
+def test_a_limit_on_the_first_spread_label_keeps_the_second_preference():
+    racks = {"a": "1", "b": "1", "c": "2"}
+    swarm = SchedulerHarness(**{id: {"labels": {"zone": "x", "rack": racks[id]}} for id in racks})
+    preferences = ["spread=node.labels.zone", "spread=node.labels.rack"]
+    swarm.add("web", replicas=2, preferences=preferences, max_replicas_per={"zone": 9})
+    assert sorted(swarm.where("web")) == ["a", "c"]
+
+
+def test_a_job_without_a_concurrency_limit_is_planned_whole():
+    spec = replace(service("job"), mode=ReplicatedJob(max_concurrent=0, total_completions=3))
+    assert len(plan([node("a")], [spec]).assignments) == 3
+
+
+def test_a_growing_task_reserves_its_kept_room_and_that_of_a_job():
+    swarm = SchedulerHarness(a=2)
+    swarm.job("batch", 1, on="a")
+    swarm.add("web", 1, on="a")
+    swarm.service("web", 2)
+    swarm.update("web.1")
+    swarm.end("web.1")
+    assert swarm.where("web") == "(a)"
