@@ -3,7 +3,7 @@
 from fractions import Fraction
 
 from pyswarm import plan
-from pyswarm.model import ReplicatedJob, Task, TaskSpec, replace
+from pyswarm.model import GenericResource, ReplicatedJob, Task, TaskSpec, replace
 from pyswarm.scheduler.failures import FAILURE_SECONDS, Failures
 from pyswarm.scheduler.group import group_key
 from pyswarm.scheduler.plugins import mistake_in_score
@@ -61,3 +61,21 @@ def test_a_growing_task_reserves_its_kept_room_and_that_of_a_job():
     swarm.update("web.1")
     swarm.end("web.1")
     assert swarm.where("web") == "(a)"
+
+
+def test_a_task_that_holds_no_units_creates_no_demand():
+    swarm = SchedulerHarness(a=1)
+    demand = swarm.scheduler.cluster.demand
+    demand.count(Task("task", "web", TaskSpec(), assigned_generic=(GenericResource("gpu"),)), 1)
+    assert demand.typical == {}
+
+
+def test_a_malformed_affinity_that_was_never_validated_does_not_stop_placement():
+    swarm = SchedulerHarness(a=1)
+    swarm.service("web")
+    web = swarm.services["web"]
+    spec = replace(web.spec, labels={"pyswarm.scheduling.affinities": "5:nonsense"})
+    swarm.services["web"] = replace(web, spec=spec)
+    swarm.scheduler.upsert_service(swarm.services["web"])
+    swarm.task("web")
+    assert swarm.where("web") == "a"
