@@ -714,3 +714,16 @@ async def test_an_early_release_of_a_revoked_lease_reports_the_loss(link, caplog
                 await cluster.locks.release("door")
                 await lease.release()
         assert caplog.text.count("lock.lost") == 1
+
+
+async def test_no_renewal_is_sent_while_the_answer_to_a_release_is_late(link):
+    async def answered_late(send):
+        answer = await send()
+        await trio.sleep(0.5)
+        return answer
+
+    link.plan(RenewLock, answered)
+    link.plan(ReleaseLock, answered_late)
+    async with link.cluster() as cluster:
+        await hold(cluster, 2.3, ttl=10)
+        assert not link.sent[RenewLock] and await tokens(cluster) == []
