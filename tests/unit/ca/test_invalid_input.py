@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from pyswarm import ca
 from pyswarm.ca import Identity, InvalidCertificate, JoinToken, RootCA
-from pyswarm.ca.keys import dump_key, load_key, unlock_key
+from pyswarm.ca.keys import dump_key, load_key, parse_errors, unlock_key
 from pyswarm.ca.request import load_csr
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Rng
@@ -95,3 +95,8 @@ def test_a_subject_needs_exactly_one_node_role_and_swarm(subject):
 def test_every_part_of_a_root_is_checked(reason, parts):
     with pytest.raises(InvalidCertificate, match=reason):
         RootCA.load(**{"cert_pem": AUTHORITY.pem, **parts})
+
+
+def test_a_parser_error_without_pem_text_is_an_invalid_certificate():
+    with pytest.raises(InvalidCertificate, match=r"it cannot be read$"), parse_errors("it"):
+        raise ValueError("malformed")
