@@ -203,6 +203,8 @@ async def test_only_the_swarm_decides_whether_a_renewing_node_is_a_member(event)
 async def test_a_join_without_a_session_names_the_cause(monkeypatch):
     async with Cluster.init(**options()) as manager:
         monkeypatch.setattr(startup, "JOIN_TIMEOUT_S", 5.0)
+        for name in ("BACKOFF_FIRST_S", "BACKOFF_MAX_S"):  # later attempts then have no reason
+            monkeypatch.setattr(f"pyswarm._runtime.tls.endpoint.{name}", 600.0)
         distrusting = joining.joining_context(ROOT.pem)
         monkeypatch.setattr(Credentials, "client_context", lambda *_, **__: distrusting)
         with pytest.raises(DeadlineExceeded, match=r"did not become a member.*certificate"):

@@ -48,6 +48,10 @@ class Outage:
             self._problems[addr] = (reason or LOST, untrusted)
         self._last_failed_addr = addr
 
+    def reason_at(self, addr: str) -> str:
+        """Return why the last request to ``addr`` has failed."""
+        return self._problems[addr][0] if addr in self._problems else LOST
+
     def warning_due(self, now: float) -> SessionMissing | None:
         """Return the warning to give now; None if there is none."""
         if self._since is None or now < self._warn_at or not self._last_failed_addr:

@@ -25,7 +25,7 @@ from pyswarm._base.backoff import backoff
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent.events import ManagersKnown, SessionFound, SessionLost, ToManager
-from pyswarm._core.agent.outage import LOST, Outage
+from pyswarm._core.agent.outage import Outage
 from pyswarm._core.agent.remotes import BAD, GOOD, Remotes
 from pyswarm.model.assignment_parts import join_parts
 from pyswarm.model.formats import introduced
@@ -269,7 +269,7 @@ class AgentSession:
         self.outage.on_failed(loss.addr, loss.reason, loss.untrusted)
         if self.manager is None or self.manager.addr != loss.addr:
             return []
-        return self._try_next(now, loss.reason or LOST)
+        return self._try_next(now, loss.reason or self.outage.reason_at(loss.addr))
 
     def close(self) -> None:
         """End the session without a message; the leader notices the missing heartbeats."""
