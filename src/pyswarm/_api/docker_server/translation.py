@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode
 
@@ -20,7 +20,7 @@ import trio
 from pyswarm._api.docker_server.pruning import prune_request, prune_volumes
 from pyswarm._core.docker_api.convert.networks import WITH_IPV4
 from pyswarm._core.docker_api.errors import Refused
-from pyswarm._core.docker_api.filters import filters_of
+from pyswarm._core.docker_api.filters import filters_of, is_true
 from pyswarm._core.docker_api.messages import ApiVersion, HttpRequest, Response
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.routes import request_of
@@ -38,6 +38,7 @@ SEVERAL_NETWORKS_SINCE: ApiVersion = (1, 44)
 UNIQUE_NETWORK_NAMES_SINCE: ApiVersion = (1, 44)
 SEVERAL_PLATFORMS_SINCE: ApiVersion = (1, 52)
 IMPORTED_ARCHITECTURE_SINCE: ApiVersion = (1, 42)
+WEBSOCKET_STREAMS_SINCE: ApiVersion = (1, 42)
 
 
 def _endpoint_fields(path: str) -> dict[str, ApiVersion]:
@@ -62,10 +63,28 @@ FIELDS_SINCE: Mapping[tuple[str, str], Mapping[str, ApiVersion]] = {
     ("networks", "create"): {
         "Options.com.docker.network.bridge.gateway_mode_ipv4": (1, 46),
         "Options.com.docker.network.bridge.gateway_mode_ipv6": (1, 46),
+        "Options.com.docker.network.bridge.trusted_host_interfaces": (1, 50),
+        "Options.com.docker.network.host_ipv6": (1, 44),
+        "Options.com.docker.network.advertise_addr_nmsgs": (1, 48),
+        "Options.com.docker.network.advertise_addr_ms": (1, 48),
+        "Options.com.docker.network.enable_ipv4": WITH_IPV4,
+        "EnableIPv4": WITH_IPV4,
     },
     ("volumes", "create"): {"ClusterVolumeSpec": (1, 42)},
 }
-"""Fields of a body that older engines ignore, by the first and last part of the path."""
+"""Fields of a body that older engines ignore, by the first and last part of the path.
+
+``CreateMountpoint`` is not listed, because an older engine itself rejects a missing source.
+``ConsoleSize`` is not listed, because the docker CLI sends it by default.
+"""
+
+EMPTY_VALUES: tuple[object, ...] = (None, False, "", [], {})
+DEFAULT_VALUES: Mapping[str, tuple[object, ...]] = {
+    "EnableIPv4": (None, True),
+    "Options.com.docker.network.enable_ipv4": (*EMPTY_VALUES, "true", "1"),
+    "Options.com.docker.network.bridge.gateway_mode_ipv4": (*EMPTY_VALUES, "nat"),
+}
+"""Values that request what older engines do anyway. For other fields, these are the empty ones."""
 
 PARAMETERS_SINCE: Mapping[tuple[str, str, str], ApiVersion] = {
     ("containers", "stop", "signal"): (1, 42),
@@ -144,7 +163,8 @@ class VersionTranslator:
             return
         parts = request.path.strip("/").split("/")
         for name, since in FIELDS_SINCE.get((parts[0], parts[-1]), {}).items():
-            if _is_set(config, name):
+            defaults = DEFAULT_VALUES.get(name, EMPTY_VALUES)
+            if any(value not in defaults for value in _values_at(config, name)):
                 await self.refresh()
                 if self._is_too_new(request):
                     self._check_option(name, since)
@@ -165,11 +185,8 @@ class VersionTranslator:
             query = target.partition("?")[2]
             path = request.path + (f"?{query}" if query else "")
             return json_response(await self._create(path, config), 201)
-        if request.path == "/networks/create":
-            if config.get("EnableIPv4") is False:
-                self._check_option("EnableIPv4", WITH_IPV4)
-            if request.version >= UNIQUE_NETWORK_NAMES_SINCE:
-                body = json.dumps({**config, "CheckDuplicate": True}).encode()
+        if request.path == "/networks/create" and request.version >= UNIQUE_NETWORK_NAMES_SINCE:
+            body = json.dumps({**config, "CheckDuplicate": True}).encode()
         return Response(*await self._client.forward("POST", await self.target(target), body))
 
     async def _create(self, path: str, config: dict[str, Any]) -> Any:
@@ -204,6 +221,9 @@ class VersionTranslator:
             is_given = request.param(name) not in ("", "0")
             if is_route and is_given and since <= request.version:
                 self._check_option(name, since)
+        is_websocket = parts[0] == "containers" and parts[2:] == ["attach", "ws"]
+        if is_websocket and self._is_too_new(request) and _selects_streams(request):
+            self._check_option("attaching to only some streams", WEBSOCKET_STREAMS_SINCE)
         if parts[0] != "images" or self._client.is_podman or not self._is_too_new(request):
             return
         if len(request.query.get("platform", ())) > 1:
@@ -248,17 +268,22 @@ def _prune_query(request: HttpRequest, query: str, version: ApiVersion) -> str:
     return urlencode({**dict(parse_qsl(query)), "filters": json.dumps(flags)})
 
 
-def _is_set(value: Any, path: str) -> bool:
+def _values_at(value: Any, path: str) -> Iterator[Any]:
     """Look up a dotted path, in which ``*`` is any key. The last key may itself contain dots."""
-    if not path or not value:
-        return bool(value)
-    if isinstance(value, list):
-        return any(_is_set(fields(item), path) for item in value)
     path = path.lower()  # engines ignore the letter case of field names
     key, _, rest = path.partition(".")
-    entries = {name.lower(): entry for name, entry in fields(value).items() if entry}
-    below = list(entries.values()) if key == "*" else entries.get(key)
-    return bool(entries.get(path)) or _is_set(below, rest)
+    for item in value if isinstance(value, list) else [value]:
+        for name, entry in fields(item).items():
+            if name.lower() == path:
+                yield entry
+            elif key in ("*", name.lower()):
+                yield from _values_at(entry, rest)
+
+
+def _selects_streams(request: HttpRequest) -> bool:
+    """Return whether an attach request excludes a stream. docker-py omits ``stdin`` by default."""
+    flags = request.param("stdin", "1"), request.param("stdout"), request.param("stderr")
+    return not all(map(is_true, flags))
 
 
 def _parse_version(text: Any, default: ApiVersion) -> ApiVersion:
