@@ -9,6 +9,7 @@ conformance suite for custom executors. pytest loads the fixtures in ``plugin`` 
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use
+from pyswarm.testing.plain_imports import skip_assertion_rewriting
 
 if TYPE_CHECKING:
     from pyswarm.testing.behaviours import Behaviours
@@ -29,6 +30,8 @@ __all__ = [
     "check_disk_machine", "check_external_ca", "check_ipam_driver", "check_releases",
     "check_secret_driver", "check_storage", "check_transport",
 ]  # fmt: skip
+
+skip_assertion_rewriting()  # before pytest imports the plug-in
 
 # If type checkers saw `__getattr__`, they would accept every misspelt name.
 if not TYPE_CHECKING:
