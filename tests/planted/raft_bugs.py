@@ -90,15 +90,15 @@ def all_crash_before_the_followers_sync(group: Group) -> None:
 @planted(all_crash_before_the_followers_sync, finds=LACKS_AN_ENTRY)
 def acknowledges_before_the_sync(patch: Patch) -> None:
     """Votes and acknowledgements leave at once, though a crash may still undo them."""
-    promise = State.promise
+    send_after_sync = State.send_after_sync
 
     def careless(self: State, message: Any) -> None:
         if isinstance(message, Started):
-            promise(self, message)
+            send_after_sync(self, message)
         else:
             self.send(message)
 
-    patch.setattr(State, "promise", careless)
+    patch.setattr(State, "send_after_sync", careless)
 
 
 @scenario
@@ -133,14 +133,14 @@ def two_candidates_ask_one_voter(group: Group) -> None:
 @planted(two_candidates_ask_one_voter, finds="members .* both lead")
 def grants_every_vote(patch: Patch) -> None:
     """A voter grants its vote to each candidate of a term, not to the first one only."""
-    send = State.promise
+    send = State.send_after_sync
 
     def careless(self: State, message: Any) -> None:
         send(self, message)
         if isinstance(message, VoteReply) and not message.pre:
             self.vote = None
 
-    patch.setattr(State, "promise", careless)
+    patch.setattr(State, "send_after_sync", careless)
 
 
 @scenario

@@ -100,7 +100,7 @@ def request_votes(s: State, *, pre: bool = False, transfer: bool = False) -> Non
     tell it so.
     """
     term = s.term + 1 if pre else s.term
-    send = s.send if pre else s.promise
+    send = s.send if pre else s.send_after_sync
     for member in s.configuration.ids if pre else s.configuration.voters:
         if member != s.id:
             last = (s.log.last_index, s.log.last_term)
@@ -152,7 +152,7 @@ def on_vote_request(s: State, m: VoteRequest) -> None:
     if may_vote and up_to_date:
         s.vote = m.from_
         s.restart_election_timer()
-        s.promise(VoteReply(m.from_, s.id, s.term, s.epoch, True))
+        s.send_after_sync(VoteReply(m.from_, s.id, s.term, s.epoch, True))
     else:
         s.send(VoteReply(m.from_, s.id, s.term, s.epoch, False))
 

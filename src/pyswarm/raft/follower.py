@@ -60,7 +60,7 @@ def on_append(s: State, m: AppendEntries) -> None:
     agreed = log.accept(m.prev_index, m.entries)
     after_log_change(s)
     follow_commit(s, min(m.commit, agreed))
-    s.promise(AppendReply(m.from_, s.id, s.term, s.epoch, agreed))
+    s.send_after_sync(AppendReply(m.from_, s.id, s.term, s.epoch, agreed))
 
 
 def contradicts_commit(s: State, m: AppendEntries) -> bool:
@@ -108,7 +108,7 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
         return
     if m.index <= s.log.commit_index:
         s.receiver = None
-        s.promise(AppendReply(m.from_, s.id, s.term, s.epoch, s.log.commit_index))
+        s.send_after_sync(AppendReply(m.from_, s.id, s.term, s.epoch, s.log.commit_index))
         return
     receiver, key = s.receiver, (m.from_, m.index, m.index_term, m.chunks)
     if receiver is None or receiver.key != key:
@@ -145,4 +145,4 @@ def install(s: State, m: InstallSnapshot, receiver: SnapshotReceiver) -> None:
         after_log_change(s)
         if snapshot.configuration.was_removed(s.id):
             s.note_removal()
-    s.promise(AppendReply(m.from_, s.id, s.term, s.epoch, m.index))
+    s.send_after_sync(AppendReply(m.from_, s.id, s.term, s.epoch, m.index))

@@ -110,7 +110,7 @@ def announce_to(s: State, peer: MemberID, *, may_advance: bool = False) -> None:
     if start is None or may_advance:
         start = Start(peer, s.starts.own, s.mark)
         s.set_starts(announced=_updated(s, s.starts.announced, start))
-    s.promise(Started(peer, s.id, 0, s.epoch, start.number, start.mark))
+    s.send_after_sync(Started(peer, s.id, 0, s.epoch, start.number, start.mark))
 
 
 def announce_if_unknown(s: State, candidate: MemberID) -> bool:
@@ -173,7 +173,7 @@ def on_started(s: State, m: Started) -> None:
         return  # a joining member writes nothing yet; the sender will repeat the message
     if start != known:
         s.set_starts(known=_updated(s, s.starts.known, start))
-    s.promise(StartReply(m.from_, s.id, 0, s.epoch, m.mark, True))
+    s.send_after_sync(StartReply(m.from_, s.id, 0, s.epoch, m.mark, True))
 
 
 def on_start_reply(s: State, m: StartReply) -> None:

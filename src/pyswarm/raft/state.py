@@ -204,7 +204,7 @@ class State:
         """Send ``message`` at once. It must not depend on unsynced state."""
         self.messages.append(message)
 
-    def promise(self, message: Message) -> None:
+    def send_after_sync(self, message: Message) -> None:
         """Send ``message``, such as a vote or an acknowledgement, once all state is on disk."""
         self.after_sync.append(message)
 
