@@ -341,6 +341,7 @@ NAMES = {
     "cluster.by_cpu": "_core.orchestrator.autoscale.by_cpu",
     "cluster_work.ClusterWork": "cluster.Cluster",
     "machine.Because": "_base.machine.Reason",
+    "network.Asker": "_core.network.DnsClient",
     "network.Door": "_core.network.LoopbackListener",
     "network.doors": "_core.network.listener_rules",
     "runtime.Counters": "_io.ioutil.observe.Counters",

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pyswarm._core.dispatch.network_table import service_on as service_on, task_on as task_on
     from pyswarm._core.invariants.state import check_view as check_view
     from pyswarm._core.network import (
-        Asker as Asker,
+        DnsClient as DnsClient,
         Names as Names,
         NetworksView as NetworksView,
         answer as answer,
@@ -165,7 +165,7 @@ else:
             "pyswarm.model": "Availability Node requests",
             "pyswarm.model.formats": "FORMAT",
             "pyswarm.model.strings": "trimmed",
-            "pyswarm._core.network": "Asker Names NetworksView answer",
+            "pyswarm._core.network": "DnsClient Names NetworksView answer",
             "pyswarm._core.network.answers": "TASKS",
             "pyswarm._core.network.loopback": "loopback_of",
             "pyswarm._core.node": """

@@ -120,7 +120,7 @@ def _look_up(names: core.Names, backend: NodeBackend, name: str, store: Reader |
         node = local_network.members.get(node_id) if local_network is not None else None
         # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
         is_reachable = local_network is not None and (node is None or not node.host)
-        result = core.answer(names, core.Asker((id,), on_loopback=is_reachable), name)
+        result = core.answer(names, core.DnsClient((id,), on_loopback=is_reachable), name)
         if result is not None and result.exists:
             records = result.more or result.records
             addresses = tuple([record.value for record in records if record.is_address])

@@ -9,7 +9,7 @@ derives rules for the kernel.
 
 from pyswarm._core.network.answers import (
     Answer as Answer,
-    Asker as Asker,
+    DnsClient as DnsClient,
     Record as Record,
     answer as answer,
 )

@@ -1,8 +1,8 @@
 """DNS answers for the names of a swarm, as a pure function of the leader's updates.
 
-``answer(names, asker, "db", "A")`` gives a service's virtual IP, or its tasks' addresses with the
+``answer(names, client, "db", "A")`` gives a service's virtual IP, or its tasks' addresses with the
 endpoint mode ``dnsrr``. ``tasks.db`` names its tasks in both modes, ``_http._tcp.db`` a published
-port by its name (or number), and reverse lookups work too. Only names on the asker's own networks
+port by its name (or number), and reverse lookups work too. Only names on the client's own networks
 are found.
 
 A name with a dot, such as the alias ``example.com``, may also exist outside. The swarm replaces
@@ -25,7 +25,7 @@ TASKS = "tasks."  # ``tasks.SERVICE`` resolves to the service's tasks in every e
 
 
 @attrs.frozen
-class Asker:
+class DnsClient:
     """A DNS client on these ``networks`` (ids); the first network that knows a name answers.
 
     ``on_loopback``: the client shares its host's network, where overlay addresses do not exist, and
@@ -36,8 +36,8 @@ class Asker:
     on_loopback: bool = False
 
     @classmethod
-    def of(cls, task: Task, *, on_loopback: bool = False) -> Asker:
-        """Return the asker for a task, on its networks."""
+    def of(cls, task: Task, *, on_loopback: bool = False) -> DnsClient:
+        """Return the client for a task, on its networks."""
         return cls(tuple([attachment.network_id for attachment in task.networks]), on_loopback)
 
 
@@ -68,7 +68,7 @@ class Answer:
     exists: bool = True
 
 
-def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer | None:
+def answer(names: Names, asker: DnsClient, name: str, kind: str = "ANY") -> Answer | None:
     """Return the answer for ``asker``, or None if the question is for outside servers.
     ``kind`` is a DNS record type, such as ``A``."""
     wanted = name.rstrip(".").lower()
@@ -86,10 +86,10 @@ def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer |
     return Answer(records, result.more if records else (), result.exists)
 
 
-def _host(names: Names, asker: Asker, name: str) -> Answer | None:
-    owners = names.find(asker.networks, name)
+def _host(names: Names, client: DnsClient, name: str) -> Answer | None:
+    owners = names.find(client.networks, name)
     if not owners and name.startswith(TASKS):
-        services = names.find(asker.networks, name.removeprefix(TASKS))
+        services = names.find(client.networks, name.removeprefix(TASKS))
         if not any(isinstance(service.member_or_service, NetworkService) for service in services):
             return None
         owners = [
@@ -97,26 +97,26 @@ def _host(names: Names, asker: Asker, name: str) -> Answer | None:
         ]
     elif not owners:
         return None
-    return Answer(tuple(_addresses(asker, name, owners)))
+    return Answer(tuple(_addresses(client, name, owners)))
 
 
-def _addresses(asker: Asker, name: str, owners: Iterable[NameOwner]) -> list[Record]:
+def _addresses(client: DnsClient, name: str, owners: Iterable[NameOwner]) -> list[Record]:
     addresses: dict[str, None] = {}
     for owner in owners:
         for address in owner.addresses:
-            local = loopback_of(owner.network.network, address) if asker.on_loopback else address
+            local = loopback_of(owner.network.network, address) if client.on_loopback else address
             if local:
                 addresses[local] = None
     return [Record(name, "AAAA" if ":" in address else "A", address) for address in addresses]
 
 
-def _port(names: Names, asker: Asker, name: str) -> Answer | None:
+def _port(names: Names, client: DnsClient, name: str) -> Answer | None:
     port, _, rest = name.partition(".")
     protocol, _, service = rest.partition(".")
     records: list[Record] = []
     additional: list[Record] = []
     base_name = service.removeprefix(TASKS)
-    owners = names.find(asker.networks, base_name)
+    owners = names.find(client.networks, base_name)
     is_ours = bool(owners) and protocol.startswith("_") and "." not in base_name
     for owner in owners:
         if not isinstance(owner.member_or_service, NetworkService):
@@ -127,7 +127,7 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
                 is_ours = True
                 for target, target_owner in _targets(owner, service):
                     records.append(Record(name, "SRV", target, port_config.target_port))
-                    additional += _addresses(asker, target, [target_owner])
+                    additional += _addresses(client, target, [target_owner])
     return Answer(tuple(records), tuple(additional)) if is_ours else None
 
 
@@ -139,14 +139,14 @@ def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
     return [(task.name.lower(), NameOwner(service.network, task)) for task in service.tasks]
 
 
-def _reverse_answer(names: Names, asker: Asker, name: str) -> Answer | None:
+def _reverse_answer(names: Names, client: DnsClient, name: str) -> Answer | None:
     """Answer a reverse lookup. An unused address of the swarm's own networks gets NXDOMAIN instead
     of being forwarded, since no other server could know it."""
-    owners = names.find(asker.networks, name)
+    owners = names.find(client.networks, name)
     if owners:
         return Answer((Record(name, "PTR", owners[0].name),))
     address = address_of(name)
-    views = [names.view.networks[id] for id in asker.networks if id in names.view.networks]
+    views = [names.view.networks[id] for id in client.networks if id in names.view.networks]
     subnets = [
         ip_network(config.subnet, strict=False) for view in views for config in view.network.ipam
     ]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm._core.network.answers import TASKS, Asker
+from pyswarm._core.network.answers import TASKS, DnsClient
 from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
 from pyswarm._core.network.topology import NetworkView, Subject
@@ -20,21 +20,21 @@ server knows the remaining names."""
 
 
 class HostsTable:
-    """The IPv4 addresses that :func:`~pyswarm._core.network.answer` gives to ``asker``.
+    """The IPv4 addresses that :func:`~pyswarm._core.network.answer` gives to ``client``.
 
-    Call :meth:`invalidate` for every change on the asker's networks.
+    Call :meth:`invalidate` for every change on the client's networks.
     """
 
-    def __init__(self, names: Names, asker: Asker) -> None:
+    def __init__(self, names: Names, client: DnsClient) -> None:
         self._names = names
-        self._asker = asker
-        self._stale = dict.fromkeys(names.all_of(asker.networks))
+        self._client = client
+        self._stale = dict.fromkeys(names.all_of(client.networks))
         self._text = ""
         self._virtual_ips: dict[str, str] = {}
         self._service_lines: dict[str, str] = {}
         self._task_lines: dict[str, str] = {}
-        self._addresses: dict[str, dict[str, list[str]]] = {id: {} for id in asker.networks}
-        """A cache of the tasks' addresses as the asker sees them, by network and task."""
+        self._addresses: dict[str, dict[str, list[str]]] = {id: {} for id in client.networks}
+        """A cache of the tasks' addresses as the client sees them, by network and task."""
 
     def invalidate(self, subject: Subject, names: Iterable[str]) -> None:
         """Record that ``subject`` has changed. ``names`` are its old and new names."""
@@ -66,9 +66,9 @@ class HostsTable:
     def _render(self, name: str) -> None:
         for table in (self._virtual_ips, self._service_lines, self._task_lines):
             table.pop(name, None)
-        if not self._names.has(self._asker.networks, name):
+        if not self._names.has(self._client.networks, name):
             return
-        owners = self._names.find(self._asker.networks, name)
+        owners = self._names.find(self._client.networks, name)
         task_addresses = [address for owner in owners for address in self._of_tasks(owner)]
         if not any(owner.is_service for owner in owners):
             self._task_lines[name] = _lines(task_addresses, name)
@@ -94,7 +94,7 @@ class HostsTable:
 
     def _visible(self, network: NetworkView, addresses: Iterable[str]) -> list[str]:
         ipv4 = [address for address in addresses if ":" not in address]
-        if self._asker.on_loopback:
+        if self._client.on_loopback:
             return [loopback_of(network.network, address) for address in ipv4]
         return ipv4
 

@@ -48,7 +48,7 @@ class HeldReplies:
         self._replica = replica
         self._now = now
         self._held: deque[_HeldReply] = deque()
-        self.askers: dict[int, None] = {}
+        self.forwarders: dict[int, None] = {}
         """The followers that have forwarded a request since the last turn was proposed."""
 
     def replier(self, store: Store, follower: int | None, request_id: str, reply: Done) -> Done:
@@ -59,7 +59,7 @@ class HeldReplies:
         if follower is None or is_known or store.swarm.format < RESULTS_IN_LOG_FORMAT:
             return reply
         if store.swarm.format >= EARLY_COMMIT_FORMAT:
-            self.askers[follower] = None
+            self.forwarders[follower] = None
 
         def answer(value: Any, error: SwarmError | None) -> None:
             record = store.get("request", request_id)
@@ -81,9 +81,9 @@ class HeldReplies:
     def on_proposed(self, tx: Transaction) -> None:
         """Let the followers that wait for the turn of ``tx`` commit it early."""
         if not any(map(tx.overlays.get, LEADER_FIRST_KINDS)):
-            for follower in self.askers:
+            for follower in self.forwarders:
                 self._replica.allow_early_commit(follower)
-        self.askers.clear()
+        self.forwarders.clear()
 
     @property
     def due_at(self) -> float:

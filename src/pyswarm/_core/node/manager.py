@@ -618,7 +618,7 @@ class Manager:
             self.out.observe("leader.resigned", term=leadership.term, reason=reason)
             self.checks.end_leading()
             self.replies.release(inf)
-            self.replies.askers.clear()
+            self.replies.forwarders.clear()
             leadership.close(reason)
 
     def work(self, now: float) -> None:
@@ -638,7 +638,7 @@ class Manager:
         # Any event that ends a leadership makes the replica non-idle, so `drain` notices it.
         if leadership is not None and (self.replica.is_idle or self._still_leads()):
             try:
-                if self.replies.askers:
+                if self.replies.forwarders:
                     self._work_for_followers(leadership, now)
                 else:
                     leadership.work(now)

@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from pyswarm._core.agent import Operation, Perform, Started, TaskFailed
-from pyswarm._core.network import Asker
+from pyswarm._core.network import DnsClient
 from pyswarm._io.dataplane.hosts_files import TaskNames
 from pyswarm._io.dataplane.overlay import TaskNetworks
 from pyswarm._io.ioutil import fork
@@ -30,7 +30,7 @@ class _Resolver:
     """The DNS server in one container's namespace."""
 
     namespace: int
-    settings: tuple[Asker, str]
+    settings: tuple[DnsClient, str]
     serving: trio.CancelScope
 
     def is_in(self, namespace: int) -> bool:
@@ -96,9 +96,9 @@ class NetworkAttachments:
             for task in tasks:
                 await self._networks.attach(task, namespace)
             ids = [network.network_id for task in tasks for network in task.networks]
-            asker = Asker((*ids, ENGINE_NETWORK) if has_other_networks else tuple(ids))
+            client = DnsClient((*ids, ENGINE_NETWORK) if has_other_networks else tuple(ids))
             if tasks:
-                await self._start_resolver(container_id, namespace, asker, resolv_conf)
+                await self._start_resolver(container_id, namespace, client, resolv_conf)
 
     async def disconnect(self, container_id: str) -> None:
         """Remove the interfaces of a container at once, without waiting for the leader."""
@@ -108,7 +108,7 @@ class NetworkAttachments:
                 await self._networks.detach(task.id)
 
     async def _start_resolver(
-        self, container_id: str, namespace: int, asker: Asker, resolv_conf: str
+        self, container_id: str, namespace: int, client: DnsClient, resolv_conf: str
     ) -> None:
         from pyswarm._io.dataplane.dns.redirect import redirect  # this package is slow to import
 
@@ -116,7 +116,7 @@ class NetworkAttachments:
         if (
             previous is not None
             and previous.is_in(namespace)
-            and previous.settings == (asker, resolv_conf)
+            and previous.settings == (client, resolv_conf)
         ):
             return
         descriptor = fork.close_on_fork(os.dup(namespace))
@@ -127,8 +127,8 @@ class NetworkAttachments:
         except OSError as error:
             fork.close(descriptor)
             raise TaskFailed(f"cannot serve DNS to the container: {error}") from error
-        serving = self._names.serve_asker(asker, sockets, forwarder)
-        self._resolvers[container_id] = _Resolver(descriptor, (asker, resolv_conf), serving)
+        serving = self._names.serve_client(client, sockets, forwarder)
+        self._resolvers[container_id] = _Resolver(descriptor, (client, resolv_conf), serving)
         if previous is not None:
             previous.serving.cancel()
             await self._networks.close_namespace(previous.namespace)

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 from pyswarm._core.agent import TaskContext, TaskRejected, parse_environment
 from pyswarm._core.agent.context import own_addresses
-from pyswarm._core.network import Asker, Names, NetworksView
+from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._core.network.hosts import HostsTable
 from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.topology import Subject
@@ -145,29 +145,29 @@ class HostsFiles:
     def __init__(self, names: Names, state_dir: Path | None = None) -> None:
         self._names = names
         self._directory = TemporaryDirectory(temporary_place(state_dir), is_shared=True)
-        self._tables: dict[Asker, HostsTable] = {}
-        self._askers: dict[str, set[Asker]] = {}  # by the id of each of their networks
-        self._files: dict[Asker, dict[str, _HostsFile]] = {}  # by asker, then by `head`
-        self._by_task: dict[str, tuple[Asker, _HostsFile]] = {}
+        self._tables: dict[DnsClient, HostsTable] = {}
+        self._clients: dict[str, set[DnsClient]] = {}  # by the id of each of their networks
+        self._files: dict[DnsClient, dict[str, _HostsFile]] = {}  # by client, then by `head`
+        self._by_task: dict[str, tuple[DnsClient, _HostsFile]] = {}
         self._own: set[str] = set()  # the tasks that have a file to themselves
-        self._stale: set[Asker] = set()
+        self._stale: set[DnsClient] = set()
 
-    def add(self, task: TaskContext, asker: Asker, former: str = "") -> dict[str, str]:
+    def add(self, task: TaskContext, client: DnsClient, former: str = "") -> dict[str, str]:
         """Give a task a current hosts file, and return its environment variables. ``former`` is the
         file that an earlier node gave it."""
         is_own = bool(task.container.hostname) and len(self._own) < OWN_FILES_MAX
         if is_resumed := Path(former).parent.name.startswith(PREFIX):
             is_own = Path(former).name == task.id
         head = hosts_file(task, with_hostname=is_own)
-        if asker not in self._tables:
-            self._tables[asker], self._files[asker] = HostsTable(self._names, asker), {}
-            for id in asker.networks:
-                self._askers.setdefault(id, set()).add(asker)
-        table = self._tables[asker]
+        if client not in self._tables:
+            self._tables[client], self._files[client] = HostsTable(self._names, client), {}
+            for id in client.networks:
+                self._clients.setdefault(id, set()).add(client)
+        table = self._tables[client]
         name = task.id if is_own else f"{task.id}.shared"
-        file = self._files[asker].setdefault(head, _HostsFile(name, head, table))
+        file = self._files[client].setdefault(head, _HostsFile(name, head, table))
         file.users += 1
-        self._by_task[task.id] = asker, file
+        self._by_task[task.id] = client, file
         if is_own:
             self._own.add(task.id)
         try:
@@ -182,7 +182,7 @@ class HostsFiles:
 
     def remove(self, task_id: str) -> None:
         """Forget a task, and delete its file unless another task uses it."""
-        asker, file = self._by_task.pop(task_id)
+        client, file = self._by_task.pop(task_id)
         self._own.discard(task_id)
         file.users -= 1
         if file.users:
@@ -190,25 +190,25 @@ class HostsFiles:
         file.close()
         if self._directory.path is not None:
             (self._directory.path / file.name).unlink(missing_ok=True)
-        del self._files[asker][file.head]
-        if not self._files[asker]:
-            del self._files[asker], self._tables[asker]
-            for id in set(asker.networks):
-                self._askers[id].remove(asker)
-                if not self._askers[id]:
-                    del self._askers[id]
+        del self._files[client][file.head]
+        if not self._files[client]:
+            del self._files[client], self._tables[client]
+            for id in set(client.networks):
+                self._clients[id].remove(client)
+                if not self._clients[id]:
+                    del self._clients[id]
 
     def invalidate(self, subjects: Iterable[Subject]) -> None:
         """Mark the current names of these subjects as changed in the hosts tables."""
         for subject in subjects:
-            for asker in self._askers.get(subject[0], ()):
-                self._tables[asker].invalidate(subject, self._names.of(subject))
-                self._stale.add(asker)
+            for client in self._clients.get(subject[0], ()):
+                self._tables[client].invalidate(subject, self._names.of(subject))
+                self._stale.add(client)
 
     async def write(self) -> None:
         """Write the files whose names have changed, one in each step of the event loop."""
         stale, self._stale = self._stale, set()
-        files = [file for asker in stale for file in self._files.get(asker, {}).values()]
+        files = [file for client in stale for file in self._files.get(client, {}).values()]
         for file in files:
             if file.users:
                 with suppress(OSError):
@@ -233,7 +233,7 @@ class _TaskEntry:
     """The name services of one task."""
 
     task: TaskContext
-    asker: Asker
+    client: DnsClient
     env: dict[str, str]
     reports_ports: bool
     serving: trio.CancelScope = attrs.field(factory=trio.CancelScope)
@@ -304,7 +304,9 @@ class TaskNames:
         if self._nursery is None or not address:
             return {}
         if task.id not in self._entries:
-            entry = self._add_entry(task, Asker.of(task.task, on_loopback=True), reports_ports=True)
+            entry = self._add_entry(
+                task, DnsClient.of(task.task, on_loopback=True), reports_ports=True
+            )
             entry.env[ADDRESS] = address
             former = self._former.get(task.id, {}).get(DNS, "").removeprefix(f"{address}:")
             if virtual_clock() is not None:  # nothing can send a query in virtual time
@@ -323,7 +325,7 @@ class TaskNames:
         ``reports_ports``, its ports are reported to the swarm, so that other tasks can reach it at
         those ports."""
         if task.id not in self._entries:
-            entry = self._add_entry(task, Asker.of(task.task), reports_ports=reports_ports)
+            entry = self._add_entry(task, DnsClient.of(task.task), reports_ports=reports_ports)
             entry.env |= {DNS: f"{NAMESPACE_DNS_ADDRESS}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
         return self._variables(task)
 
@@ -344,15 +346,15 @@ class TaskNames:
                 sock.close()
             return
         forwarder = forwarder or _forwarder(entry.task, open_inside)
-        self._nursery.start_soon(self._serve, entry.serving, entry.asker, sockets, forwarder)
+        self._nursery.start_soon(self._serve, entry.serving, entry.client, sockets, forwarder)
 
-    def serve_asker(
-        self, asker: Asker, sockets: Sequence[socket.socket], forwarder: Forwarder
+    def serve_client(
+        self, client: DnsClient, sockets: Sequence[socket.socket], forwarder: Forwarder
     ) -> trio.CancelScope:
         """Answer a client that is not a task, until the returned scope is cancelled."""
         scope = trio.CancelScope()
         if self._nursery is not None:
-            self._nursery.start_soon(self._serve, scope, asker, sockets, forwarder)
+            self._nursery.start_soon(self._serve, scope, client, sockets, forwarder)
         else:
             for sock in sockets:
                 sock.close()
@@ -365,7 +367,7 @@ class TaskNames:
         it."""
         entry = self._entries.get(task_id)
         if entry is not None and entry.reports_ports and self._nursery is not None:
-            shared = entry.task.host_env if entry.asker.on_loopback else {}
+            shared = entry.task.host_env if entry.client.on_loopback else {}
             env = {**entry.task.env, **shared, **entry.env}
             task = attrs.evolve(entry.task, env=env)
             self._ports.add(executor, task, report)
@@ -401,23 +403,25 @@ class TaskNames:
                     return loopback
         return ""
 
-    def _add_entry(self, task: TaskContext, asker: Asker, *, reports_ports: bool) -> _TaskEntry:
+    def _add_entry(
+        self, task: TaskContext, client: DnsClient, *, reports_ports: bool
+    ) -> _TaskEntry:
         # If the service sets the variable, it names the user's file, which must not be overwritten.
         is_set = HOSTS in parse_environment(task.container.env)
         former = "" if is_set else self._former.get(task.id, {}).get(HOSTS, "")
-        entry = _TaskEntry(task, asker, self._hosts.add(task, asker, former), reports_ports)
+        entry = _TaskEntry(task, client, self._hosts.add(task, client, former), reports_ports)
         self._entries[task.id] = entry
         return entry
 
     async def _serve(
         self,
         scope: trio.CancelScope,
-        asker: Asker,
+        client: DnsClient,
         sockets: Sequence[socket.socket],
         forwarder: Forwarder | None,
     ) -> None:
         with scope:
-            await self.server.serve(asker, sockets, forwarder)
+            await self.server.serve(client, sockets, forwarder)
 
     @trio.lowlevel.enable_ki_protection
     async def _follow(self) -> None:

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from pyswarm._core.network import Answer, Asker, Names, NetworksView, answer
+from pyswarm._core.network import Answer, DnsClient, Names, NetworksView, answer
 from pyswarm._core.network.hosts import LINES_MAX, HostsTable
 from pyswarm.model.session import NetworkNews, NetworkService
 from support.network_names import BACK, network, task
@@ -77,38 +77,38 @@ def said(answer: Answer | None) -> list[str] | str:
 def test_names_resolve_on_a_single_network(
     view: NetworksView, name: str, kind: str, expected: object
 ) -> None:
-    assert said(answer(Names(view), Asker(("back",)), name, kind)) == expected
+    assert said(answer(Names(view), DnsClient(("back",)), name, kind)) == expected
 
 
 def test_first_network_of_the_client_takes_precedence(view: NetworksView) -> None:
-    names, both = Names(view), Asker(("front", "back"))
+    names, both = Names(view), DnsClient(("front", "back"))
     assert said(answer(names, both, "db", "A")) == ["10.0.2.2"]
     assert said(answer(names, both, "db.back", "A")) == ["10.0.1.2"]
     assert said(answer(names, both, "web", "A")) == ["10.0.1.5", "10.0.1.6"]
-    assert said(answer(names, Asker(), "db", "A")) == "asks others"
+    assert said(answer(names, DnsClient(), "db", "A")) == "asks others"
 
 
 def test_a_port_leads_to_the_address_and_port_of_each_task(view: NetworksView) -> None:
-    found = answer(Names(view), Asker(("back",)), "_http._tcp.web", "SRV")
+    found = answer(Names(view), DnsClient(("back",)), "_http._tcp.web", "SRV")
     assert found is not None
     assert {one.port for one in found.records} == {80}
     assert [one.value for one in found.more] == ["10.0.1.5", "fd00::5", "10.0.1.6"]
 
 
 def test_tasks_without_networks_of_their_own_get_loopback_addresses(view: NetworksView) -> None:
-    names, asker = Names(view), Asker(("back",), on_loopback=True)
-    [vip] = said(answer(names, asker, "db", "A"))
-    [task] = said(answer(names, asker, "tasks.db", "A"))
+    names, client = Names(view), DnsClient(("back",), on_loopback=True)
+    [vip] = said(answer(names, client, "db", "A"))
+    [task] = said(answer(names, client, "tasks.db", "A"))
     assert (vip[:4], vip.rpartition(".")[2], task.rpartition(".")[2]) == ("127.", "2", "3")
     assert vip.rpartition(".")[0] == task.rpartition(".")[0]
     reverse = ip_address(task).reverse_pointer
-    assert said(answer(names, asker, reverse, "PTR")) == ["db.1.db1.back"]
-    assert said(answer(names, asker, "web", "AAAA")) == []
+    assert said(answer(names, client, reverse, "PTR")) == ["db.1.db1.back"]
+    assert said(answer(names, client, "web", "AAAA")) == []
 
 
 def test_incremental_updates_give_the_same_answers_as_a_rebuild(view: NetworksView) -> None:
     """Removed tasks leave no names behind, and all state can be derived from the view."""
-    names, asker = Names(view), Asker(("back", "front"))
+    names, client = Names(view), DnsClient(("back", "front"))
     changes = [
         NetworkNews("back", members=(task("db", 3, "10.0.1.7"),), removed_members=("db1",)),
         NetworkNews("back", services=(NetworkService("db", "store", "10.0.1.2"),)),
@@ -120,20 +120,20 @@ def test_incremental_updates_give_the_same_answers_as_a_rebuild(view: NetworksVi
     for change in changes:
         names.update(view.learn([change]))
         new = Names(view)
-        assert [answer(names, asker, one) for one in asked] == [
-            answer(new, asker, one) for one in asked
+        assert [answer(names, client, one) for one in asked] == [
+            answer(new, client, one) for one in asked
         ]
         assert sorted(names.all_of(["back"])) == sorted(new.all_of(["back"]))
     assert list(names.all_of(["back", "front"])) == ["idle", "store"]
-    assert said(answer(names, asker, "tasks.store", "A")) == []
+    assert said(answer(names, client, "tasks.store", "A")) == []
 
 
 @pytest.mark.parametrize("on_loopback", [False, True])
 def test_a_hosts_table_agrees_with_dns_after_every_change(
     view: NetworksView, on_loopback: bool
 ) -> None:
-    names, asker, rng = Names(view), Asker(("back", "front"), on_loopback), Random(1)
-    table = HostsTable(names, asker)
+    names, client, rng = Names(view), DnsClient(("back", "front"), on_loopback), Random(1)
+    table = HostsTable(names, client)
     for step in range(150):
         service = rng.choice(["db", "web"])
         one = task(service, rng.randrange(4), f"10.0.1.{step + 10}", runs=rng.random() < 0.8)
@@ -150,9 +150,9 @@ def test_a_hosts_table_agrees_with_dns_after_every_change(
             table.invalidate(subject, before + names.of(subject))
         expected = [
             f"{record.value}\t{asked}"
-            for name in names.all_of(asker.networks)
+            for name in names.all_of(client.networks)
             for asked in (name, f"tasks.{name}")
-            for record in (answer(names, asker, asked, "A") or Answer()).records
+            for record in (answer(names, client, asked, "A") or Answer()).records
         ]
         assert sorted(table.text().splitlines()) == sorted(expected)
 
@@ -160,5 +160,5 @@ def test_a_hosts_table_agrees_with_dns_after_every_change(
 def test_hosts_table_at_its_line_limit_keeps_the_service_names(view: NetworksView) -> None:
     many = tuple(task("db", n, f"10.1.{n // 250}.{n % 250}") for n in range(LINES_MAX // 2 + 9))
     view.learn([NetworkNews("back", members=many)])
-    lines = HostsTable(Names(view), Asker(("back", "front"))).text().splitlines()
+    lines = HostsTable(Names(view), DnsClient(("back", "front"))).text().splitlines()
     assert len(lines) == LINES_MAX and "10.0.2.3\tlb" in lines

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm._core.network import Asker, Names, NetworksView, answer, difference, overlay_rules
+from pyswarm._core.network import DnsClient, Names, NetworksView, answer, difference, overlay_rules
 from pyswarm._core.network.overlay import (
     LoadBalancingRule,
     Neighbour,
@@ -156,11 +156,11 @@ def test_a_node_with_addresses_of_both_families_has_the_hardware_address_that_ot
 def test_partition_routes_to_reachable_tasks_or_to_all_if_none_are() -> None:
     view = NetworksView()
     view.learn([EVERYTHING], full=True)
-    names, asker = Names(view), Asker(("net",))
+    names, client = Names(view), DnsClient(("net",))
     there = overlay_rules(view, "n1")
 
     def addresses() -> list[str]:
-        found = answer(names, asker, "tasks.web")
+        found = answer(names, client, "tasks.web")
         return [one.value for one in found.records] if found else []
 
     both = LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3", "10.0.1.4"), ("10.0.1.5",))

@@ -13,14 +13,14 @@ import pytest
 import trio
 from dnslib import EDNS0, QTYPE, RCODE, RR, TXT, A, DNSQuestion, DNSRecord
 
-from pyswarm._core.network import Asker, Names, NetworksView
+from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._io.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, server
 from pyswarm.model import Network
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
 
 HOST = "127.0.0.1"
-BACK = Asker(("back",))
+BACK = DnsClient(("back",))
 
 
 def task(number: int) -> NetworkMember:
@@ -108,7 +108,7 @@ def failing(question: DNSRecord) -> DNSRecord:
 
 @asynccontextmanager
 async def served(
-    *others: FakeForwarder, known: Names | None = None, asker: Asker = BACK
+    *others: FakeForwarder, known: Names | None = None, client: DnsClient = BACK
 ) -> AsyncIterator[tuple[str, int]]:
     """Run a DNS server, and yield its address."""
     async with trio.open_nursery() as nursery:
@@ -119,7 +119,7 @@ async def served(
         both = sockets()
         at = both[0].getsockname()
         found = NameServer(known or names(), Forwarder(lambda: conf))
-        nursery.start_soon(found.serve, asker, both)
+        nursery.start_soon(found.serve, client, both)
         yield at
         nursery.cancel_scope.cancel()
 
@@ -285,7 +285,7 @@ def test_arbitrary_messages_do_not_crash_the_server() -> None:
 
 async def test_idle_tcp_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "CLIENT_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(server, "CLIENTS_MAX", 3)
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 3)
     async with served() as at:
         silent = [await trio.open_tcp_stream(*at) for _ in range(6)]
         for one in silent:
@@ -320,7 +320,7 @@ async def test_internal_networks_resolve_no_outside_names(
     vault = Network("vault", spec, ipam=(IPAMConfig("10.1.0.0/24"),))
     safe = NetworkService("safe", "safe", "10.1.0.2")
     known.update(known.view.learn([NetworkNews("vault", vault, services=(safe,))], full=False))
-    async with served(others, known=known, asker=Asker(networks)) as at:
+    async with served(others, known=known, client=DnsClient(networks)) as at:
         answer = await ask(at, "example.com", tcp=tcp)
         if networks == ("vault",):
             assert (answer.header.rcode, answer.q.qname) == (RCODE.SERVFAIL, "example.com")

@@ -8,13 +8,13 @@ from pathlib import Path
 import trio
 
 from pyswarm._core.agent import TaskContext, task_context
-from pyswarm._core.network import Asker, Names, NetworksView
+from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._io.dataplane.hosts_files import HOSTS, OWN_FILES_MAX, HostsFiles
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.session import NetworkNews
 from support.network_names import BACK, task
 
-ASKER = Asker(("back",))
+CLIENT = DnsClient(("back",))
 
 
 def context(id: str, hostname: str = "") -> TaskContext:
@@ -31,8 +31,8 @@ def opened() -> tuple[HostsFiles, Names]:
 
 def test_the_number_of_files_does_not_grow_with_the_tasks() -> None:
     files, _ = opened()
-    plain = {files.add(context(f"p{n}"), ASKER)[HOSTS] for n in range(50)}
-    named = [files.add(context(f"n{n}", f"host-{n}"), ASKER)[HOSTS] for n in range(50)]
+    plain = {files.add(context(f"p{n}"), CLIENT)[HOSTS] for n in range(50)}
+    named = [files.add(context(f"n{n}", f"host-{n}"), CLIENT)[HOSTS] for n in range(50)]
     assert len(plain) == 1 and len({*plain, *named}) == OWN_FILES_MAX + 1
     assert "\thost-3\n10.0.1.2\tdb\n" in Path(named[3]).read_text(encoding="utf-8")
     files.remove("p0")
@@ -43,7 +43,7 @@ def test_the_number_of_files_does_not_grow_with_the_tasks() -> None:
 
 def test_a_file_follows_changes_even_after_a_cleaner_has_removed_it() -> None:
     files, names = opened()
-    path = Path(files.add(context("t1"), ASKER)[HOSTS])
+    path = Path(files.add(context("t1"), CLIENT)[HOSTS])
     with path.open(encoding="utf-8") as mounted:
         shutil.rmtree(path.parent)
         touched = names.view.learn([NetworkNews("back", members=(task("db", 7, "10.0.1.77"),))])

@@ -1,6 +1,6 @@
 """A DNS server for sockets that its caller opened on this host or in a task's own namespace.
 
-The socket identifies the client, which is called the *asker*. Names of the swarm are answered at
+The socket identifies the client. Names of the swarm are answered at
 once; all other questions are forwarded to the host's servers, unless all of the client's networks
 are internal. The sockets serve until :meth:`NameServer.serve` is cancelled.
 """
@@ -15,19 +15,19 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm._core.network import Answer, Asker, Names, answer as answer_of
+from pyswarm._core.network import Answer, DnsClient, Names, answer as answer_of
 from pyswarm._io.dataplane.dns import messages
 from pyswarm._io.dataplane.dns.forwarder import Forwarder, read_message
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuestion
 from pyswarm._io.ioutil import fork
 
-FORWARDED_MAX = 64  # questions of one asker that are forwarded at once; each takes a socket
-WAITING_MAX = 1024  # questions of one asker that wait to be forwarded; more are refused
-CLIENTS_MAX = 64  # TCP connections of one asker; more are closed
+FORWARDED_MAX = 64  # questions of one client that are forwarded at once; each takes a socket
+WAITING_MAX = 1024  # questions of one client that wait to be forwarded; more are refused
+CONNECTIONS_MAX = 64  # TCP connections of one client; more are closed
 CLIENT_TIMEOUT_S = 10.0  # the timeout for a TCP client to send a question or to read its answer
 
 QUESTIONS_PER_S = 5000
-"""The rate limit for one asker. Further questions are dropped for the rest of the second: they
+"""The rate limit for one client. Further questions are dropped for the rest of the second: they
 would take processor time from the node itself."""
 
 ACCEPT_PAUSE_S = 0.1  # the pause in accepting clients when the process can open no more files
@@ -35,10 +35,10 @@ CACHED_MAX = 1024  # encoded answers in the cache, which any change of the names
 
 
 @attrs.define(eq=False)
-class _AskerState:
-    """One asker's forwarder and connections, with their limits."""
+class _ClientState:
+    """One client's forwarder and connections, with their limits."""
 
-    asker: Asker
+    client: DnsClient
     forwarder: Forwarder
     forwarded: trio.CapacityLimiter = attrs.field(
         factory=lambda: trio.CapacityLimiter(FORWARDED_MAX)
@@ -55,13 +55,13 @@ class NameServer:
         self._names = names
         self._forwarder = forwarder
         self._rotation = 0
-        self._cache: dict[tuple[Asker, bytes, bool], bytes] = {}
+        self._cache: dict[tuple[DnsClient, bytes, bool], bytes] = {}
 
     def changed(self) -> None:
         """Empty the cache of answers, since the names have changed."""
         self._cache.clear()
 
-    def answer(self, asker: Asker, data: bytes, *, by_tcp: bool = False) -> bytes | None:
+    def answer(self, asker: DnsClient, data: bytes, *, by_tcp: bool = False) -> bytes | None:
         """Return the answer to the message ``data``, None if it must be forwarded, or b"" if it
         gets no answer."""
         key = asker, data[2:], by_tcp
@@ -86,11 +86,11 @@ class NameServer:
         return messages.encode_answer(question, answer, size=size, rotation=self._rotation)
 
     async def serve(
-        self, asker: Asker, sockets: Iterable[socket.socket], forwarder: Forwarder | None = None
+        self, asker: DnsClient, sockets: Iterable[socket.socket], forwarder: Forwarder | None = None
     ) -> None:
         """Answer ``asker`` on these bound UDP sockets and listening TCP sockets, and close them at
         the end. ``forwarder`` overrides the default forwarder, which uses the host's servers."""
-        state = _AskerState(asker, forwarder or self._forwarder)
+        state = _ClientState(asker, forwarder or self._forwarder)
         state.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
@@ -98,46 +98,46 @@ class NameServer:
                 serve = self._serve_udp if sock.type == socket.SOCK_DGRAM else self._accept_tcp
                 nursery.start_soon(serve, state, trio.socket.from_stdlib_socket(sock))
 
-    def _is_internal(self, asker: Asker) -> bool:
-        """Return whether all of the asker's networks are internal. A network that is not in the
+    def _is_internal(self, client: DnsClient) -> bool:
+        """Return whether all of the client's networks are internal. A network that is not in the
         view counts as external. In particular, the view never has the ingress network, which gives
         a task a route to the outside."""
-        networks = [self._names.view.networks.get(id) for id in asker.networks]
+        networks = [self._names.view.networks.get(id) for id in client.networks]
         return bool(networks) and all(
             view is not None and view.network.spec.internal for view in networks
         )
 
     # -- UDP
 
-    async def _serve_udp(self, state: _AskerState, sock: trio.socket.SocketType) -> None:
+    async def _serve_udp(self, state: _ClientState, sock: trio.socket.SocketType) -> None:
         second, question_count = 0, 0
         with sock:
             async with trio.open_nursery() as nursery:
                 while True:
                     try:
-                        data, client = await sock.recvfrom(messages.QUESTION_BYTES_MAX + 1)
+                        data, address = await sock.recvfrom(messages.QUESTION_BYTES_MAX + 1)
                     except OSError:
                         continue  # an earlier client is gone
                     now = int(trio.current_time())
                     second, question_count = now, question_count + 1 if now == second else 1
                     if question_count > QUESTIONS_PER_S:
                         continue
-                    reply = self.answer(state.asker, data)
+                    reply = self.answer(state.client, data)
                     if reply is None:
-                        nursery.start_soon(self._forward_datagram, state, sock, data, client)
+                        nursery.start_soon(self._forward_datagram, state, sock, data, address)
                     elif reply:
                         with suppress(OSError):
-                            await sock.sendto(reply, client)
+                            await sock.sendto(reply, address)
 
     async def _forward_datagram(
-        self, state: _AskerState, sock: trio.socket.SocketType, data: bytes, client: Any
+        self, state: _ClientState, sock: trio.socket.SocketType, data: bytes, address: Any
     ) -> None:
         reply = await self._forward(state, data, by_tcp=False)
         with suppress(OSError):
-            await sock.sendto(reply, client)
+            await sock.sendto(reply, address)
 
-    async def _forward(self, state: _AskerState, data: bytes, *, by_tcp: bool) -> bytes:
-        state.is_internal = state.is_internal or self._is_internal(state.asker)
+    async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
+        state.is_internal = state.is_internal or self._is_internal(state.client)
         if state.forwarded.statistics().tasks_waiting >= WAITING_MAX:
             return messages.encode_error(data, "REFUSED")
         async with state.forwarded:
@@ -146,13 +146,13 @@ class NameServer:
         if reply[3] & 15:
             # After NXDOMAIN for one type, such as MX, clients do not ask for the name's addresses.
             question = messages.parse_question(data)
-            if answer_of(self._names, state.asker, question.name) is not None:
+            if answer_of(self._names, state.client, question.name) is not None:
                 return self._write(question, Answer(), by_tcp=by_tcp)
         return reply
 
     # -- TCP
 
-    async def _accept_tcp(self, state: _AskerState, listener: trio.socket.SocketType) -> None:
+    async def _accept_tcp(self, state: _ClientState, listener: trio.socket.SocketType) -> None:
         with listener:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -161,13 +161,13 @@ class NameServer:
                     except OSError:
                         await trio.sleep(ACCEPT_PAUSE_S)
                         continue
-                    if state.tcp_connections >= CLIENTS_MAX:
+                    if state.tcp_connections >= CONNECTIONS_MAX:
                         sock.close()
                     else:
                         state.tcp_connections += 1
                         nursery.start_soon(self._serve_tcp_client, state, trio.SocketStream(sock))
 
-    async def _serve_tcp_client(self, state: _AskerState, stream: trio.SocketStream) -> None:
+    async def _serve_tcp_client(self, state: _ClientState, stream: trio.SocketStream) -> None:
         try:
             async with stream:
                 while await self._exchange(state, stream):
@@ -177,11 +177,11 @@ class NameServer:
         finally:
             state.tcp_connections -= 1
 
-    async def _exchange(self, state: _AskerState, stream: trio.SocketStream) -> bool:
+    async def _exchange(self, state: _ClientState, stream: trio.SocketStream) -> bool:
         """Answer one question; return whether another one may follow."""
         with trio.fail_after(CLIENT_TIMEOUT_S):
             data = await read_message(stream)
-        reply = self.answer(state.asker, data, by_tcp=True)
+        reply = self.answer(state.client, data, by_tcp=True)
         if reply is None:
             reply = await self._forward(state, data, by_tcp=True)
         if not reply:
