@@ -142,10 +142,10 @@ class History:
         manager, tell = self.host.machine.manager, partial(self.world.send_input, self.host)
         writer = self.writer = Writer(manager, self.policy, self.codec, now, tell)
         self.healthy_since = self.world.now
-        for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
+        for coroutine in writer.append_records(), writer.upload_snapshots(), writer.maintain():
             self.store.run(
                 self.host,
-                procedure,
+                coroutine,
                 lambda _, error: self.expect(False, f"the writer has ended: {error!r}"),
                 lambda: self.writer is writer,
             )
@@ -291,8 +291,8 @@ class History:
                     is_exact = time is not None and record.time <= time < after.time
                     self.expect(is_exact or found.gap, "a restore gives another state, silently")
 
-        procedure = verify() if self.rng.chance(0.4) else history.restore_at(reader, "", time)
-        self.view.run(self.other, retrying(procedure), done, lambda: self.is_busy)
+        coroutine = verify() if self.rng.chance(0.4) else history.restore_at(reader, "", time)
+        self.view.run(self.other, retrying(coroutine), done, lambda: self.is_busy)
 
     def check_state(self, found: history.Found) -> Record:
         record = found.restored.state.record

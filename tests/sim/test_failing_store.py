@@ -30,8 +30,8 @@ def test_a_burst_on_a_slow_link_is_backed_up_and_restored_without_a_silence():
         one.create(f"large-{number}", 450_000)
     one.world.run(5.0)
     assert one.wait(lambda: one.writer.is_current, 300.0)
-    procedure = requests.retrying(history.restore_at(Reader(one.codec), "", None))
-    one.view.run(one.other, procedure, lambda *outcome: outcomes.append(outcome), lambda: True)
+    coroutine = requests.retrying(history.restore_at(Reader(one.codec), "", None))
+    one.view.run(one.other, coroutine, lambda *outcome: outcomes.append(outcome), lambda: True)
     assert one.wait(lambda: bool(outcomes), 200.0)
     assert len(list(outcomes[0][0].restored.store.all("config"))) == 20
     assert one.violations == []

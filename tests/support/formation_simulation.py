@@ -88,10 +88,10 @@ class FormationSimulation:
         listed: list[str] = []
         startup = Startup(Arguments(policy=ReplicaPolicy(MANAGERS, MANAGERS), addr=addr), self)
         while not self._disks[addr]:
-            procedure, result = startup.choose_node(None, None), None
+            coroutine, result = startup.choose_node(None, None), None
             while True:
                 try:
-                    request, result = procedure.send(result), None
+                    request, result = coroutine.send(result), None
                 except StopIteration as end:
                     decision = end.value.way
                     break

@@ -29,7 +29,7 @@ from pyswarm._core.backups.requests import (
     Get,
     List,
     Pause,
-    Procedure,
+    SansIOCoroutine,
     StoreRequest,
     TimeLimits,
 )
@@ -205,7 +205,8 @@ def _check_file_url(location: str) -> None:
 
 
 class BackupLocation:
-    """Runs procedures against the location of a policy that :func:`as_policy` has returned."""
+    """Runs sans-I/O coroutines against the location of a policy that :func:`as_policy` has
+    returned."""
 
     def __init__(self, policy: BackupPolicy) -> None:
         assert policy.secret is not None
@@ -218,26 +219,26 @@ class BackupLocation:
         )
         self.requests: int = 0
         self.on_retry: Callable[[str], None] = lambda cause: None
-        """Is told the cause when a procedure backs off, and "" when a request has succeeded."""
+        """Is told the cause when a coroutine backs off, and "" when a request has succeeded."""
         self._limits = TimeLimits()
         self._threads = trio.CapacityLimiter(THREADS_MAX)
         self._download_threads = trio.CapacityLimiter(THREADS_MAX)
 
     async def run(
         self,
-        procedure: Procedure[T],
+        coroutine: SansIOCoroutine[T],
         confirm: Callable[[], Awaitable[bool]] | None = None,
         *,
         deadline: float = inf,
     ) -> T:
-        """Run a procedure in this loop, and return its result. ``deadline`` is the time at which
-        the caller will cancel it."""
+        """Run a sans-I/O coroutine in this loop, and return its result. ``deadline`` is the time at
+        which the caller will cancel it."""
         result: Any = None
         error: BackupUnavailable | None = None
-        with closing(procedure):
+        with closing(coroutine):
             while True:
                 try:
-                    request = procedure.send(result) if error is None else procedure.throw(error)
+                    request = coroutine.send(result) if error is None else coroutine.throw(error)
                 except StopIteration as end:
                     value: T = end.value
                     return value

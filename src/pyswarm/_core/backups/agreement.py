@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from pyswarm._core.backups import layout
 from pyswarm._core.backups.reader import Reader
-from pyswarm._core.backups.requests import Procedure
+from pyswarm._core.backups.requests import SansIOCoroutine
 from pyswarm._core.backups.writer import may_write
 from pyswarm._core.node.manager import Manager
 from pyswarm.errors import SwarmError
@@ -52,7 +52,7 @@ def must_compare(manager: Manager) -> bool:
 
 def compare_location(
     manager: Manager, reader: Reader, location: str
-) -> Procedure[tuple[str, str] | None]:
+) -> SansIOCoroutine[tuple[str, str] | None]:
     """Return the fault of a follower whose location has no record of the present leader. It is an
     error if this swarm's backup there has stopped. Anything else may be a rolling change."""
     owner = layout.owner_name(manager.store.swarm.id, manager.replica.epoch)

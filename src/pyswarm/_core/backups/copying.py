@@ -10,13 +10,13 @@ from pyswarm._core.backups import layout
 from pyswarm._core.backups.founding import COPY_TOKEN_MARGIN_S, Restored, create_exclusively
 from pyswarm._core.backups.layout import Record, StateKey
 from pyswarm._core.backups.reader import Reader
-from pyswarm._core.backups.requests import BackupUnavailable, Procedure, delete, retry
+from pyswarm._core.backups.requests import BackupUnavailable, SansIOCoroutine, delete, retry
 from pyswarm._core.backups.uploads import SnapshotUpload
 from pyswarm.errors import AlreadyExists, DamagedBackup, NewerFormat, SwarmError, WrongSecret
 from pyswarm.raft import Snapshot, latest_configuration
 
 
-def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
+def write_copy(restored: Restored, target: Reader) -> SansIOCoroutine[None]:
     """Store a restored state as a closed backup at an empty location. Raises ``AlreadyExists``,
     unless the location holds this very copy, so that an interrupted call can be repeated."""
     state, store, codec = restored.state, restored.store, target.codec
@@ -60,7 +60,7 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         raise in_use
 
 
-def _holds_unused_copy(target: Reader, record: Record) -> Procedure[bool]:
+def _holds_unused_copy(target: Reader, record: Record) -> SansIOCoroutine[bool]:
     """Return whether an earlier attempt has stored ``record`` with all of its snapshot, and no
     swarm has started from it."""
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from pyswarm._base.backoff import backoff
-from pyswarm._core.backups.requests import RETRY_FIRST_S, BackupRefused, Pause, Procedure
+from pyswarm._core.backups.requests import RETRY_FIRST_S, BackupRefused, Pause, SansIOCoroutine
 from pyswarm.errors import SwarmError, Unavailable
 
 OUTAGE_S = 1.0
@@ -39,9 +39,9 @@ class Duties:
 
     def run(
         self,
-        steps: Mapping[str, tuple[Callable[[], Procedure[float]], float]],
+        steps: Mapping[str, tuple[Callable[[], SansIOCoroutine[float]], float]],
         fatal: tuple[type[SwarmError], ...] = (),
-    ) -> Procedure[None]:
+    ) -> SansIOCoroutine[None]:
         """Run these duties in turns, until one raises a ``fatal`` error. Each has a step, which
         returns the seconds until the next one, and a longest back-off."""
         due, retries = dict.fromkeys(steps, self._now()), dict.fromkeys(steps, 0)

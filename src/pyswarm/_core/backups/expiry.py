@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from pyswarm._core.backups import layout
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.reader import Reader, numbered
-from pyswarm._core.backups.requests import Procedure, delete
+from pyswarm._core.backups.requests import SansIOCoroutine, delete
 
 
-def first_kept(reader: Reader, head: Record, cutoff: float) -> Procedure[Record | None]:
+def first_kept(reader: Reader, head: Record, cutoff: float) -> SansIOCoroutine[Record | None]:
     """Return the record that was the head at the age ``cutoff``, or a later one if that has expired
     already. Return None if nothing has ever expired."""
     if cutoff <= 0 and head.oldest == 1:
@@ -23,7 +23,9 @@ def first_kept(reader: Reader, head: Record, cutoff: float) -> Procedure[Record 
     )
 
 
-def delete_below(reader: Reader, floor: int, temporary: Sequence[str]) -> Procedure[list[str]]:
+def delete_below(
+    reader: Reader, floor: int, temporary: Sequence[str]
+) -> SansIOCoroutine[list[str]]:
     """Delete the records and snapshots before sequence number ``floor``, in the order that
     :meth:`.Reader.earliest` relies on.
 
@@ -43,7 +45,7 @@ def delete_below(reader: Reader, floor: int, temporary: Sequence[str]) -> Proced
     return seen
 
 
-def delete_unfinished(reader: Reader, head: Record, own: str) -> Procedure[None]:
+def delete_unfinished(reader: Reader, head: Record, own: str) -> SansIOCoroutine[None]:
     """Delete the parts of the snapshots that were begun after that of ``head``, except for the one
     named ``own``. No record up to ``head`` refers to them, and the caller must know that no later
     one will."""

@@ -19,7 +19,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.backups import layout
 from pyswarm._core.backups.layout import Codec, Record
 from pyswarm._core.backups.reader import Expired, Reader, State
-from pyswarm._core.backups.requests import Create, Procedure, create, retry, retrying
+from pyswarm._core.backups.requests import Create, SansIOCoroutine, create, retry, retrying
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm._core.node.formation import Join, Survey, states_of
@@ -138,7 +138,7 @@ class Restored:
         return record, RecoveredLog(member_id, hard_state, snapshot, tuple(entries))
 
 
-def restored(reader: Reader, record: Record, head: Record) -> Procedure[Restored]:
+def restored(reader: Reader, record: Record, head: Record) -> SansIOCoroutine[Restored]:
     """Download and rebuild the state of ``record``."""
     state = yield from reader.load(record)
     epoch, owners = new_epoch(0, reader.codec.entropy), (*head.former_owners, head.owner)
@@ -190,7 +190,7 @@ class Founder:
 
     def attempt(
         self, swarm: Swarm | None, addr: str = "", *, may_restore: bool = True
-    ) -> Procedure[Restored | Empty | InUse]:
+    ) -> SansIOCoroutine[Restored | Empty | InUse]:
         """Claim the location in order to restore it or, if it is empty, for the new ``swarm``.
         Raises the errors of :class:`~.reader.Reader`, and ``AlreadyExists`` if the location has a
         state and ``may_restore`` is false."""
@@ -200,7 +200,7 @@ class Founder:
 
     def _attempt(
         self, swarm: Swarm | None, addr: str, may_restore: bool
-    ) -> Procedure[Restored | Empty | InUse]:
+    ) -> SansIOCoroutine[Restored | Empty | InUse]:
         reader = self._reader
         while True:
             asked_at = self._now()
@@ -243,7 +243,7 @@ class Founder:
                 return outcome
 
 
-def create_exclusively(codec: Codec, record: Record, key: bytes) -> Procedure[bool]:
+def create_exclusively(codec: Codec, record: Record, key: bytes) -> SansIOCoroutine[bool]:
     """Store a record; return False if another writer was first. Raises ``FailedPrecondition`` for a
     store that overwrites objects instead."""
     request = Create(layout.record_name(record.sequence), codec.encode(record, key))
@@ -253,7 +253,7 @@ def create_exclusively(codec: Codec, record: Record, key: bytes) -> Procedure[bo
     return True
 
 
-def check_conditional(stored: Create) -> Procedure[None]:
+def check_conditional(stored: Create) -> SansIOCoroutine[None]:
     """Repeat a request that has succeeded, and raise ``FailedPrecondition`` unless the store
     reports a conflict. It is sent twice, in case the object was deleted."""
     if (yield stored) and (yield stored):

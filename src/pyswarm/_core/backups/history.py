@@ -14,7 +14,7 @@ from pyswarm._core.backups import founding, layout
 from pyswarm._core.backups.founding import Restored
 from pyswarm._core.backups.layout import Codec, Record
 from pyswarm._core.backups.reader import Expired, Reader
-from pyswarm._core.backups.requests import Get, Procedure
+from pyswarm._core.backups.requests import Get, SansIOCoroutine
 from pyswarm._core.backups.revocations import Access
 from pyswarm.errors import DamagedBackup, Locked, NotFound, WrongSecret
 
@@ -34,7 +34,7 @@ class Found:
     """A warning about the access that the state grants and the latest one does not, or ""."""
 
 
-def span(reader: Reader, location: str) -> Procedure[tuple[Record, Record]]:
+def span(reader: Reader, location: str) -> SansIOCoroutine[tuple[Record, Record]]:
     """Return the first and the last record that have a state. Raises ``NotFound``, and the errors
     of the reader."""
     while True:
@@ -49,10 +49,10 @@ def span(reader: Reader, location: str) -> Procedure[tuple[Record, Record]]:
                 raise
 
 
-def verify(reader: Reader, location: str) -> Procedure[tuple[Record, Record, int]]:
+def verify(reader: Reader, location: str) -> SansIOCoroutine[tuple[Record, Record, int]]:
     """Return the results of :func:`span` and of :meth:`.Reader.verify`."""
 
-    def attempt() -> Procedure[tuple[Record, Record, int]]:
+    def attempt() -> SansIOCoroutine[tuple[Record, Record, int]]:
         first, head = yield from span(reader, location)
         return first, head, (yield from reader.verify(head))
 
@@ -61,14 +61,14 @@ def verify(reader: Reader, location: str) -> Procedure[tuple[Record, Record, int
 
 def restore_at(
     reader: Reader, location: str, time: float | None, *, compares_access: bool = False
-) -> Procedure[Found]:
+) -> SansIOCoroutine[Found]:
     """Download the last state that was uploaded by ``time``, or else the latest one. To compare its
     access, the latest state is downloaded too. Raises ``NotFound``, and the errors of the reader.
     """
     return _despite_expiry(lambda: _restore_at(reader, location, time, compares_access))
 
 
-def _despite_expiry(attempt: Callable[[], Procedure[T]]) -> Procedure[T]:
+def _despite_expiry(attempt: Callable[[], SansIOCoroutine[T]]) -> SansIOCoroutine[T]:
     for _ in range(EXPIRED_ATTEMPTS - 1):
         with suppress(Expired):
             return (yield from attempt())
@@ -77,7 +77,7 @@ def _despite_expiry(attempt: Callable[[], Procedure[T]]) -> Procedure[T]:
 
 def _restore_at(
     reader: Reader, location: str, time: float | None, compares_access: bool
-) -> Procedure[Found]:
+) -> SansIOCoroutine[Found]:
     if time is None:
         record = head = yield from _head(reader, location)
         gap = ""
@@ -96,7 +96,7 @@ def _restore_at(
     return Found(restored, gap, Access.of(restored.store).revival(latest) if is_compared else "")
 
 
-def _record_at(reader: Reader, head: Record, time: float) -> Procedure[tuple[Record, str]]:
+def _record_at(reader: Reader, head: Record, time: float) -> SansIOCoroutine[tuple[Record, str]]:
     """Return the record for a time, and why it may not be exact. Times grow only between the
     head's ``rewinds``, so each of those stretches is searched by itself."""
     starts = [head.oldest, *(sequence for sequence in head.rewinds if sequence > head.oldest)]
@@ -123,7 +123,7 @@ def _record_at(reader: Reader, head: Record, time: float) -> Procedure[tuple[Rec
     return record, (yield from _gap_after(reader, record, head, time))
 
 
-def _replaced_at(reader: Reader, record: Record) -> Procedure[float]:
+def _replaced_at(reader: Reader, record: Record) -> SansIOCoroutine[float]:
     """Return the time of the next record, by the clock of ``record``."""
     try:
         following = (yield from reader.read(record.sequence + 1)).record
@@ -132,7 +132,7 @@ def _replaced_at(reader: Reader, record: Record) -> Procedure[float]:
     return following.time - record.steps_until(following.clock_steps)
 
 
-def has_used(reader: Reader, codec: Codec) -> Procedure[bool]:
+def has_used(reader: Reader, codec: Codec) -> SansIOCoroutine[bool]:
     """Return whether a secret of ``codec`` opens a part of the history that the backup still has.
     The key changes with the secrets, so one record under each key is enough."""
     head = yield from reader.newest_intact()
@@ -148,14 +148,14 @@ def has_used(reader: Reader, codec: Codec) -> Procedure[bool]:
     return False
 
 
-def _head(reader: Reader, location: str) -> Procedure[Record]:
+def _head(reader: Reader, location: str) -> SansIOCoroutine[Record]:
     head = yield from reader.checked_head()
     if head is None or head.snapshot is None:
         raise NotFound(f"there is no backup at {location}")
     return head
 
 
-def _gap_after(reader: Reader, record: Record, head: Record, time: float) -> Procedure[str]:
+def _gap_after(reader: Reader, record: Record, head: Record, time: float) -> SansIOCoroutine[str]:
     """Return why writes between ``record`` and ``time`` may be missing, or ""."""
     if record == head and (yield from reader.newest_sequence()) <= head.sequence:
         return ""

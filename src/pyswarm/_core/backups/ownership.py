@@ -17,7 +17,7 @@ from pyswarm._core.backups import layout
 from pyswarm._core.backups.founding import SILENCE_S
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.reader import Reader
-from pyswarm._core.backups.requests import Procedure
+from pyswarm._core.backups.requests import SansIOCoroutine
 from pyswarm._core.node.formation import PeerState
 from pyswarm._core.node.history import Position, Relation, compare
 from pyswarm._core.node.leadership import UNUSED_COPY, UNUSED_COPY_HINT
@@ -144,7 +144,7 @@ def decide(kind: Head, activity: Activity, *, is_superseded: bool) -> Verdict:
     return VERDICTS[kind][list(Activity).index(activity)]
 
 
-def is_final(kind: Head, owner: str, reader: Reader) -> Procedure[bool]:
+def is_final(kind: Head, owner: str, reader: Reader) -> SansIOCoroutine[bool]:
     """Return whether ``owner`` was superseded at a location that it has written itself. It never
     has if the first record is a restore's copy. Without that record, the safe answer is yes."""
     if kind is not Head.SUCCESSOR:

@@ -18,7 +18,7 @@ from pyswarm._core.backups.requests import (
     Get,
     List,
     Pause,
-    Procedure,
+    SansIOCoroutine,
 )
 from pyswarm._core.node.snapshots import restore
 from pyswarm._core.store import Store
@@ -79,7 +79,7 @@ def _apply(store: Store, entries: Iterable[Entry]) -> None:
 
 
 class Reader:
-    """Reads one location. Its procedures raise ``BackupUnavailable``, ``DamagedBackup``,
+    """Reads one location. Its coroutines raise ``BackupUnavailable``, ``DamagedBackup``,
     ``NewerFormat`` and ``WrongSecret``."""
 
     def __init__(self, codec: Codec, *, unlock_key: bytes = b"") -> None:
@@ -96,27 +96,29 @@ class Reader:
 
     # -- listings
 
-    def sequences(self, down_to: float = 0, *, may_guess: bool = False) -> Procedure[set[int]]:
+    def sequences(
+        self, down_to: float = 0, *, may_guess: bool = False
+    ) -> SansIOCoroutine[set[int]]:
         """List the records from the head to at least ``down_to``."""
         is_enough = partial(_counts_down, to=down_to)
         names = yield List(layout.LOG, is_enough=is_enough, may_guess=may_guess)
         self._is_sorted = _counts_down(names, to=inf)
         return set((yield from numbered(names)).values())
 
-    def newest_sequence(self, *, may_guess: bool = False) -> Procedure[int]:
+    def newest_sequence(self, *, may_guess: bool = False) -> SansIOCoroutine[int]:
         """Return the sequence number of the newest listed record, or 0."""
         return max((yield from self.sequences(inf, may_guess=may_guess)), default=0)
 
-    def names(self, folder: str, after: str = "") -> Procedure[list[str]]:
+    def names(self, folder: str, after: str = "") -> SansIOCoroutine[list[str]]:
         """List at least the names in a folder that sort after ``after``."""
         return list((yield List(folder, after if self._is_sorted else "")))
 
-    def snapshot_sequences(self) -> Procedure[set[int]]:
+    def snapshot_sequences(self) -> SansIOCoroutine[set[int]]:
         """List the sequence numbers of the snapshots, including those of incomplete uploads."""
         names = yield List(layout.SNAPSHOTS)
         return set((yield from numbered(names)).values())
 
-    def first_missing(self, head: Record, listed: set[int], down_to: int) -> Procedure[str]:
+    def first_missing(self, head: Record, listed: set[int], down_to: int) -> SansIOCoroutine[str]:
         """Return the name of a missing object of the head's state, or "". ``listed`` is the result
         of :meth:`sequences` for ``down_to``; older records are not checked."""
         assert head.snapshot is not None
@@ -137,7 +139,7 @@ class Reader:
 
     def head(
         self, known: int = 0, *, is_recent: bool = False, may_guess: bool = False
-    ) -> Procedure[Record | None]:
+    ) -> SansIOCoroutine[Record | None]:
         """Return the newest record, or None if there is none. While a swarm writes, the result is
         at least as new as the head at the time of the call.
 
@@ -197,7 +199,7 @@ class Reader:
         self._note_earlier_keys(opened.record)
         return opened
 
-    def newest_intact(self) -> Procedure[Record | None]:
+    def newest_intact(self) -> SansIOCoroutine[Record | None]:
         """Return the head or, if that is damaged, one of the records shortly before it."""
         with suppress(DamagedBackup):
             return (yield from self.head())
@@ -209,7 +211,7 @@ class Reader:
                 return opened.record
         return None
 
-    def checked_head(self) -> Procedure[Record | None]:
+    def checked_head(self) -> SansIOCoroutine[Record | None]:
         """Return the head. If it has no state or does not exist, first make sure that the location
         holds no part of a state. Also raises ``NotABackup``."""
         head = yield from self.head()
@@ -236,13 +238,13 @@ class Reader:
             break  # these parts are from a new swarm that never stored a state
         return head
 
-    def read(self, sequence: int) -> Procedure[OpenedRecord]:
+    def read(self, sequence: int) -> SansIOCoroutine[OpenedRecord]:
         (data,) = yield Get([layout.record_name(sequence)])
         return self._open(sequence, data)
 
     def last_where(
         self, head: Record, is_early: Callable[[Record], bool], within: range | None = None
-    ) -> Procedure[Record | None]:
+    ) -> SansIOCoroutine[Record | None]:
         """Return the newest intact record for which ``is_early`` is true, of those ``within`` a
         range or else of all that are kept.
 
@@ -268,7 +270,7 @@ class Reader:
                 rest = rest[:middle]
         return found
 
-    def earliest(self, head: Record) -> Procedure[int]:
+    def earliest(self, head: Record) -> SansIOCoroutine[int]:
         """Return the number of the first record that has not expired.
 
         That is usually ``head.oldest``. A writer whose store is full cannot announce an expiry, and
@@ -291,7 +293,7 @@ class Reader:
         )
         return int(first) if lost is None else lost.sequence + 1
 
-    def earliest_now(self) -> Procedure[int]:
+    def earliest_now(self) -> SansIOCoroutine[int]:
         """Return :meth:`earliest` for the present head. This tells an expiry from damage."""
         with suppress(DamagedBackup):
             if (head := (yield from self.head())) is not None:
@@ -300,7 +302,7 @@ class Reader:
 
     # -- states
 
-    def load(self, record: Record) -> Procedure[State]:
+    def load(self, record: Record) -> SansIOCoroutine[State]:
         """Download the state of a record that has one. Also raises ``Locked`` and ``Expired``."""
         try:
             return (yield from self._load(record, self.on_progress))
@@ -314,7 +316,7 @@ class Reader:
 
     def _load(
         self, record: Record, on_progress: Callable[[int, int, str], None]
-    ) -> Procedure[State]:
+    ) -> SansIOCoroutine[State]:
         assert record.snapshot is not None
         key = self._state_key((yield from self.read(record.sequence)))
         parts = record.snapshot.names
@@ -349,7 +351,7 @@ class Reader:
             )
         return key
 
-    def verify(self, head: Record) -> Procedure[int]:
+    def verify(self, head: Record) -> SansIOCoroutine[int]:
         """Rebuild every state that can be restored, except for those that expire meanwhile. Return
         the number of earlier records that were left out because they need another unlock key."""
         state: State | None = None
@@ -397,7 +399,7 @@ class Reader:
         return False
 
 
-def numbered(names: Sequence[str]) -> Procedure[dict[str, int]]:
+def numbered(names: Sequence[str]) -> SansIOCoroutine[dict[str, int]]:
     """Return the backup's own names in a listing, with their sequence numbers. This pauses between
     pages, because parsing a week of records at once would hold up the node and its uploads."""
     found: dict[str, int] = {}

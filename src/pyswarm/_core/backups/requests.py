@@ -1,4 +1,4 @@
-"""What the procedures of a backup ask of their driver, and how long they wait for it.
+"""What the sans-I/O coroutines of a backup ask of their driver, and how long they wait for it.
 
 The driver sends each result into the generator, or throws a :class:`BackupUnavailable` into it. A
 request that has failed may still take effect, even later.
@@ -97,7 +97,7 @@ class ConfirmLeadership:
 
 
 StoreRequest: TypeAlias = Get | Create | List | Delete
-Procedure: TypeAlias = Generator[StoreRequest | Pause | ConfirmLeadership, Any, T]
+SansIOCoroutine: TypeAlias = Generator[StoreRequest | Pause | ConfirmLeadership, Any, T]
 
 
 class TimeLimits:
@@ -109,7 +109,7 @@ class TimeLimits:
         self._answered_s = 0.0  # twice the wait for the latest answer
 
     def seconds(self, request: StoreRequest, left_s: float = inf) -> float:
-        """Return the limit for a request. If its procedure must end in ``left_s``, the limit leaves
+        """Return the limit for a request. If its coroutine must end in ``left_s``, the limit leaves
         time for another attempt, unless the store is known to be slower than that."""
         share_s = max(left_s / 2, STALL_S / 2, self._answered_s)
         limit = min(self._stall_s.get(type(request), STALL_S), share_s) + _work_s(request)
@@ -129,7 +129,7 @@ def _work_s(request: StoreRequest) -> float:
     return len(request.names) / DELETE_RATE_MIN if isinstance(request, Delete) else 0.0
 
 
-def create(request: Create) -> Procedure[bytes]:
+def create(request: Create) -> SansIOCoroutine[bytes]:
     """Store an object unless its name is taken, and return the bytes under that name.
 
     A conflict alone proves nothing: a client that retries after a lost reply conflicts with its own
@@ -143,14 +143,16 @@ def create(request: Create) -> Procedure[bytes]:
     return bytes(stored)
 
 
-def delete(names: Sequence[str]) -> Procedure[None]:
+def delete(names: Sequence[str]) -> SansIOCoroutine[None]:
     """Remove any number of objects, in this order."""
     for start in range(0, len(names), PAGE_NAMES):
         yield Delete(names[start : start + PAGE_NAMES])
 
 
-def retry(attempt: Callable[[], Procedure[T]], attempts: int = LATER_ATTEMPTS) -> Procedure[T]:
-    """Run the procedure that ``attempt`` returns until the store does not fail it. A refusal is
+def retry(
+    attempt: Callable[[], SansIOCoroutine[T]], attempts: int = LATER_ATTEMPTS
+) -> SansIOCoroutine[T]:
+    """Run the coroutine that ``attempt`` returns until the store does not fail it. A refusal is
     raised at once."""
     for retries in range(attempts - 1):
         try:
@@ -162,25 +164,25 @@ def retry(attempt: Callable[[], Procedure[T]], attempts: int = LATER_ATTEMPTS) -
     return (yield from attempt())
 
 
-def retrying(procedure: Procedure[T]) -> Procedure[T]:
-    """Run a procedure, and repeat each of its reads that fails, so that a long download does not
-    begin again. Writes are repeated by the procedures themselves."""
+def retrying(coroutine: SansIOCoroutine[T]) -> SansIOCoroutine[T]:
+    """Run a sans-I/O coroutine, and repeat each of its reads that fails, so that a long download
+    does not begin again. Writes are repeated by the coroutines themselves."""
 
-    def send() -> Procedure[object]:
+    def send() -> SansIOCoroutine[object]:
         return (yield request)
 
     attempts = FIRST_ATTEMPTS
-    with closing(procedure):
+    with closing(coroutine):
         try:
-            request = next(procedure)
+            request = next(coroutine)
             while True:
                 try:
                     is_read = isinstance(request, Get | List)
                     result = yield from retry(send, attempts if is_read else 1)
                 except BackupUnavailable as error:
-                    request = procedure.throw(error)
+                    request = coroutine.throw(error)
                 else:
-                    request, attempts = procedure.send(result), LATER_ATTEMPTS
+                    request, attempts = coroutine.send(result), LATER_ATTEMPTS
         except StopIteration as end:
             value: T = end.value
             return value

@@ -9,7 +9,7 @@ from pyswarm._core.backups.requests import (
     BackupUnavailable,
     Create,
     Pause,
-    Procedure,
+    SansIOCoroutine,
     create,
     delete,
 )
@@ -35,7 +35,7 @@ class SnapshotUpload:
         )
         self._part: Part | None = None
 
-    def step(self) -> Procedure[None]:
+    def step(self) -> SansIOCoroutine[None]:
         """Upload the next part. After a failure, that is the same part again."""
         while (part := self._part) is None:
             yield Pause(0.0)

@@ -1,6 +1,6 @@
 """Copies a manager's committed state to the backup location.
 
-A leader runs three procedures side by side, so that snapshots do not hold up new entries, and long
+A leader runs three coroutines side by side, so that snapshots do not hold up new entries, and long
 listings hold up neither: :meth:`Writer.append_records`, :meth:`Writer.upload_snapshots` and
 :meth:`Writer.maintain`. Their duties fail and back off separately (:mod:`.duties`). A manager that
 has stopped cleanly runs :meth:`Writer.flush`. Each record is derived from the head that it follows.
@@ -39,7 +39,7 @@ from pyswarm._core.backups.requests import (
     ConfirmLeadership,
     Create,
     Get,
-    Procedure,
+    SansIOCoroutine,
     create,
 )
 from pyswarm._core.backups.uploads import SnapshotUpload
@@ -299,14 +299,14 @@ class Writer:
 
     # -- records
 
-    def append_records(self) -> Procedure[None]:
+    def append_records(self) -> SansIOCoroutine[None]:
         """Write new entries and heartbeats. Ends only if the swarm is superseded, and the other
-        procedures must then be ended too."""
+        coroutines must then be ended too."""
         steps = {"records": (self._append_when_due, RETRY_MAX_S)}
         with suppress(Superseded):
             yield from self.duties.run(steps, (Superseded,))
 
-    def _append_when_due(self) -> Procedure[float]:
+    def _append_when_due(self) -> SansIOCoroutine[float]:
         began = self._now()
         if not self._is_head_known:
             # The first upload does not wait for a long listing, because `_check_objects` makes it.
@@ -329,7 +329,7 @@ class Writer:
             return 0.0
         return min(began + self._policy.interval, self._written_at + HEARTBEAT_S) - self._now()
 
-    def _read_head(self, *, may_guess: bool = False) -> Procedure[None]:
+    def _read_head(self, *, may_guess: bool = False) -> SansIOCoroutine[None]:
         asked_at, known = self._now(), self.head
         is_recent = self._trusts_head
         sequence = known.sequence if known else 0
@@ -374,7 +374,7 @@ class Writer:
         entry = self._entry(head.index + 1)
         return entry is not None and entry.term > head.term and entry.kind is EntryKind.NORMAL
 
-    def _check_owner(self, head: Record, asked_at: float) -> Procedure[None]:
+    def _check_owner(self, head: Record, asked_at: float) -> SansIOCoroutine[None]:
         """Raise an error unless this manager may write the record after ``head``."""
         manager, activity = self._manager, Activity.UNKNOWN
         # A confirmed leader has every committed entry, unless the disks are old copies.
@@ -407,7 +407,7 @@ class Writer:
         position = manager.forks.position
         return ownership.classify(head, manager.store.swarm.id, position, lacks_entry=lacks_entry)
 
-    def _append(self, *, is_closed: bool) -> Procedure[None]:
+    def _append(self, *, is_closed: bool) -> SansIOCoroutine[None]:
         """Write the next record, unless another writer is first."""
         base = self._next_base()
         if base.owner != self._owner:
@@ -441,7 +441,7 @@ class Writer:
 
     def _write(
         self, record: Record, entries: list[Entry], is_closed: bool, limit_s: float = inf
-    ) -> Procedure[None]:
+    ) -> SansIOCoroutine[None]:
         """Write the record after the head, with the state of ``record`` and these entries."""
         manager, now, upload = self._manager, self._now(), self._finished_upload
         time = manager.clock.at(now)
@@ -560,7 +560,7 @@ class Writer:
 
     # -- maintenance
 
-    def upload_snapshots(self) -> Procedure[None]:
+    def upload_snapshots(self) -> SansIOCoroutine[None]:
         """Upload snapshots, forever. None may begin while unfinished ones are being removed."""
         steps = {
             "leftovers": (self._remove_leftovers, MAINTENANCE_RETRY_MAX_S),
@@ -568,7 +568,7 @@ class Writer:
         }
         yield from self.duties.run(steps)
 
-    def maintain(self) -> Procedure[None]:
+    def maintain(self) -> SansIOCoroutine[None]:
         """Check the location, and remove what has expired, forever."""
         steps = {
             "probe": (self._probe, MAINTENANCE_RETRY_MAX_S),
@@ -592,7 +592,7 @@ class Writer:
     def _expire_every_s(self) -> float:
         return max(self._policy.keep / 4, EXPIRE_EVERY_MIN_S)
 
-    def _snapshot_when_due(self) -> Procedure[float]:
+    def _snapshot_when_due(self) -> SansIOCoroutine[float]:
         if self.head is None or self._finished_upload is not None:
             return 1.0 if "records" in self.duties.errors else POLL_S
         if self._upload is None and not self._is_snapshot_due():
@@ -613,7 +613,7 @@ class Writer:
             or head.age > head.snapshot.age + self._expire_every_s
         )
 
-    def _upload_part(self) -> Procedure[None]:
+    def _upload_part(self) -> SansIOCoroutine[None]:
         """Upload the next part of the current snapshot, or the first part of a new one."""
         manager, head, key = self._manager, self._head, self._state_key()
         if manager.checks.has_no_majority:
@@ -630,7 +630,7 @@ class Writer:
         yield from upload.parts.step()
         self._has_own_snapshot |= upload.parts.stored is not None
 
-    def _probe(self) -> Procedure[float]:
+    def _probe(self) -> SansIOCoroutine[float]:
         """Try what a restore needs, because a swarm that has its disks would not notice a store
         that cannot do it."""
         if (request := self._last_write) is None:
@@ -648,13 +648,13 @@ class Writer:
             raise BackupUnavailable("the backup's store does not list the objects that it has")
         return PROBE_EVERY_S
 
-    def _check_when_due(self) -> Procedure[float]:
+    def _check_when_due(self) -> SansIOCoroutine[float]:
         if (head := self._own_head) is None:
             return self._idle_s
         listed = yield from self._check_objects(head)
         return LIST_EVERY_S * max(listed / LISTED_NAMES_MAX, 1.0)
 
-    def _check_objects(self, head: Record) -> Procedure[int]:
+    def _check_objects(self, head: Record) -> SansIOCoroutine[int]:
         """Make a snapshot due if the state of ``head`` lacks an object, and have the head read
         again if the listing contradicts it. Return the number of records that were listed."""
         snapshot = head.snapshot
@@ -681,7 +681,7 @@ class Writer:
         self._listed_sequence = head.sequence
         return len(listed)
 
-    def _remove_leftovers(self) -> Procedure[float]:
+    def _remove_leftovers(self) -> SansIOCoroutine[float]:
         """Delete the parts that earlier leaders have left unfinished. This is done once, as soon as
         none of them can add a record: they lack the entries of this leader's term."""
         head = self.head
@@ -700,7 +700,7 @@ class Writer:
         yield from expiry.delete_unfinished(self._reader, head, own)
         return inf
 
-    def _expire(self) -> Procedure[float]:
+    def _expire(self) -> SansIOCoroutine[float]:
         if (head := self._own_head) is None:
             return self._idle_s
         reader, pause = self._reader, min(self._expire_every_s, EXPIRE_EVERY_MAX_S)
@@ -731,7 +731,7 @@ class Writer:
 
     # -- stopping
 
-    def flush(self) -> Procedure[None]:
+    def flush(self) -> SansIOCoroutine[None]:
         """Write what the backup lacks, and close it if no other manager runs."""
         own_id = self._manager.config.identity.node_id
         others = (node for node in self._manager.store.nodes() if node.id != own_id)

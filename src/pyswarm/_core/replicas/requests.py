@@ -1,4 +1,4 @@
-"""What the procedures of a replica ask of their driver.
+"""What the sans-I/O coroutines of a replica ask of their driver.
 
 The driver sends each result into the generator, or throws a ``SwarmError`` into it.
 """
@@ -61,7 +61,7 @@ class Ask:
 
 @attrs.frozen
 class Listen:
-    """Answer the peers with ``Startup.own`` until the procedure ends. With ``is_restart``, the
+    """Answer the peers with ``Startup.own`` until the coroutine ends. With ``is_restart``, the
     default is the address at which the disk's node has listened."""
 
     is_restart: bool = False
@@ -124,6 +124,6 @@ class ConfirmLeader:
 
 
 PeerRequest: TypeAlias = Resolve | Ask | RequestPromotion | RequestRecovery | ConfirmLeader | Pause
-"""The requests that a procedure may make while the node runs."""
+"""The requests that a coroutine may make while the node runs."""
 Request: TypeAlias = PeerRequest | Listen | Replay | StoreRefusal | ForceNewCluster | ClaimBackup
-Procedure: TypeAlias = Generator[Request, Any, T]
+SansIOCoroutine: TypeAlias = Generator[Request, Any, T]

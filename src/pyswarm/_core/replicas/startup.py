@@ -51,9 +51,9 @@ from pyswarm._core.replicas.requests import (
     Listen,
     Listing,
     Pause,
-    Procedure,
     Replay,
     Resolve,
+    SansIOCoroutine,
     StoreRefusal,
 )
 from pyswarm.errors import PeerUnreachable, SwarmError, Unavailable
@@ -149,7 +149,7 @@ class Startup:
 
     def choose_node(
         self, record: NodeRecord | None, log: RecoveredLog | None
-    ) -> Procedure[Resume | NewNode]:
+    ) -> SansIOCoroutine[Resume | NewNode]:
         """Decide for a disk with these contents. Raises ``DuplicateIdentity``, ``ForeignPeer``,
         ``WrongSecret``, and the errors of the disk and the backup."""
         outcome: Resume | NewNode
@@ -170,7 +170,7 @@ class Startup:
             self._expect_listed_replicas(outcome.listing)
         return outcome
 
-    def _is_contained(self, log: RecoveredLog | None, choice: NewNode) -> Procedure[bool]:
+    def _is_contained(self, log: RecoveredLog | None, choice: NewNode) -> SansIOCoroutine[bool]:
         """Return whether the new node joins a history that has everything in ``log``."""
         if log is None:
             return True
@@ -190,7 +190,9 @@ class Startup:
 
     # -- a disk with a node
 
-    def _examine(self, record: NodeRecord, log: RecoveredLog | None) -> Procedure[Resume | str]:
+    def _examine(
+        self, record: NodeRecord, log: RecoveredLog | None
+    ) -> SansIOCoroutine[Resume | str]:
         """Return the decision to restart the node, or the reason why its disk is refused.
 
         Refuses to start beside another swarm, or from a copy of a running node's directory.
@@ -228,7 +230,9 @@ class Startup:
         self.refusal = ""
         return Resume(listing)
 
-    def _complete_recovery(self, record: NodeRecord, log: RecoveredLog) -> Procedure[RecoveredLog]:
+    def _complete_recovery(
+        self, record: NodeRecord, log: RecoveredLog
+    ) -> SansIOCoroutine[RecoveredLog]:
         """Make this node the only voter, since a recovery has chosen it. If it crashed in between,
         the swarm may have gone on without it. Its disk then stays refused.
 
@@ -264,7 +268,7 @@ class Startup:
 
     def _ask_witnesses(
         self, listing: Listing, log: RecoveredLog | None, *also: str, timeout_s: float = inf
-    ) -> Procedure[Survey]:
+    ) -> SansIOCoroutine[Survey]:
         """Survey the listed peers and the known witnesses. An address that is not listed may have
         been given up or reused, so only an answer from the same swarm counts."""
         listed = [*listing.addrs, *also]
@@ -282,7 +286,7 @@ class Startup:
 
     def _wait_for_witnesses(
         self, record: NodeRecord, log: RecoveredLog, listing: Listing
-    ) -> Procedure[None]:
+    ) -> SansIOCoroutine[None]:
         """Survey the peers until all answer, one rules out the disk, or the time is up."""
         yield Listen(is_restart=True)  # the only voter of a later state may wait for this replica
         patience_s = min(SOLE_VOTER_WAIT_S, self._half_of_the_time_left())
@@ -300,7 +304,7 @@ class Startup:
             if self._refusal_by_peers(log):
                 return
 
-    def _add_stored_state(self, log: RecoveredLog) -> Procedure[None]:
+    def _add_stored_state(self, log: RecoveredLog) -> SansIOCoroutine[None]:
         """Add the facts by which two swarms or two histories are compared."""
         if (store := (yield Replay(log))).has_swarm:
             configuration = latest_configuration(log.snapshot, log.entries)
@@ -325,7 +329,7 @@ class Startup:
 
     # -- a new node
 
-    def _decide(self, swarm_id: str) -> Procedure[NewNode]:
+    def _decide(self, swarm_id: str) -> SansIOCoroutine[NewNode]:
         """Survey the peers until there is a decision. With ``swarm_id``, the only possible decision
         is to join that swarm."""
         own = attrs.evolve(self.new_state(self.arguments.addr), swarm_id=swarm_id)
@@ -357,7 +361,7 @@ class Startup:
             self.note_waiting(decision.reason, self.survey)
             yield Pause(pause := _next_pause(pause))
 
-    def _is_first(self, found_at: str | None) -> Procedure[bool | None]:
+    def _is_first(self, found_at: str | None) -> SansIOCoroutine[bool | None]:
         """Return whether this replica is the first entry of a list whose peers start one by one,
         or None if they do not."""
         if not self.arguments.starts_one_by_one:
@@ -367,7 +371,7 @@ class Startup:
 
     def _consult_backup(
         self, founding: FoundSwarm, addr: str
-    ) -> Procedure[FoundSwarm | Restored | Join | Wait]:
+    ) -> SansIOCoroutine[FoundSwarm | Restored | Join | Wait]:
         """Decide what to do, now that the peers would let this replica found a swarm."""
         location, may_found = self.arguments.backup, self.arguments.may_found
         if location:

@@ -48,10 +48,10 @@ from pyswarm._core.replicas.requests import (
     ConfirmLeader,
     Listing,
     Pause,
-    Procedure,
     RequestPromotion,
     RequestRecovery,
     Resolve,
+    SansIOCoroutine,
 )
 from pyswarm._core.replicas.startup import PAUSE_MAX_S, REPORT_EVERY_S, Startup
 from pyswarm.errors import FailedPrecondition, PeerUnreachable, SwarmError, Unavailable
@@ -68,7 +68,7 @@ needs a moment to notice that it has just lost its followers."""
 
 
 class Supervisor:
-    """The procedures that run beside a replica's node, and beside each successor of that node."""
+    """The coroutines that run beside a replica's node, and beside each successor of that node."""
 
     def __init__(self, startup: Startup, machine: NodeMachine) -> None:
         self._startup, self._env = startup, startup.env
@@ -137,13 +137,13 @@ class Supervisor:
 
     # -- surveys
 
-    def _ask(self, addrs: Sequence[str]) -> Procedure[Survey]:
+    def _ask(self, addrs: Sequence[str]) -> SansIOCoroutine[Survey]:
         survey: Survey = yield Ask(addrs, self.state())
         for peer in states_of(survey).values():
             self.note_peer(peer)
         return survey
 
-    def _survey(self) -> Procedure[tuple[Survey, Survey]]:
+    def _survey(self) -> SansIOCoroutine[tuple[Survey, Survey]]:
         """Survey the peers and the known managers, and tell the node what was found.
 
         Return the answers of the peers, and all answers.
@@ -160,7 +160,7 @@ class Supervisor:
 
     def watch(
         self, anchors: Callable[[], Iterable[bytes] | None], report: Callable[[str], None]
-    ) -> Procedure[None]:
+    ) -> SansIOCoroutine[None]:
         """``report`` a second swarm behind this replica's name, or yield to it. ``anchors`` returns
         the roots to which the node's certificate chains, if it has one."""
         machine, logged_at = self.machine, -inf
@@ -181,7 +181,7 @@ class Supervisor:
             if (successor := self._watch.successor(own, now)) is not None:
                 self._give_up(STRAY, successor.addr)  # at once, so that no write comes in between
 
-    def report_delay(self) -> Procedure[None]:
+    def report_delay(self) -> SansIOCoroutine[None]:
         """Keep surveying the peers while the node is not ready, and report why. Start over if the
         swarm can never finish forming. Raises ``ForeignPeer`` and ``DuplicateIdentity``."""
         startup, machine, pause = self._startup, self.machine, PAUSE_MAX_S / 2
@@ -218,7 +218,7 @@ class Supervisor:
             return None
         return check_member(own, survey)
 
-    def rediscover(self) -> Procedure[None]:
+    def rediscover(self) -> SansIOCoroutine[None]:
         """Survey the peers while the node has no leader, or lacks the role that it should have."""
         machine, pause, was_leaderless = self.machine, PAUSE_MAX_S, False
         while True:
@@ -237,7 +237,7 @@ class Supervisor:
             else:
                 pause = PAUSE_MAX_S
 
-    def ask_for_promotion(self) -> Procedure[bool]:
+    def ask_for_promotion(self) -> SansIOCoroutine[bool]:
         """Ask the leader to promote this worker. Return whether it stays a worker for now."""
         startup, self._awaits_promotion = self._startup, True
         peers, answers = yield from self._survey()
@@ -260,7 +260,7 @@ class Supervisor:
 
     # -- recoveries
 
-    def plan_recovery(self) -> Procedure[tuple[str, dict[str, PeerState]]]:
+    def plan_recovery(self) -> SansIOCoroutine[tuple[str, dict[str, PeerState]]]:
         """Return the address of the replica from which to recover, and all running replicas by
         address. Raises ``FailedPrecondition``."""
         deadline, epoch = self._env.now() + SETTLE_S, self.state().epoch
@@ -282,7 +282,7 @@ class Supervisor:
                     raise FailedPrecondition(error.message, hint=error.hint) from None
             yield Pause(RECOVERY_POLL_S)
 
-    def recover(self, addr: str, epoch: int) -> Procedure[None]:
+    def recover(self, addr: str, epoch: int) -> SansIOCoroutine[None]:
         """Ask the survivor at ``addr`` to begin, and wait until this replica follows the new
         leader. Repeating this does no harm, since the survivor acts only in ``epoch``."""
         while not self._has_recovered(epoch):

@@ -17,7 +17,7 @@ from pyswarm._core.backups.requests import (
     Get,
     List,
     Pause,
-    Procedure,
+    SansIOCoroutine,
     StoreRequest,
 )
 from pyswarm._core.backups.writer import Writer, is_sound, must_flush
@@ -58,12 +58,12 @@ class SimulatedObjectStore:
                 self.objects[name] = data
                 return True
 
-    def read(self, procedure: Procedure[Any]) -> Any:
-        """Run a procedure that only makes requests, at once."""
+    def read(self, coroutine: SansIOCoroutine[Any]) -> Any:
+        """Run a sans-I/O coroutine that only makes requests, at once."""
         result = None
         try:
             while True:
-                request = procedure.send(result)
+                request = coroutine.send(result)
                 assert not isinstance(request, ConfirmLeadership)
                 result = None if isinstance(request, Pause) else self.apply(request)
         except StopIteration as end:
@@ -72,17 +72,18 @@ class SimulatedObjectStore:
     def run(
         self,
         host: SimulatedHost,
-        procedure: Procedure[Any],
+        coroutine: SansIOCoroutine[Any],
         done: Done,
         is_wanted: Callable[[], bool],
     ) -> None:
-        """Run a procedure on a host in virtual time, for as long as ``is_wanted`` returns True."""
+        """Run a sans-I/O coroutine on a host in virtual time, for as long as ``is_wanted`` returns
+        True."""
 
         def resume(result: Any = None, error: SwarmError | None = None) -> None:
             if not is_wanted():
                 return
             try:
-                request = procedure.send(result) if error is None else procedure.throw(error)
+                request = coroutine.send(result) if error is None else coroutine.throw(error)
             except StopIteration as end:
                 done(end.value, None)
             except SwarmError as failure:
@@ -158,8 +159,8 @@ class ReplicaBackup:
         if known is None or known[1] is not leadership:
             known = self._writers[host.name] = manager, leadership, self._new_writer(host, manager)
             writer = known[2]
-            for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
-                self.store.run(host, procedure, end, leads)
+            for coroutine in writer.append_records(), writer.upload_snapshots(), writer.maintain():
+                self.store.run(host, coroutine, end, leads)
         if not leads():
             return
         known[2].collect()

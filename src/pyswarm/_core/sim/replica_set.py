@@ -3,7 +3,7 @@
 The name's answers may be out of date. The platform starts a process again whenever it exits, unless
 it was asked to stop.
 
-Each replica is a :class:`ReplicaProcess`, which drives the procedures of
+Each replica is a :class:`ReplicaProcess`, which drives the coroutines of
 :mod:`pyswarm._core.replicas` as :mod:`pyswarm._api.sdk.backends.local.forming` does. It makes no
 decisions: it carries out requests on the simulated network and disk, where they take time.
 """
@@ -24,7 +24,7 @@ from pyswarm._core.node import Halted, NodeMachine, NodeRecord
 from pyswarm._core.node.formation import Join, NoAnswer, PeerState, is_forming, lacks_leader
 from pyswarm._core.node.snapshots import replay_log
 from pyswarm._core.replicas import requests
-from pyswarm._core.replicas.requests import Listing, Pause, Procedure, Request
+from pyswarm._core.replicas.requests import Listing, Pause, Request, SansIOCoroutine
 from pyswarm._core.replicas.startup import PAUSE_MAX_S, Arguments, NewNode, Resume, Startup
 from pyswarm._core.replicas.supervisor import Supervisor
 from pyswarm._core.sim.replica_backup import ReplicaBackup
@@ -316,7 +316,7 @@ class ReplicaProcess:
         credentials = self._host.disk.credentials
         return None if credentials is None else tuple(credentials.anchors)
 
-    def _wait_ready(self, supervisor: Supervisor) -> Procedure[None]:
+    def _wait_ready(self, supervisor: Supervisor) -> SansIOCoroutine[None]:
         machine = supervisor.machine
         while not has_session(self._host) or is_forming(machine):
             node = machine.agent.node
@@ -332,7 +332,7 @@ class ReplicaProcess:
         supervisor = self._supervisor
         assert supervisor is not None
 
-        def procedure() -> Procedure[None]:
+        def coroutine() -> SansIOCoroutine[None]:
             try:
                 addr, members = yield from supervisor.plan_recovery()
                 yield from supervisor.recover(addr, members[addr].epoch)
@@ -341,13 +341,13 @@ class ReplicaProcess:
             else:
                 done(None, None)
 
-        self._drive(procedure(), outlives_node=True)
+        self._drive(coroutine(), outlives_node=True)
 
     # -- requests
 
     def _drive(
         self,
-        procedure: Procedure[Any],
+        coroutine: SansIOCoroutine[Any],
         then: Callable[[Any], None] = lambda result: None,
         *,
         outlives_node: bool = False,
@@ -359,7 +359,7 @@ class ReplicaProcess:
             if not self.is_running or not (outlives_node or life == self._life) or is_over():
                 return
             try:
-                request = procedure.send(result) if error is None else procedure.throw(error)
+                request = coroutine.send(result) if error is None else coroutine.throw(error)
             except StopIteration as end:
                 then(end.value)
             except SwarmError as failure:

@@ -1,9 +1,9 @@
 """Starts the node of ``Cluster.form``, and replaces it whenever its disk is refused. The
 application keeps its ``Cluster``.
 
-The procedures of :mod:`pyswarm._core.replicas` make the decisions. This module gives them TLS,
-addresses and a disk. While a replica has no node, it answers its peers at the node's address, with
-a temporary certificate. Once its node runs, the node's own endpoint answers them.
+The sans-I/O coroutines of :mod:`pyswarm._core.replicas` make the decisions. This module gives them
+TLS, addresses and a disk. While a replica has no node, it answers its peers at the node's address,
+with a temporary certificate. Once its node runs, the node's own endpoint answers them.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from pyswarm._core.node.formation import FoundSwarm, is_forming, unanswered_peer
 from pyswarm._core.node.inputs import NodeInput
 from pyswarm._core.node.nodes import TOKEN_ERROR
 from pyswarm._core.replicas import requests
-from pyswarm._core.replicas.requests import Listing, Procedure, Request
+from pyswarm._core.replicas.requests import Listing, Request, SansIOCoroutine
 from pyswarm._core.replicas.startup import (
     PAUSE_FIRST_S,
     PAUSE_MAX_S,
@@ -104,7 +104,7 @@ class _Environment:
 
 @attrs.define
 class _OpenDisk:
-    """What the procedure that chooses the node works on."""
+    """The open disk from which ``Startup.choose_node`` chooses the node."""
 
     disk: Disk
     recovered: RecoveredState
@@ -389,16 +389,16 @@ class ReplicaStartup:
             startup.note_waiting(error)
             return None
 
-    # -- the requests of the procedures
+    # -- the requests of the sans-I/O coroutines
 
-    async def _drive(self, procedure: Procedure[T], opened: _OpenDisk | None = None) -> T:
-        """Run a procedure, and return its result."""
+    async def _drive(self, coroutine: SansIOCoroutine[T], opened: _OpenDisk | None = None) -> T:
+        """Run a sans-I/O coroutine, and return its result."""
         result: Any = None
         error: SwarmError | None = None
-        with closing(procedure):
+        with closing(coroutine):
             while True:
                 try:
-                    request = procedure.send(result) if error is None else procedure.throw(error)
+                    request = coroutine.send(result) if error is None else coroutine.throw(error)
                 except StopIteration as end:
                     value: T = end.value
                     return value

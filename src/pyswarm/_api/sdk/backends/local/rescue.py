@@ -1,5 +1,5 @@
 """``cluster.recover()`` on a replica. :mod:`pyswarm._core.replicas.supervisor` has the
-procedures."""
+coroutines."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pyswarm._core.backups.agreement import has_backup
 from pyswarm._core.backups.ownership import has_later_writes
 from pyswarm._core.node.formation import PeerState
 from pyswarm._core.orchestrator.diagnosis import distinct_names
-from pyswarm._core.replicas.requests import Procedure
+from pyswarm._core.replicas.requests import SansIOCoroutine
 from pyswarm._core.replicas.supervisor import Supervisor
 from pyswarm._runtime.backup_progress import RunningBackup
 from pyswarm.errors import DeadlineExceeded, SwarmError
@@ -25,10 +25,10 @@ RECOVER_S = 120.0  # enough to load a large state again
 
 @attrs.frozen
 class Rescuer:
-    """Plans and carries out recoveries for one replica. ``drive`` runs a procedure."""
+    """Plans and carries out recoveries for one replica. ``drive`` runs a sans-I/O coroutine."""
 
     _supervisor: Supervisor
-    _drive: Callable[[Procedure[Any]], Awaitable[Any]]
+    _drive: Callable[[SansIOCoroutine[Any]], Awaitable[Any]]
     _backup: RunningBackup | None
 
     async def plan(self) -> Recovery:
