@@ -86,7 +86,7 @@ class CloudStore:
         self._advice = profile.advice
         try:
             keywords: dict[str, Any] = {
-                # The procedures retry by themselves, and report the failure meanwhile.
+                # The backup code retries by itself, and reports the failure meanwhile.
                 "retry_config": {"max_retries": 2, "retry_timeout": timedelta(seconds=STALL_S)},
                 **find_credentials(settings, profile),
                 **settings.keywords,
