@@ -93,7 +93,7 @@ class Player:
     async def run(self) -> None:
         given, network = self._given, self._network
         self._agent = Agent(given.node_id, self.description, Rng(self.number))
-        self._news = trio.Event()
+        self._updated = trio.Event()
         self._door = network.attach(None, lambda: None, self._hear)
         async with self._door.serving(lambda addr: None):
             known = tuple(ManagerAddress(one.node_id, one.addr) for one in given.managers)
@@ -102,8 +102,8 @@ class Player:
                 at = self._agent.wake_at()
                 pause = GIVE_UP_S if at is None else max(0.0, at - time.monotonic())
                 with trio.move_on_after(pause):
-                    await self._news.wait()
-                self._news = trio.Event()
+                    await self._updated.wait()
+                self._updated = trio.Event()
                 if at is not None and time.monotonic() >= at:
                     self._step(Tick())
 
@@ -121,7 +121,7 @@ class Player:
                     is_start = effect.operation is Operation.START
                     result = Started(effect.task.id, 1) if is_start else None
                     todo.append(OperationDone(effect.task.id, effect.operation, result))
-        self._news.set()
+        self._updated.set()
 
 
 async def play(first: int, count: int) -> None:

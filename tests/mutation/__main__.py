@@ -114,20 +114,20 @@ def run_area(
         os.dup2(file.fileno(), 1)
     totals = Counter[str]()
 
-    def say(news: Verdict | str) -> None:
-        if isinstance(news, str):
-            print(f"{name}: {news}", file=output, flush=True)
+    def say(event: Verdict | str) -> None:
+        if isinstance(event, str):
+            print(f"{name}: {event}", file=output, flush=True)
             return
-        if news.is_undecided:
+        if event.is_undecided:
             word = "undecided"
-        elif news.caught_by is None:
-            word = "survived" if news.tests else "unreached"
+        elif event.caught_by is None:
+            word = "survived" if event.tests else "unreached"
         else:
-            word = "timeout" if news.is_timeout else "caught"
+            word = "timeout" if event.is_timeout else "caught"
         totals[word] += 1
-        if news.caught_by is None or options.verbose:
-            catcher = f"  ({news.caught_by})" if news.caught_by else ""
-            print(f"{word:9} {news.mutant}{catcher}", file=output, flush=True)
+        if event.caught_by is None or options.verbose:
+            catcher = f"  ({event.caught_by})" if event.caught_by else ""
+            print(f"{word:9} {event.mutant}{catcher}", file=output, flush=True)
 
     say(f"{len(mutants)} mutants")
     arguments = ["-n0", "-m", "not long", "--assert=plain", "--tb=no", f"--basetemp={scratch}/t"]

@@ -279,8 +279,8 @@ def leads_connections_to_ended_tasks(patch: Patch) -> None:
     difference = TrafficTable.difference
 
     def careless(self: TrafficTable) -> Any:
-        news = difference(self)
-        return news and attrs.evolve(news, removed_backends=())
+        delta = difference(self)
+        return delta and attrs.evolve(delta, removed_backends=())
 
     patch.setattr(TrafficTable, "difference", careless)
 

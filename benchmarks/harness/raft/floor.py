@@ -68,14 +68,14 @@ class Leader:
         if len(self.made) == BATCH_MAX:
             self.send()
         elif len(self.made) == 1:
-            self.news.set()
+            self.updated.set()
         await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)
 
     async def drive(self) -> None:
-        self.news = trio.Event()
+        self.updated = trio.Event()
         while True:
-            await self.news.wait()
-            self.news = trio.Event()
+            await self.updated.wait()
+            self.updated = trio.Event()
             self.send()
 
     def send(self) -> None:

@@ -24,17 +24,17 @@ class Mailbox(list[bytes]):
 
     def __init__(self) -> None:
         super().__init__()
-        self.news = trio.Event()
+        self.updated = trio.Event()
 
     def __call__(self, frames: Sequence[bytes]) -> None:
         self.extend(frames)
-        self.news.set()
+        self.updated.set()
 
     async def holds(self, count: int) -> None:
         with trio.fail_after(100):
             while len(self) < count:
-                await self.news.wait()
-                self.news = trio.Event()
+                await self.updated.wait()
+                self.updated = trio.Event()
 
 
 @pytest.fixture(params=["plain", "tls"])

@@ -104,16 +104,16 @@ def test_announcements_to_a_silent_peer_back_off_after_an_election_timeout(monke
 
 
 @pytest.mark.parametrize(
-    ("news", "peers"),
+    ("update", "peers"),
     [
         (by(3, Started, 5, 50, term=0), [3]),
         (by(2, Started, 5, 50, term=0), []),
         (append(1, 1, [membership(2, group("1234"))]), [3, 4]),
     ],
 )
-def test_a_peer_that_appears_is_asked_with_the_next_tick(news, peers):
+def test_a_peer_that_appears_is_asked_with_the_next_tick(update, peers):
     member = accept(restarted(), 2)
-    member.receive(news)
+    member.receive(update)
     assert member.quiet_ticks() == (0 if peers else HEARTBEAT - 1)
     assert [one.to for one in member.wait(1)] == peers
 

@@ -389,7 +389,7 @@ async def test_node_that_left_leaves_its_keys_unlocked(tmp_path) -> None:
     assert found.record is None
     disk.belongs_to(ME.identity)
     assert await disk.wrap_keys(UnlockKey(b"l" * 32), 2) is False, "there is no log yet"
-    assert FileDirectory.is_locked(tmp_path), "an older swarm's news does not count"
+    assert FileDirectory.is_locked(tmp_path), "an older swarm's update does not count"
     await disk.aclose()
 
 

@@ -316,9 +316,11 @@ class Writer:
         collected = self._collected
         if self.is_current:
             self._complete_at = began
-        has_news = self._finished_upload is not None or (self._continues() and not self.is_current)
+        has_changes = self._finished_upload is not None or (
+            self._continues() and not self.is_current
+        )
         is_silent = self._head.owner == self._owner and began >= self._written_at + HEARTBEAT_S
-        if has_news or is_silent:
+        if has_changes or is_silent:
             yield from self._append(is_closed=False)
         if not self._is_head_known:
             return 0.0

@@ -49,8 +49,8 @@ class Node:
     def _do(self, function: Callable[..., Any], *args: Any) -> Any:
         return self._thread.submit(function, *args).result()
 
-    def learn(self, news: NetworkNews) -> None:
-        wanted = overlay_rules(self.view, self.id, self.view.learn([news]))
+    def learn(self, update: NetworkNews) -> None:
+        wanted = overlay_rules(self.view, self.id, self.view.learn([update]))
         self._do(self._fabric.apply, *difference(self.rules, wanted))
         self.rules.update(wanted)
 

@@ -229,8 +229,8 @@ def test_node_networks_follow_the_latest_update() -> None:
     world.say(opening)
     world.assign()
     assert world.agent.networks == (ingress,)
-    news = SessionChanged("session-1", Node("n1"), (), 1, networks=(ingress, private))
-    world.say(news)
+    update = SessionChanged("session-1", Node("n1"), (), 1, networks=(ingress, private))
+    world.say(update)
     world.step(SessionLost(LEADER.addr))
     assert world.agent.networks == (ingress, private), "without a session too"
 

@@ -358,8 +358,8 @@ def test_node_is_sent_its_networks() -> None:
     harness.dispatcher.opened(node, "n", harness.store, MANAGERS, harness.now)
     known = {one.id: one for one in harness.store.networks()}
     assert harness.said()[0].networks == (known["ingress"],)
-    [news] = harness.commit(replace(node, attachments=on("ingress", "private")))
-    assert news.networks == (known["ingress"], known["private"])
+    [update] = harness.commit(replace(node, attachments=on("ingress", "private")))
+    assert update.networks == (known["ingress"], known["private"])
     harness.commit(replace(harness.store.node("n"), attachments=on("private")))
     harness.commit(replace(harness.store.node("other"), attachments=on("ingress")))
     harness.dispatcher.managers_changed(harness.store, MANAGERS)

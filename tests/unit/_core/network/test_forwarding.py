@@ -20,9 +20,9 @@ def backend(task: str, service: str, *ports: tuple[int, int], node: str = "n1") 
     return Backend(task, service, node, f"{node}:2377", made)
 
 
-def told(*news: Traffic) -> TrafficView:
+def told(*updates: Traffic) -> TrafficView:
     view = TrafficView()
-    for one in news:
+    for one in updates:
         view.learn(one)
     return view
 

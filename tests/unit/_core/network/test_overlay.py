@@ -77,12 +77,12 @@ def test_a_task_that_is_gone_leaves_nothing_behind() -> None:
     assert new == [LoadBalancingRule("net", "10.0.1.2", ("10.0.1.3",), ("10.0.1.5",))]
 
 
-@pytest.mark.parametrize("news", [[NetworkNews("net", is_gone=True)], []])
-def test_a_network_that_no_task_here_uses_any_more_is_taken_down(news: list[NetworkNews]) -> None:
+@pytest.mark.parametrize("update", [[NetworkNews("net", is_gone=True)], []])
+def test_a_network_that_no_task_here_uses_any_more_is_taken_down(update: list[NetworkNews]) -> None:
     view = NetworksView()
     view.learn([EVERYTHING], full=True)
     there = overlay_rules(view, "n1")
-    touched = view.learn(news, full=not news)
+    touched = view.learn(update, full=not update)
     gone, new = difference(there, overlay_rules(view, "n1", touched))
     assert (len(gone), new) == (7, [])
     assert gone[-1] == Segment("net", 4097, "192.168.0.1", 4789)
@@ -169,7 +169,7 @@ def test_partition_routes_to_reachable_tasks_or_to_all_if_none_are() -> None:
     assert difference(there, cut) == ([both], [near])
     assert addresses() == ["10.0.1.3"]
     view.learn([EVERYTHING], full=True)
-    assert rules(view)[-1] == near, "news change nothing of what this node observes"
+    assert rules(view)[-1] == near, "updates do not change what this node observes"
     assert view.lose(frozenset(["n2"])) == ()
     view.lose(frozenset(["n1", "n2"]))
     assert rules(view)[-1] == both

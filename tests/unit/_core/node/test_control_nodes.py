@@ -286,7 +286,7 @@ def test_task_status_reports_only_move_forward() -> None:
     assert (task.state, task.pid, task.applied_by) == (TaskState.RUNNING, 7, "m")
     assert task.running_at == task.applied_at == harness.now
     same = report(("mine", status(TaskState.RUNNING, pid=7, at=9.0)))
-    assert same == task, "times alone are no news"
+    assert same == task, "times alone are no change"
     assert report(("mine", status(TaskState.STARTING))) == task, "a task never goes back"
     failed = report(("mine", status(TaskState.FAILED, exit_code=3, err="exit 3")))
     assert (failed.state, failed.exit_code, failed.err) == (TaskState.FAILED, 3, "exit 3")

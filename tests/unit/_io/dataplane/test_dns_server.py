@@ -197,14 +197,14 @@ async def test_changed_name_is_not_served_from_the_cache() -> None:
     found = NameServer(known, Forwarder(ResolvConf))
     question = bytes(DNSRecord.question("db").pack())
     assert said(DNSRecord.parse(found.answer(BACK, question))) == ["10.0.0.2"]
-    for news in (
+    for update in (
         NetworkNews("back", services=(NetworkService("db", "db", "10.0.0.7"),)),
         NetworkNews("back", removed_services=("db",)),
     ):
-        known.update(view.learn([news]))
+        known.update(view.learn([update]))
         found.changed()
         answer = found.answer(BACK, question)
-        if news.services:
+        if update.services:
             assert answer is not None
             assert said(DNSRecord.parse(answer)) == ["10.0.0.7"]
     assert answer is None, "the host's servers may know the name"

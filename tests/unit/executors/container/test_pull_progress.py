@@ -15,7 +15,7 @@ def line(status: str, layer: str, current: int = 0, total: int = 0) -> dict[str,
 def test_layers_and_bytes_are_counted_once() -> None:
     progress = PullProgress("big:1")
     assert str(progress) == "pulling big:1"
-    for news in (
+    for update in (
         {"status": "Pulling from big", "id": "1"},
         line("Already exists", "a"),
         line("Pulling fs layer", "b"),
@@ -24,7 +24,7 @@ def test_layers_and_bytes_are_counted_once() -> None:
         line("Downloading", "b", 30_000_000, 60_000_000),
         line("Downloading", "c", 12_000_000, 30_000_000),
     ):
-        progress.note(news)
+        progress.note(update)
     assert str(progress) == "pulling big:1: 0 of 2 layers, 42 MB"
     progress.note(line("Download complete", "b"))
     progress.note(line("Extracting", "b", 1_000, 60_000_000))
