@@ -290,10 +290,10 @@ class SteppedCluster:
         match effect:
             case SendTo(_, addr, message):
                 self.wire.append(Packet(host.name, addr, message))
-            case PersistLog(ready, seat):
+            case PersistLog(ready, member_id):
                 host.disk.write(self.now, ready)
                 host.unsynced.append(ready)
-                host.member_id = seat
+                host.member_id = member_id
             case Reply(token, value, error):
                 assert token not in host.replies, "a caller is answered once"
                 host.replies[token] = (value, error)
@@ -308,8 +308,8 @@ class SteppedCluster:
                 host.disk.save_task(task_id, task, status)
             case SaveBlob(name, data):
                 host.disk.save(name, data)
-            case SaveSnapshot(snapshot, seat):
-                host.snapshots.append((snapshot.index, seat))
+            case SaveSnapshot(snapshot, member_id):
+                host.snapshots.append((snapshot.index, member_id))
             case WrapKeys(unlock_key, version):
                 host.wrapped = (unlock_key, version)
             case DropLog():

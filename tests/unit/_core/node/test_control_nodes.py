@@ -62,7 +62,7 @@ def refused(harness: ControlHarness, body: Any, error: type[SwarmError], text: s
 def test_the_token_alone_decides_the_role(token: str, role: Role) -> None:
     node = ControlHarness().ask(JoinNode(token=token, addr="a:1"))
     assert node.spec.desired_role is role
-    assert node.role is Role.WORKER, "a seat is given later"
+    assert node.role is Role.WORKER, "it joins the Raft group later"
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "worker toke", "wörker"])

@@ -62,9 +62,9 @@ def test_a_snapshot_that_cannot_be_saved_is_tried_again_later() -> None:
     m1 = cluster["m1"]
     m1.is_disk_held = True
     create(cluster, 0, 12)
-    index, seat = m1.snapshots.popleft()
+    index, member_id = m1.snapshots.popleft()
     before = m1.node.manager.replica.status().snapshot_index
-    cluster.step("m1", SnapshotSaved(index, seat, "no room"))
+    cluster.step("m1", SnapshotSaved(index, member_id, "no room"))
     assert events(m1, "snapshot.failed") == 1
     create(cluster, 12, 24)
     assert not m1.snapshots, "not at once"
@@ -77,8 +77,8 @@ def test_a_snapshot_that_cannot_be_saved_is_tried_again_later() -> None:
 
 def test_result_for_another_snapshot_is_ignored() -> None:
     cluster = SteppedCluster.formed(1, spec=small_log(interval=10_000))
-    seat = cluster["m1"].node.manager.replica.id
-    cluster.step("m1", SnapshotSaved(3, seat))
+    member_id = cluster["m1"].node.manager.replica.id
+    cluster.step("m1", SnapshotSaved(3, member_id))
     assert cluster["m1"].node.manager.replica.status().snapshot_index == 0
 
 

@@ -37,7 +37,7 @@ def asked(*members: Member, left: str = "") -> set[tuple[str, Role]]:
     return {(one.node_id, one.spec.desired_role) for one in bodies if one is not None}
 
 
-def seat(number: int, id: str, *, voter: bool = True) -> Member:
+def raft_member(number: int, id: str, *, voter: bool = True) -> Member:
     return Member(number, voter, member_context(id, f"{id}:1"))
 
 
@@ -47,16 +47,16 @@ PROMOTED = ("d", Role.MANAGER)
 @pytest.mark.parametrize(
     ("third", "left", "demoted"),
     [
-        (seat(3, "c"), "", "abc"),
-        (seat(3, "c", voter=False), "", "c"),
-        (seat(3, "c"), "c", "c"),
+        (raft_member(3, "c"), "", "abc"),
+        (raft_member(3, "c", voter=False), "", "c"),
+        (raft_member(3, "c"), "c", "c"),
         (None, "", "c"),
     ],
-    ids=["three vote", "one does not yet", "one has left", "one has no seat yet"],
+    ids=["three vote", "one does not yet", "one has left", "one is not a member yet"],
 )
 def test_random_requests_keep_at_least_two_voters(
     third: Member | None, left: str, demoted: str
 ) -> None:
-    members = (seat(1, "a"), seat(2, "b"), *([third] if third is not None else []))
+    members = (raft_member(1, "a"), raft_member(2, "b"), *([third] if third is not None else []))
     wanted = {(id, Role.WORKER) for id in demoted}
     assert asked(*members, left=left) == {*wanted, PROMOTED}

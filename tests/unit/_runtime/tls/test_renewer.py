@@ -23,7 +23,7 @@ from pyswarm.storage import MemoryDirectory
 from support.swarms import until
 from support.tls_peers import NOW, ROOT, Peer, peers
 
-SEAT = SimpleNamespace(store=SimpleNamespace(has_swarm=False))
+MEMBERSHIP = SimpleNamespace(store=SimpleNamespace(has_swarm=False))
 
 
 class Member(Peer):
@@ -58,19 +58,19 @@ async def renewed(
     member: Member,
     role: Role,
     *,
-    seat: object = None,
+    membership: object = None,
     coming: RootCA | None = None,
     as_of: tuple[float, int] = (0.0, 0),
 ) -> None:
     """Run one renewal.
 
-    ``seat`` is the node's Raft membership when the response arrives. With ``coming``, the
+    ``membership`` is the node's Raft membership when the response arrives. With ``coming``, the
     certificate is signed by that new root.
     """
     async with trio.open_nursery() as nursery:
         nursery.start_soon(member.renewer.renew)
         await until(lambda: bool(signer.heard))
-        member.machine.manager = seat
+        member.machine.manager = membership
         _, _, wanted = signer.heard.pop()
         assert isinstance(wanted, CertificateRequest)
         signing = ROOT.rotate(NOW, to=coming).signer if coming is not None else ROOT
@@ -110,16 +110,16 @@ async def test_node_promoted_again_does_not_adopt_a_worker_certificate() -> None
     another certificate.
     """
     async with meeting() as (signer, member):
-        await refused(signer, member, Role.WORKER, "became a Raft member", seat=SEAT)
+        await refused(signer, member, Role.WORKER, "became a Raft member", membership=MEMBERSHIP)
 
 
 async def test_manager_certificate_is_adopted_with_or_without_raft_membership() -> None:
     """A promoted node requests the certificate before it becomes a Raft member."""
     async with meeting() as (signer, member):
         former = member.door.credentials
-        for seat in (None, SEAT):
+        for membership in (None, MEMBERSHIP):
             member.machine.manager = None
-            await renewed(signer, member, Role.MANAGER, seat=seat)
+            await renewed(signer, member, Role.MANAGER, membership=membership)
             assert member.door.identity.role is Role.MANAGER
             assert member.store.load() == member.door.credentials != former
             former = member.door.credentials
