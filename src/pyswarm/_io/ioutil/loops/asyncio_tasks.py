@@ -23,9 +23,10 @@ T = TypeVar("T")
 SHUTDOWN_S = 10.0
 """How long an application has to leave its blocks after it has cancelled a callback's task."""
 
-AFTER_SWEEP_S = 30.0
-"""How long our own cancellation waits after a program has cancelled all tasks. It is not dropped,
-because a task that has swallowed the first one would keep the program from ending."""
+AFTER_CANCEL_ALL_S = 30.0
+"""How long our own cancellation waits after a program has cancelled all tasks. We still cancel in
+the end, because a task that has swallowed the program's cancellation would keep the program from
+ending."""
 
 FORCED_CANCEL_ROUNDS = 4
 """The first forced cancellation is repeated in this many consecutive rounds of an asyncio loop."""
@@ -45,7 +46,7 @@ class AsyncioTasks:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
-        self._sentinel: asyncio.Task[object] | None = None  # waits beside them; see `_stop_once`
+        self._sentinel: asyncio.Task[object] | None = None  # an idle task; see `_stop_once`
         self._followed: dict[asyncio.Task[Any], AwaitedWork] = {}
 
     def start(self, call: Call) -> None:
@@ -141,10 +142,14 @@ def _stop_once(
     """Return a function that cancels our own ``task`` through ``deliver``, unless it has been told
     to stop already. A second cancellation would interrupt its clean-up.
 
-    A program that shuts down cancels all tasks, before or after we do. Only such a sweep cancels
-    ``sentinel``, which tells it apart from the task's own timeouts. The sweep of ``asyncio.run``
-    may also come second, so this replaces ``task.cancel`` to recognize it: it is the only caller
-    while the loop is not running. A repeated Ctrl-C still cancels the task.
+    A program that shuts down cancels all tasks, including ours. That can happen in either order:
+
+    - The program cancels first. ``task.cancelling()`` alone does not prove this, because the task's
+      own timeouts also raise that count. But the idle task ``sentinel`` has no timeouts, so if it
+      was cancelled too, we postpone our cancellation by ``AFTER_CANCEL_ALL_S``.
+    - We cancel first, and ``asyncio.run`` then cancels all tasks as it exits. To ignore that
+      request, this function replaces ``task.cancel``. It recognizes ``asyncio.run`` as the only
+      caller while the loop is not running. A repeated Ctrl-C still cancels the task.
     """
     cancel, is_stopping = task.cancel, False
 
@@ -154,7 +159,7 @@ def _stop_once(
         if was_stopping or task.done():
             return not task.done()
         if sentinel.cancelled() and task.cancelling():
-            task.get_loop().call_later(AFTER_SWEEP_S, deliver)
+            task.get_loop().call_later(AFTER_CANCEL_ALL_S, deliver)
             return True
         return deliver()
 
