@@ -5,12 +5,13 @@ loop, or plain threads. A :class:`Loop` is a handle on an event loop that all of
 coroutine runs in that loop while the caller waits, and cancelling the caller cancels it. The same
 mechanism runs an application's callbacks in the application's own loop (:mod:`..user_calls`).
 
-- ``inbox``: how a thread reaches a loop. ``handles``: how a task of another loop does.
+- ``inbox``: the queue through which a thread submits calls to a loop.
+- ``handles``: the :class:`Loop` classes, with which a task awaits a call in another loop.
 - ``background``: the trio loops that pyswarm starts for asyncio and for blocking code.
 - ``asyncio_tasks``: how calls start and stop in an asyncio loop.
 - ``awaited_work``: the threads and tasks that outlive a cancelled asyncio task.
-- ``interrupters``: how a failed block cancels its body.
-- ``read_ahead``: how a stream reaches a reader in another loop without being asked.
+- ``interrupters``: cancels the body of an ``async with`` block whose background work has failed.
+- ``read_ahead``: prefetches a stream's items for a reader in another loop.
 """
 
 from pyswarm._io.ioutil.calls import STOPPED as STOPPED

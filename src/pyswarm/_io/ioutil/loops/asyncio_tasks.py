@@ -21,7 +21,8 @@ from pyswarm.errors import Cancelled
 T = TypeVar("T")
 
 SHUTDOWN_S = 10.0
-"""How long an application has to leave its blocks after it has cancelled a callback's task."""
+"""How long an application has to leave pyswarm's ``async with`` blocks after it has cancelled a
+callback's task."""
 
 AFTER_CANCEL_ALL_S = 30.0
 """How long our own cancellation waits after a program has cancelled all tasks. We still cancel in
@@ -29,11 +30,12 @@ the end, because a task that has swallowed the program's cancellation would keep
 ending."""
 
 FORCED_CANCEL_ROUNDS = 4
-"""The first forced cancellation is repeated in this many consecutive rounds of an asyncio loop."""
+"""The first forced cancellation is repeated in this many consecutive iterations of the loop."""
 
 FORCED_CANCEL_ROUNDS_MAX = 1024 if sys.version_info < (3, 12) else FORCED_CANCEL_ROUNDS
-"""Each further one lasts twice as long, up to this. In Python 3.11, ``wait_for`` drops a
-cancellation unless its argument really waits, which a consumer may do only once for each batch."""
+"""Each further forced cancellation is repeated twice as often, up to this limit. In Python 3.11,
+``wait_for`` drops a cancellation unless its argument really waits, which a consumer may do only
+once for each batch."""
 
 
 class TaskCancelled(Cancelled):
@@ -78,7 +80,8 @@ class AsyncioTasks:
 
     @contextmanager
     def following(self, respects_shields: Callable[[], bool]) -> Iterator[AwaitedWork]:
-        """Follow the work of the current task, which runs a call, and cancel it through that."""
+        """Track the tasks and threads that the current task awaits. During the block, cancelling
+        its call goes through the yielded :class:`AwaitedWork`."""
         task = asyncio.current_task()
         assert task is not None
         self._followed[task] = AwaitedWork(task, respects_shields)
@@ -114,7 +117,8 @@ class AsyncioTasks:
         else:
             task.exception()  # the caller gets it, so asyncio need not report it
         call.notify()
-        if self._tasks and call.error is None:  # other calls may end in this round too
+        # Other calls may end in this iteration of the loop, and can then share one wake-up.
+        if self._tasks and call.error is None:
             self._loop.call_soon(call.flush)
         else:
             call.flush()
@@ -124,8 +128,9 @@ class AsyncioTasks:
         loop = self._loop
         if not self._tasks or loop.is_running() or loop.is_closed():
             return
-        # The application's other tasks would continue too. A script that Ctrl-C has interrupted
-        # must not, whereas a notebook has not asked for its kernel's loop to stop.
+        # Running the loop again would also resume the application's other tasks. That is wrong in a
+        # script that the user has interrupted with Ctrl-C. It is harmless in a notebook, whose
+        # user never asked for the kernel's loop to stop.
         others = asyncio.all_tasks(loop) - self._tasks - {self._sentinel}
         if others and "ipykernel" not in sys.modules:
             return

@@ -89,7 +89,8 @@ class AwaitedWork:
             follower.insist()
 
     def force(self, cancel: Callable[[], object]) -> None:
-        """Interrupt the clean-up too: the task's by calling ``cancel``, or else its children's."""
+        """Cancel again, even if that interrupts a clean-up. This calls ``cancel`` for the task, or
+        cancels its children if the task is already waiting for them in :meth:`finish`."""
         self.respects_shields = lambda: False
         if self._on_cancel is None:
             cancel()
@@ -196,7 +197,8 @@ class Follower:
 
     @property
     def is_orphan(self) -> bool:
-        """Whether nobody passes on a cancellation, as after a ``gather`` whose child has failed."""
+        """Whether the task has no parent left to pass on a cancellation. That happens to the other
+        children of a ``gather`` when one child fails."""
         return self._parent is None or self._parent._is_closed
 
     @property

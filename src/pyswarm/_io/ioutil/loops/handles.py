@@ -60,7 +60,8 @@ class Loop(Inbox):
 
     def resume_for(self, function: Callable[[], Awaitable[object]]) -> None:
         """If this loop was stopped in the middle of our calls but can still run, run it until
-        ``function()`` has ended. Only an asyncio loop can be left like that."""
+        ``function()`` has ended. This applies only to asyncio, whose loop can stop while it still
+        has tasks, for example on Ctrl-C."""
         return
 
     async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
@@ -160,7 +161,8 @@ class TrioLoop(Loop):
             raise
 
     def run_in_place(self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
-        """Like :meth:`run`, for a coroutine that works in any loop and stays in its own."""
+        """Like :meth:`run`, for a coroutine that works in any loop. It runs in the caller's loop,
+        which saves a switch of threads."""
         return self.run(function) if self.is_current else function()
 
     async def await_answer(
@@ -226,8 +228,8 @@ class TrioLoop(Loop):
 
     async def run_callback(self, target: Loop, call: Call, on_cancel: Callable[[], object]) -> Any:
         """Like ``target.run``, from a task of this loop. If that task is cancelled, it calls
-        ``on_cancel`` before it waits for the end of the call. Callbacks begin in bursts, so those
-        of one round share a wake-up."""
+        ``on_cancel`` before it waits for the end of the call. Callbacks begin in bursts, so
+        ``target`` is woken only once for all callbacks that begin in one iteration of this loop."""
         check_not_forked(self._pid)
         self._expect(call, (done := trio.Event()).set)
         target._enqueue(call)

@@ -97,7 +97,8 @@ class Inbox(ABC):
     ) -> Callable[[], None]:
         """Start ``function(*args)`` in this loop, and return a function that cancels it.
 
-        ``on_done`` is called in any thread when it has ended, or cannot start. Its result is lost.
+        ``on_done`` is called in any thread when it has ended, or cannot start. The result is
+        discarded.
         """
         call = Call(function, args)
         call.notify = on_done
@@ -144,7 +145,9 @@ class Inbox(ABC):
         try:
             with self._without_wake_lock():
                 send()
-                if is_main:  # this may be a signal handler, which has interrupted a wake-up
+                # The caller may be a signal handler that has interrupted `_flush` after it set the
+                # flag, but before it woke the loop. Trusting the flag would then block for ever.
+                if is_main:
                     self._is_woken = False
                 self._flush()
                 while not done.acquire(timeout=ALIVE_CHECK_S if must_wake else -1):
