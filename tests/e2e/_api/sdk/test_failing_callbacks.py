@@ -1,8 +1,16 @@
-"""Every place that calls the application's code, with every way in which that code can go wrong.
+"""Tests how pyswarm handles an application's callback that raises, hangs or ignores cancellation.
 
-A case is written once, as a coroutine, and runs in virtual time under asyncio, under trio and as
-blocking code, in which it never suspends. Commands need real time, so ``e2e/cli/test_lock_run.py``
-has their cases. ``test_callback_handover.py`` has the ways to write a correct function for asyncio.
+The tests combine three things:
+
+- A *call site* is a feature that calls the application's code, such as a singleton or a filter.
+- A *faulty body*, such as ``raises`` or ``never_ends``, is what the callback does.
+- A *style* is how the application is written: for asyncio, for trio or as blocking code.
+
+Each test is written once, as a coroutine, and runs in virtual time. In the blocking style, none of
+its ``await`` expressions suspends, so a single ``send(None)`` runs it without an event loop.
+
+Commands need real time, so their tests are in ``e2e/cli/test_lock_run.py``. Correct callbacks for
+asyncio are tested in ``test_callback_handover.py``.
 """
 
 from __future__ import annotations
@@ -44,16 +52,21 @@ class Boom(Exception):
     pass
 
 
-async def done(value):
+async def maybe_await(value):
     return await value if inspect.isawaitable(value) else value
 
 
 class App:
+    """An application with a swarm of one node. It hides the differences between the styles."""
+
     def __init__(self, style):
         self.style = style
         self.running = 0  # the calls of the faulty function that have not ended
-        self.is_over = False
-        self.handle = self.service = self.lock = None
+        self.is_over = False  # lets `never_ends` return after the test
+        # A call site sets those of the following that apply to it.
+        self.handle = None  # reports the callback's exception as `last_error`
+        self.service = None  # has the callback's traceback in its log
+        self.lock = None  # the name of the lock under which the callback runs
         self.blocks = AsyncExitStack()
 
     def run(self, case):
@@ -88,14 +101,15 @@ class App:
         return await stack.enter_async_context(block)
 
     async def advance(self, seconds):
-        await done(self.swarm.advance(seconds))
+        await maybe_await(self.swarm.advance(seconds))
 
     async def sleep(self, seconds):
         sleep = {"asyncio": asyncio.sleep, "trio": trio.sleep, "blocking": time.sleep}[self.style]
-        await done(sleep(seconds))
+        await maybe_await(sleep(seconds))
 
     def function(self, body, *, is_plain=False):
-        """Return the coroutine function ``body`` as the application would write it."""
+        """Return a callback that runs ``body``. It is a plain function in the blocking style or
+        with ``is_plain``, and a coroutine function otherwise."""
 
         async def faulty_function(*arguments):
             self.running += 1
@@ -124,7 +138,7 @@ class App:
         return text
 
 
-# -- the places
+# -- call sites: each starts a swarm, registers `function`, and causes it to be called
 
 
 async def singleton(app, function):
@@ -147,7 +161,7 @@ async def controller(app, reconcile=nothing, **options):
     await app.start()
     await app.enter(app.cluster.controller(Note, reconcile, ttl=TTL, **options))
     app.lock = "controller/Note"
-    return await done(app.cluster.objects(Note).create("job", Note()))
+    return await maybe_await(app.cluster.objects(Note).create("job", Note()))
 
 
 async def reconcile(app, function):
@@ -155,13 +169,13 @@ async def reconcile(app, function):
 
 
 async def finalizer(app, function):
-    await done((await controller(app, finalize=function)).remove())
+    await maybe_await((await controller(app, finalize=function)).remove())
 
 
 async def selector(app, function):
     await controller(app, watches={Note: function})
     await app.advance(1)
-    await done(app.cluster.objects(Note).create("other", Note()))
+    await maybe_await(app.cluster.objects(Note).create("other", Note()))
     app.handle = app.lock = None
 
 
@@ -173,7 +187,7 @@ def idle(app):
 
 
 async def create_service(app, **options):
-    return await done(app.cluster.services.create("job", image="job", **options))
+    return await maybe_await(app.cluster.services.create("job", image="job", **options))
 
 
 async def scaling_rule(app, function):
@@ -186,14 +200,14 @@ async def scaling_rule(app, function):
 async def secret_driver(app, function):
     await app.start(images={"job": idle(app)})
     app.cluster.secrets.register_driver("job", function)
-    await done(app.cluster.secrets.create("key", driver="job"))
+    await maybe_await(app.cluster.secrets.create("key", driver="job"))
     await create_service(app, secrets=["key"], restart_condition="none")
 
 
 async def ipam_driver(app, function):
     await app.start(ipam={"job": SimpleNamespace(allocate=function, release=nothing)})
     with pytest.raises(SwarmError):
-        await done(app.cluster.networks.create("net", ipam=IPAMOptions(driver="job")))
+        await maybe_await(app.cluster.networks.create("net", ipam=IPAMOptions(driver="job")))
 
 
 async def function_task(app, function):
@@ -225,33 +239,33 @@ async def strategy(app, function):
 
 UNDER_LEASE = [singleton, partition, reconcile, finalizer]
 DRIVERS = [secret_driver, ipam_driver]
-IN_TURN = [admission, filter_, strategy]
-"""These are synchronous and run in the node's loop, so nothing can cancel them."""
+SYNCHRONOUS = [admission, filter_, strategy]
+"""These callbacks are plain functions that run in the node's loop, so nothing can cancel them."""
 CANCELLABLE = [*UNDER_LEASE, selector, scaling_rule, *DRIVERS, function_task]
-ALL = [*CANCELLABLE, health_check, *IN_TURN]
+ALL = [*CANCELLABLE, health_check, *SYNCHRONOUS]
 
 
-def table(places, styles=STYLES):
-    """Turn ``async def case(app, place, caplog)`` into a test for each style and place."""
+def for_each(call_sites, styles=STYLES):
+    """Turn ``async def case(app, call_site, caplog)`` into a test for each style and call site."""
 
     def decorate(case):
-        @pytest.mark.parametrize("place", places, ids=lambda place: place.__name__)
+        @pytest.mark.parametrize("call_site", call_sites, ids=lambda call_site: call_site.__name__)
         @pytest.mark.parametrize("style", styles)
-        def test(style, place, caplog):
+        def test(style, call_site, caplog):
             app = App(style)
-            app.run(lambda: case(app, place, caplog))
+            app.run(lambda: case(app, call_site, caplog))
 
         return test
 
     return decorate
 
 
-async def stop(app, place):
+async def stop(app, call_site):
     """Cancel the function. A driver is cancelled by its timeout."""
-    if place is function_task:
-        await done(app.service.scale(0))
+    if call_site is function_task:
+        await maybe_await(app.service.scale(0))
         app.service = None
-    elif place not in DRIVERS:
+    elif call_site not in DRIVERS:
         await app.blocks.aclose()
 
 
@@ -259,7 +273,7 @@ def warnings_about(caplog, event):
     return [one.fields for one in caplog.records if getattr(one, "event", "") == event]
 
 
-# -- the ways to go wrong
+# -- faulty bodies
 
 
 async def raises(app):
@@ -304,41 +318,42 @@ async def calls_pytest_fail(app):
     pytest.fail("two owners")
 
 
-@table(ALL)
-async def test_an_exception_is_logged_with_its_traceback(app, place, caplog):
-    await place(app, app.function(raises, is_plain=place in IN_TURN))
+@for_each(ALL)
+async def test_an_exception_is_logged_with_its_traceback(app, call_site, caplog):
+    await call_site(app, app.function(raises, is_plain=call_site in SYNCHRONOUS))
     await app.advance(3)
     text = await app.tracebacks(caplog)
     assert "in raises" in text and "Boom" in text
-    assert ("Boom: secret" in text) == (place not in DRIVERS)
+    # The message of a driver's exception is left out, because it may contain a secret.
+    assert ("Boom: secret" in text) == (call_site not in DRIVERS)
     if app.handle is not None:
         assert isinstance(app.handle.last_error, Boom)
 
 
 @pytest.mark.long
-@table(CANCELLABLE)
-async def test_an_exception_of_the_clean_up_is_logged_with_its_traceback(app, place, caplog):
-    await place(app, app.function(raises_in_clean_up))
+@for_each(CANCELLABLE)
+async def test_an_exception_of_the_clean_up_is_logged_with_its_traceback(app, call_site, caplog):
+    await call_site(app, app.function(raises_in_clean_up))
     await app.advance(2)
-    await stop(app, place)
+    await stop(app, call_site)
     await app.advance(CLEAN_UP_S)
     assert "in raises_in_clean_up" in await app.tracebacks(caplog)
     if app.handle is not None:
         assert isinstance(app.handle.last_error, Boom)
 
 
-@table(UNDER_LEASE)
-async def test_an_exception_after_the_loss_of_the_lease_is_logged(app, place, caplog):
-    await place(app, app.function(raises_in_clean_up))
+@for_each(UNDER_LEASE)
+async def test_an_exception_after_the_loss_of_the_lease_is_logged(app, call_site, caplog):
+    await call_site(app, app.function(raises_in_clean_up))
     await app.advance(2)
-    await done(app.cluster.locks.release(app.lock))
+    await maybe_await(app.cluster.locks.release(app.lock))
     await app.advance(CLEAN_UP_S - 1)
     assert "in raises_in_clean_up" in await app.tracebacks(caplog)
     assert isinstance(app.handle.last_error, Boom)
 
 
-@table([*UNDER_LEASE, *DRIVERS, function_task], styles=["asyncio", "trio"])
-async def test_a_function_without_protection_is_cancelled_again(app, place, caplog):
+@for_each([*UNDER_LEASE, *DRIVERS, function_task], styles=["asyncio", "trio"])
+async def test_a_function_without_protection_is_cancelled_again(app, call_site, caplog):
     ended = []
 
     async def body(app):
@@ -347,104 +362,108 @@ async def test_a_function_without_protection_is_cancelled_again(app, place, capl
         finally:
             ended.append(True)
 
-    await place(app, app.function(body))
+    await call_site(app, app.function(body))
     await app.advance(2)
-    await (done(app.cluster.locks.release(app.lock)) if app.lock else stop(app, place))
+    await (maybe_await(app.cluster.locks.release(app.lock)) if app.lock else stop(app, call_site))
     await app.advance(TTL / 2 if app.lock else 15)
     assert ended
 
 
-@table(UNDER_LEASE)
-async def test_a_function_that_outlives_its_lease_is_named(app, place, caplog):
-    await place(app, app.function(never_ends))
+@for_each(UNDER_LEASE)
+async def test_a_function_that_outlives_its_lease_is_logged(app, call_site, caplog):
+    await call_site(app, app.function(never_ends))
     await app.advance(2)
-    await done(app.cluster.locks.release(app.lock))
+    await maybe_await(app.cluster.locks.release(app.lock))
     await app.advance(TTL / 4 + 0.1)
     assert [fields["lock"] for fields in warnings_about(caplog, "lock.lost")] == [app.lock]
     assert not warnings_about(caplog, "callback.overdue")
     await app.advance(TTL)
     (overdue,) = warnings_about(caplog, "callback.overdue")
     assert "job" in overdue["callback"]
-    if not (place is singleton and app.style == "blocking"):  # that one abandons its thread
+    # No second call starts meanwhile, except that a blocking singleton abandons its thread.
+    if not (call_site is singleton and app.style == "blocking"):
         assert app.running == 1
 
 
-@table([selector, scaling_rule])
-async def test_a_brief_function_that_hangs_is_named(app, place, caplog):
-    await place(app, app.function(never_ends))
+@for_each([selector, scaling_rule])
+async def test_a_brief_function_that_hangs_is_logged(app, call_site, caplog):
+    await call_site(app, app.function(never_ends))
     await app.advance(35)
     assert len(warnings_about(caplog, "callback.slow")) == 1
 
 
 @pytest.mark.long
-@table(DRIVERS)
-async def test_a_driver_that_never_ends_still_times_out(app, place, caplog):
-    await place(app, app.function(never_ends))
+@for_each(DRIVERS)
+async def test_a_driver_that_never_ends_still_times_out(app, call_site, caplog):
+    await call_site(app, app.function(never_ends))
     await app.advance(6)
     assert "did not answer within" in caplog.text and app.running
-    assert (await done(app.cluster.status())).has_session
+    assert (await maybe_await(app.cluster.status())).has_session
 
 
-@table([function_task])
-async def test_a_task_that_never_ends_is_named(app, place, caplog):
-    await place(app, app.function(never_ends))
+@for_each([function_task])
+async def test_a_task_that_never_ends_is_logged(app, call_site, caplog):
+    await call_site(app, app.function(never_ends))
     await app.advance(2)
-    await stop(app, place)
+    await stop(app, call_site)
     await app.advance(15)
     (overdue,) = warnings_about(caplog, "callback.overdue")
     assert overdue["callback"].startswith("task job.1")
 
 
-@table([*UNDER_LEASE, selector, scaling_rule, *DRIVERS, *IN_TURN])
-async def test_a_function_with_the_wrong_parameters_is_refused_at_once(app, place, caplog):
+@for_each([*UNDER_LEASE, selector, scaling_rule, *DRIVERS, *SYNCHRONOUS])
+async def test_a_function_with_the_wrong_parameters_is_refused_at_once(app, call_site, caplog):
     with pytest.raises(InvalidArgument, match="must be a function that takes"):
-        await place(app, lambda: None)
+        await call_site(app, lambda: None)
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="needs deferred annotations")
-@table(ALL, styles=["asyncio"])
-async def test_a_function_whose_annotations_cannot_be_evaluated_is_called(app, place, caplog):
-    function, names = app.function(raises, is_plain=place in IN_TURN), {}
+@for_each(ALL, styles=["asyncio"])
+async def test_a_function_whose_annotations_cannot_be_evaluated_is_called(app, call_site, caplog):
+    function, names = app.function(raises, is_plain=call_site in SYNCHRONOUS), {}
     source = "def model(*arguments: OnlyForTypeCheckers): pass"
     exec(compile(source, "application.py", "exec", dont_inherit=True), names)
     function.__annotate__ = names["model"].__annotate__
-    await place(app, function)
+    await call_site(app, function)
     await app.advance(3)
     assert "in raises" in await app.tracebacks(caplog)
 
 
-@table([function_task, health_check])
-async def test_a_task_with_the_wrong_parameters_fails_with_the_reason(app, place, caplog):
-    await place(app, lambda: None)
+@for_each([function_task, health_check])
+async def test_a_task_with_the_wrong_parameters_fails_with_the_reason(app, call_site, caplog):
+    await call_site(app, lambda: None)
     await app.advance(3)
     assert "takes 0 positional arguments" in await app.tracebacks(caplog)
 
 
-@table([singleton, partition, reconcile], styles=["trio"])
-async def test_a_generator_is_refused_because_it_would_never_run(app, place, caplog):
+@for_each([singleton, partition, reconcile], styles=["trio"])
+async def test_a_generator_is_refused_because_it_would_never_run(app, call_site, caplog):
     async def generator(*arguments):
         yield
 
     with pytest.raises(InvalidArgument, match="not a generator"):
-        await place(app, generator)
+        await call_site(app, generator)
 
 
 @pytest.mark.parametrize("style", STYLES)
 @pytest.mark.parametrize(
-    ("place", "body"),
+    ("call_site", "body"),
     [
-        *((place, fails_an_assertion) for place in ALL),
+        *((call_site, fails_an_assertion) for call_site in ALL),
         (singleton, hides_an_assertion),
-        *((place, calls_pytest_fail) for place in (singleton, secret_driver, function_task)),
+        *(
+            (call_site, calls_pytest_fail)
+            for call_site in (singleton, secret_driver, function_task)
+        ),
     ],
     ids=lambda function: function.__name__,
 )
-def test_a_failed_assertion_ends_the_swarm_with_its_traceback(style, place, body, caplog):
+def test_a_failed_assertion_ends_the_swarm_with_its_traceback(style, call_site, body, caplog):
     caplog.set_level(logging.CRITICAL, "pyswarm")
     app = App(style)
 
     async def case():
-        await place(app, app.function(body, is_plain=place in IN_TURN))
+        await call_site(app, app.function(body, is_plain=call_site in SYNCHRONOUS))
         await app.advance(3)
 
     with pytest.raises((AssertionError, pytest.fail.Exception), match="two owners") as caught:
