@@ -1,13 +1,17 @@
-"""Rules for the loopback addresses at which a node listens in place of overlay addresses.
+"""Decides at which loopback addresses a node's proxy listens, and where it forwards connections.
 
-Tasks that share their host's network connect to loopback addresses
-(:mod:`pyswarm._core.network.loopback`). The node listens at the loopback address of each service's
-virtual IP, on every port that a task of the service uses. It also listens at the loopback address
-of each task on another node. A task of this node listens at its loopback address itself.
+A task that shares its host's network cannot reach overlay addresses, which do not exist there. Each
+overlay address is therefore mapped to a loopback address (:mod:`pyswarm._core.network.loopback`),
+and the task resolves names to those. Who listens there depends on the owner of the overlay address:
 
-Such a listener prevents programs of this host from binding the same port at the wildcard address.
-So if a service is known to bind the wildcard address, the listeners at its ports are closed briefly
-while one of its tasks starts, which lets the task bind first.
+- For a service's virtual IP, the proxy listens on every port that a task of the service uses.
+- For a task on another node, the proxy listens on that task's ports.
+- A task on this node listens by itself, except on the ports for which :func:`is_forwarded` is true.
+
+While the proxy listens on a port at a loopback address, no program on the host can bind that port
+at the wildcard address (``0.0.0.0``). ``LoopbackRules.wildcard_ports`` records the services that
+bind it. While a task of such a service starts, the mesh briefly closes its own listeners on those
+ports, so that the task can bind first.
 """
 
 from __future__ import annotations
@@ -33,13 +37,13 @@ class LoopbackListener:
 
 
 class LoopbackRules:
-    """The listeners in force for ``view``."""
+    """Remembers the current listeners for ``view``, in order to report only their changes."""
 
     def __init__(self, view: NetworksView) -> None:
         self._view = view
         self._rules: dict[Subject, dict[LoopbackListener, Forward]] = {}
         self.wildcard_ports: dict[str, set[Port]] = {}
-        """Service → the ports at which its programs listen at all addresses."""
+        """The ports that a service's tasks bind at the wildcard address, by service id."""
 
     def update(
         self, node_id: str, touched: Iterable[Subject], zone: str
@@ -75,9 +79,10 @@ def listener_rules(
     """Return the rules for all subjects in ``view``, or only for ``subjects``; a subject without
     rules has an empty dict.
 
-    A ``zone`` means that the node's tasks have network namespaces. Those tasks use listeners at the
-    overlay addresses themselves, with ``zone`` appended. Other programs of the host reach the tasks
-    through listeners at loopback addresses.
+    ``zone`` is empty unless the node runs without root and gives its tasks network namespaces. Such
+    tasks connect to the overlay addresses themselves, so the proxy also listens at those, in the
+    namespace that routes between the tasks. ``zone`` is the suffix that marks an address of that
+    namespace, as in ``10.0.1.2%router``. The loopback listeners then serve the host's programs.
     """
     wanted = view.subjects() if subjects is None else subjects
     return {
@@ -97,7 +102,8 @@ def _listeners(
         return listeners | _namespace_listeners(listeners, service.address, zone)
     if kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
         is_here = member.node_id == node_id
-        listens_itself = is_here and not zone  # the task listens there itself
+        # A local task without a namespace binds its loopback address, so the proxy must not.
+        listens_itself = is_here and not zone
         listeners = _rules(
             view, member.addresses[0], member.name, [member], forwarded_only=listens_itself
         )
@@ -110,7 +116,7 @@ def _listeners(
 def _namespace_listeners(
     listeners: Mapping[LoopbackListener, Forward], address: str, zone: str
 ) -> dict[LoopbackListener, Forward]:
-    """Return the same listeners for tasks with network namespaces."""
+    """Return copies of ``listeners`` at the overlay ``address``, or none if ``zone`` is empty."""
     return {
         LoopbackListener(address + zone, listener.port): rule
         for listener, rule in listeners.items()
@@ -126,6 +132,7 @@ def _rules(
     *,
     forwarded_only: bool = False,
 ) -> dict[LoopbackListener, Forward]:
+    """Return a listener for each port of ``tasks``, at the loopback address for ``address``."""
     targets_by_port: dict[Port, list[Target]] = {}
     for task in tasks:
         for port_config in task.ports if task.takes_traffic else ():
