@@ -52,7 +52,7 @@ def door(cluster: Cluster) -> TlsEndpoint:
     return found
 
 
-def raft_member_count(cluster: Cluster) -> int:
+def voter_count(cluster: Cluster) -> int:
     manager = cluster._store_backend.node.machine.manager
     return len(manager.replica.configuration.voters) if manager is not None else 0
 
@@ -66,7 +66,7 @@ async def managers(*directories: Path | None) -> AsyncIterator[list[Cluster]]:
         for directory in directories[1:]:
             node = joined(found[0], token, state_dir=directory)
             found.append(await stack.enter_async_context(node))
-        await until(lambda: raft_member_count(found[0]) == len(directories))
+        await until(lambda: voter_count(found[0]) == len(directories))
         yield found
 
 
@@ -185,7 +185,7 @@ async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
         with pytest.raises(ManagerLeaves, match="leaves 1 managers out of 2"):
             await second.leave()
         await second.leave(force=True)
-        await until(lambda: raft_member_count(leader) == 1)
+        await until(lambda: voter_count(leader) == 1)
         assert await second.wait_stopped() == "left"
         with pytest.raises(ManagerLeaves, match="Removing the last manager erases all current"):
             await leader.leave()
@@ -198,21 +198,21 @@ async def test_removed_manager_cannot_return_from_its_state_directory(tmp_path: 
         token = await first.join_token("manager")
         async with joined(first, token, state_dir=tmp_path / "left") as third:
             lost = third.node_id
-            await until(lambda: raft_member_count(first) == 3)
+            await until(lambda: voter_count(first) == 3)
             await third.crash()
         shutil.copytree(tmp_path / "left", tmp_path / "copy")
         await (await first.nodes.get(lost)).demote()
-        await until(lambda: raft_member_count(first) == 2)
+        await until(lambda: voter_count(first) == 2)
 
         async with opened(tmp_path / "left") as again:  # demoted: it is a worker from now on
             await until(lambda: not again.is_manager)
-            assert raft_member_count(first) == 2
+            assert voter_count(first) == 2
         await (await first.nodes.get(lost)).remove(force=True)
         for name in ("left", "copy"):
             async with opened(tmp_path / name) as again:
                 with trio.fail_after(2 * WAIT_S):
                     assert await again.wait_stopped() == "removed"
-        assert raft_member_count(first) == raft_member_count(second) == 2
+        assert voter_count(first) == voter_count(second) == 2
         assert lost not in [node.id for node in await first.nodes.list()]
         await second.configs.create("still-served", b"x")
 
@@ -226,7 +226,7 @@ async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
         await first.crash()
     async with opened(tmp_path / "1", force_new_cluster=True) as first:
         await first.wait_ready(timeout=WAIT_S)
-        assert raft_member_count(first) == 1
+        assert voter_count(first) == 1
         assert [one.name for one in await first.configs.list()] == ["kept"]
         async with joined(first, token) as worker:
             roles = {node.id: node.value.role for node in await first.nodes.list()}

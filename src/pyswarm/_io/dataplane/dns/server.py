@@ -1,8 +1,8 @@
 """A DNS server for sockets that its caller opened on this host or in a task's own namespace.
 
-The socket identifies the client. Names of the swarm are answered at
-once; all other questions are forwarded to the host's servers, unless all of the client's networks
-are internal. The sockets serve until :meth:`NameServer.serve` is cancelled.
+The socket identifies the client. Names of the swarm are answered at once; all other questions are
+forwarded to the host's servers, unless all of the client's networks are internal. The sockets serve
+until :meth:`NameServer.serve` is cancelled.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""``cluster.recover()`` on a replica. :mod:`pyswarm._core.replicas.supervisor` has the
-coroutines."""
+"""``cluster.recover()`` on a replica. :mod:`pyswarm._core.replicas.supervisor` makes the
+decisions."""
 
 from __future__ import annotations
 
