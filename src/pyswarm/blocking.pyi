@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from collections.abc import Sequence
 from collections.abc import Set
 from datetime import datetime
+from datetime import timedelta
 from os import PathLike
 from prometheus_client.registry import Collector
 from pyswarm._api.sdk.authority import Pem
@@ -233,7 +234,7 @@ class Rotation(SyncProxy):
     cert: bytes
     def progress(self) -> RotationProgress:
         """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
-    def wait(self, *, timeout: float | str | None = None) -> RotationProgress:
+    def wait(self, *, timeout: float | str | timedelta | None = None) -> RotationProgress:
         """Wait until every node has a certificate of the new root and trusts only that root.
 
         Raises ``DeadlineExceeded``, which names the nodes that are missing (the rotation
@@ -273,7 +274,7 @@ class FunctionCaller(SyncProxy):
     def options(
         self,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         retries: int | None = None,
         **options: Unpack[ServiceOptions],
     ) -> FunctionCaller:
@@ -1156,7 +1157,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """Whether the controller's call that was given this handle has to stop. Blocking code
         cannot be cancelled, so it checks this between steps. It is false for any other handle.
         """
-    def wait_cancelled(self, timeout: float | str | None = None) -> bool:
+    def wait_cancelled(self, timeout: float | str | timedelta | None = None) -> bool:
         """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
         whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``.
         """
@@ -1169,7 +1170,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
         spec: S | None = None,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = ...,
+        ttl: float | str | timedelta | None = ...,
         expires_at: float | datetime | None = ...,
     ) -> None:
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
@@ -1192,7 +1193,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
         self,
         condition: Callable[[ObjectHandle[S]], object],
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
     ) -> ObjectHandle[S]:
         """Wait until ``condition(current)`` is true, and return this handle, refreshed to that
         state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
@@ -1214,7 +1215,7 @@ class Objects(SyncProxy, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = None,
+        ttl: float | str | timedelta | None = None,
         expires_at: float | datetime | None = None,
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
@@ -1229,8 +1230,8 @@ class Objects(SyncProxy, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str = 10.0,
-        timeout: float | str | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
     ) -> Startable[HeldObject[S]]:
         """Create an object that exists only during the block, for presence and service discovery.
 
@@ -1249,7 +1250,7 @@ class Objects(SyncProxy, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = ...,
+        ttl: float | str | timedelta | None = ...,
         expires_at: float | datetime | None = ...,
         if_version: int | None = None,
     ) -> ObjectHandle[S]:
@@ -1266,7 +1267,7 @@ class Objects(SyncProxy, Generic[S]):
         self,
         name: str,
         *,
-        ttl: float | str | None = ...,
+        ttl: float | str | timedelta | None = ...,
         expires_at: float | datetime | None = ...,
     ) -> ObjectHandle[S]:
         """Restart the ``ttl`` of an object, without reading it or conflicting with other writers.
@@ -1333,7 +1334,7 @@ class Objects(SyncProxy, Generic[S]):
         *,
         prefix: str = '',
         label: LabelFilter = (),
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         stale: bool = False,
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
@@ -1369,7 +1370,7 @@ class ObjectWrites(SyncProxy, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = None,
+        ttl: float | str | timedelta | None = None,
         expires_at: float | datetime | None = None,
     ) -> None:
         """Create an object, as :meth:`Objects.create` does."""
@@ -1379,7 +1380,7 @@ class ObjectWrites(SyncProxy, Generic[S]):
         spec: S | None = None,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = ...,
+        ttl: float | str | timedelta | None = ...,
         expires_at: float | datetime | None = ...,
     ) -> None:
         """Replace the spec, labels or expiry of an object, and renew it. With none of them, only
@@ -1479,7 +1480,7 @@ class NodeHandle(Handle[Node]):
         self,
         *,
         wait: bool = False,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         order: UpdateOrder | str | None = None,
         graceful: bool = False,
         force: bool = False,
@@ -1501,7 +1502,11 @@ class NodeHandle(Handle[Node]):
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
         both name the tasks, and the node stays drained.
         """
-    def maintenance(self, *, timeout: float | str | None = None) -> Startable[NodeHandle]:
+    def maintenance(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+    ) -> Startable[NodeHandle]:
         """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
 
         The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
@@ -1566,7 +1571,7 @@ class HeldObject(ObjectHandle[S]):
     @property
     def is_held(self) -> bool:
         """Whether this block still holds the object. Once false, it stays false."""
-    def wait_lost(self, timeout: float | str | None = None) -> bool:
+    def wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has.
         """
@@ -1635,7 +1640,7 @@ class _Payloads(Collection[H]):
         name: str,
         data: Source,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         remove_old: bool = True,
     ) -> H:
         """Replace the secret or config called ``name`` by a new version wherever it is used.
@@ -1704,7 +1709,7 @@ class ServiceHandle(Handle[Service]):
         """
     def force_update(self) -> None:
         """Start a rolling update that replaces every task, although the spec is the same."""
-    def remove(self, *, wait: bool = False, timeout: float | str | None = None) -> None:
+    def remove(self, *, wait: bool = False, timeout: float | str | timedelta | None = None) -> None:
         """Remove the service; its tasks are shut down.
 
         ``wait`` waits until they have ended, except those on nodes that are down. It raises
@@ -1725,7 +1730,7 @@ class ServiceHandle(Handle[Service]):
     def wait_converged(
         self,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         monitored: bool = False,
     ) -> Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
@@ -1826,7 +1831,7 @@ class StackHandle(Handle[DeployedStack]):
     def wait_converged(
         self,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         monitored: bool = False,
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
@@ -1845,7 +1850,7 @@ class StackHandle(Handle[DeployedStack]):
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
-    def remove(self, *, timeout: float | str | None = None) -> None:
+    def remove(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
         Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
         not waited for.
@@ -2023,7 +2028,7 @@ class ObjectCache(CachedSpecs[S__], Block[ObjectCache[S__]], Generic[S__]):
         """Return the ``status`` of an object, without waiting. Raises ``KeyError`` if the cache has
         no such object.
         """
-    def sync(self, *, timeout: float | str | None = None) -> None:
+    def sync(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Wait until the cache has every change that was acknowledged before this call.
 
         Like any linearizable read, it raises ``Unavailable`` without a quorum. It raises

@@ -96,7 +96,7 @@ def test_strings_are_accepted_for_secrets_passphrases_and_pem():
         lambda: Scheduler().schedule(0, limit=None),
         lambda: explain(Scheduler(), "web.1"),
         lambda: RootCA.create(1e9).rotate(1e9, to=b"PEM"),
-        lambda: check_expiry("90d"),
+        lambda: check_expiry(None),
         lambda: role_of_token("token", manager="token", worker="token"),
         lambda: VxlanIds().search_after("4097"),
         lambda: SecretStore(bytes(32)),

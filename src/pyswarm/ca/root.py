@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from datetime import timedelta
 from ipaddress import ip_address
 
 import attrs
@@ -21,6 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorit
 from pyswarm._base.arguments import as_bytes, as_tuple, check_type
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._base.exports import exported_by
+from pyswarm._base.seconds import as_seconds
 from pyswarm.errors import (
     CertificateRejected,
     FailedPrecondition,
@@ -218,7 +220,7 @@ class RootCA:
         csr_pem: bytes,
         identity: Identity,
         now: float,
-        expiry_s: float = NODE_EXPIRY_S,
+        expiry_s: float | str | timedelta = NODE_EXPIRY_S,
         *,
         hosts: str | Sequence[str] = (),
         not_before: float = 0.0,
@@ -242,6 +244,7 @@ class RootCA:
         check_type("node_id", identity.node_id, str, "a string")
         check_type("swarm_id", identity.swarm_id, str, "a string")
         check_type("now", now, float | int, "a number of seconds")
+        expiry_s = as_seconds(expiry_s)
         check_type("expiry_s", expiry_s, float | int, "a number of seconds")
         key = self._key()
         public = public_key_of(load_csr(as_bytes("csr_pem", csr_pem)))

@@ -70,7 +70,7 @@ SYNTAX: dict[str, Callable[[str], object]] = {
 }
 """Converts each value of a repeatable flag."""
 
-METAVARS: dict[object, str] = {Duration: "DURATION", Size: "BYTES"}
+METAVARS: dict[object, str] = {Duration: "DURATION", Size: "BYTES", float | str: "N"}
 COLLECTIONS = {"secret": "secrets", "config": "configs", "network": "networks"}
 
 
@@ -99,8 +99,8 @@ def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
         text = docker_syntax.HELP.get(keyword) or _docstrings(ServiceOptions).get(keyword, "")
         if keyword in ("command", "args"):
             settings = {"metavar": "WORDS"}
-        elif hint in (Duration, Size):
-            settings = {"metavar": "N" if "cpu" in keyword else METAVARS[hint]}
+        elif hint in METAVARS:
+            settings = {"metavar": METAVARS[hint]}
         elif settings.get("is_flag"):
             settings["is_negatable"] = is_update
         flag = RENAMED.get(keyword, keyword).replace("_", "-")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm._base.seconds import as_seconds, optional_seconds
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.states import MountType
 from pyswarm.model.value import Spec, unordered
@@ -16,15 +17,15 @@ class Healthcheck(Spec):
 
     test: tuple[str, ...] = ()
     """``("CMD", program, …)``, ``("CMD-SHELL", script)``, or ``("NONE",)`` for no check."""
-    interval: float = 0.0
+    interval: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds between two checks."""
-    timeout: float = 0.0
+    timeout: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds after which a check counts as failed."""
     retries: int = 0
     """The number of consecutive failures that make a task unhealthy."""
-    start_period: float = 0.0
+    start_period: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds after the start during which failures are not counted."""
-    start_interval: float = 0.0
+    start_interval: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds between two checks during the start period."""
 
 
@@ -230,7 +231,7 @@ class ContainerSpec(Spec):
     """The configs that the task receives."""
     stop_signal: str = ""
     """The signal that asks the task to stop. The default is SIGTERM."""
-    stop_grace_period: float | None = None
+    stop_grace_period: float | None = attrs.field(default=None, converter=optional_seconds)
     """The seconds between that signal and SIGKILL. None means 10."""
     healthcheck: Healthcheck | None = None
     """The health check. None means the image's health check."""

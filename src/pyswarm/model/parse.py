@@ -14,6 +14,7 @@ from ipaddress import ip_address
 from math import isfinite
 from typing import Any, TypeVar
 
+from pyswarm._base.seconds import parse_duration as parse_duration
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.limits import PORTS
 from pyswarm.model.resources import NANO, Platform
@@ -21,17 +22,6 @@ from pyswarm.model.specs import Healthcheck, Mount, PortConfig, Preference
 from pyswarm.model.states import MountType, Protocol, PublishMode
 from pyswarm.model.value import INT_MAX
 
-_UNIT_NANOSECONDS = {
-    "ns": 1,
-    "us": 1e3,
-    "µs": 1e3,
-    "μs": 1e3,
-    "ms": 1e6,
-    "s": 1e9,
-    "m": 60e9,
-    "h": 3600e9,
-}
-_duration_part = re.compile(r"([0-9]{1,18}\.?[0-9]{0,18}|\.[0-9]{1,18})(ns|us|µs|μs|ms|s|m|h)")
 _size = re.compile(
     r"([0-9]{1,19}(?:\.[0-9]{1,18})?(?:e[-+]?[0-9]{1,2})?)\s*(?:b|([kmgtp])i?b?)?", re.IGNORECASE
 )
@@ -44,34 +34,6 @@ _port = re.compile(
 PORT_MAX = 65_535
 
 W = TypeVar("W", Protocol, PublishMode)
-
-
-def parse_duration(text: str | float) -> float:
-    """Parse ``"1h10m"``, ``"300ms"`` or ``"1.5s"`` to seconds; a number is in seconds already."""
-    if isinstance(text, (int, float)) and not isinstance(text, bool):
-        if not isfinite(text):
-            raise InvalidArgument(f"time: invalid duration {text}")
-        return float(text)
-    if not isinstance(text, str):
-        raise InvalidArgument(
-            f"time: invalid duration {shown(text)}",
-            hint='pass a number of seconds, or a string such as "1m30s"',
-        )
-    sign, rest = (-1.0, text[1:]) if text.startswith("-") else (1.0, text.removeprefix("+"))
-    if rest == "0":
-        return 0.0
-    nanoseconds = position = 0  # whole nanoseconds, as in Go, so that the sum is exact
-    while position < len(rest):
-        part = _duration_part.match(rest, position)
-        if part is None:
-            break
-        nanoseconds += round(float(part[1]) * _UNIT_NANOSECONDS[part[2]])
-        position = part.end()
-    if not rest or position < len(rest):
-        raise InvalidArgument(
-            f'time: invalid duration "{text}"', hint='write it like "1m30s" or "500ms"'
-        )
-    return sign * (nanoseconds / 10**9)
 
 
 def parse_bytes(text: str | int) -> int:

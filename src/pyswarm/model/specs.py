@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm._base.seconds import as_seconds, optional_seconds
 from pyswarm.model.container import (
     PROPAGATIONS as PROPAGATIONS,
     BindOptions as BindOptions,
@@ -65,12 +66,12 @@ class RestartPolicy(Spec):
 
     condition: RestartCondition = RestartCondition.ANY
     """After which kinds of ending a task is replaced."""
-    delay: float | None = None
+    delay: float | None = attrs.field(default=None, converter=optional_seconds)
     """The seconds before the replacement starts. None means 5, growing to 300 with consecutive
     failures."""
     max_attempts: int = attrs.field(default=0, metadata=at_least(0))
     """How often a slot's task is replaced at most. 0 means no limit."""
-    window: float = 0.0
+    window: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds over which attempts are counted. 0 counts all of them."""
 
 
@@ -217,11 +218,11 @@ class UpdateConfig(Spec):
 
     parallelism: int = attrs.field(default=1, metadata=at_least(0))
     """How many slots are replaced at once. 0 means all of them."""
-    delay: float = 0.0
+    delay: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds between two batches."""
     failure_action: FailureAction = FailureAction.PAUSE
     """What happens when too many of the new tasks fail."""
-    monitor: float | None = None
+    monitor: float | None = attrs.field(default=None, converter=optional_seconds)
     """The seconds for which each new task is watched for failure. None means 30 for an update, and
     5 for a rollback."""
     max_failure_ratio: float = 0.0
@@ -405,7 +406,7 @@ class ExternalCA(Spec):
 class CAConfig(Spec):
     """The settings for node certificates."""
 
-    node_cert_expiry: float = 2160 * 3600.0
+    node_cert_expiry: float = attrs.field(default=2160 * 3600.0, converter=as_seconds)
     """The lifetime of a node certificate, in seconds."""
     external_cas: tuple[ExternalCA, ...] = ()
     """External CAs that sign in place of the swarm's own."""
@@ -445,7 +446,7 @@ class SwarmSpec(Spec):
     """How many tasks are kept for each slot, including ended tasks."""
     raft: RaftSettings = RaftSettings()
     """The settings of the managers' log."""
-    heartbeat_period: float = 5.0
+    heartbeat_period: float = attrs.field(default=5.0, converter=as_seconds)
     """The seconds between a node's heartbeats."""
     ca: CAConfig = CAConfig()
     """The settings for node certificates."""

@@ -10,11 +10,13 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import attrs
 
+from pyswarm._base.seconds import optional_seconds
 from pyswarm._core.agent.executor import TaskContext, TaskFile
 from pyswarm.model.functions import CONTEXT_FILE, FIRST_NAMES_FILE, RUNNER, SERVE
 from pyswarm.model.objects import Task
@@ -91,10 +93,10 @@ def serve(name: str) -> int:
     signal_number, function = stop_signal(context.container.stop_signal), load(name)
     stopping, is_listening = threading.Event(), False
 
-    def wait_stop(seconds: float | None) -> bool:
+    def wait_stop(seconds: float | str | timedelta | None) -> bool:
         nonlocal is_listening
         is_listening = True
-        return stopping.wait(seconds)
+        return stopping.wait(optional_seconds(seconds))
 
     def stop(*_: object) -> None:
         # The interrupted code may hold the event's lock.

@@ -21,6 +21,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import aclosing
+from datetime import timedelta
 
 import attrs
 import trio
@@ -100,7 +101,7 @@ class Bench:
         self,
         container: ContainerSpec,
         *,
-        grace: float | None = None,
+        grace: float | str | timedelta | None = None,
         env: tuple[str, ...] = (),
         files: tuple[TaskFile, ...] = (),
     ) -> TaskContext:

@@ -21,6 +21,7 @@ from contextlib import (
     nullcontext,
     suppress,
 )
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
@@ -177,7 +178,7 @@ class LocalSwarm(ApiObject, Closeable):
         labels: Mapping[str, Mapping[str, str]] | None = None,
         default_addr_pools: tuple[str, ...] | None = None,
         subnet_size: int | None = None,
-        heartbeat_period: float | str = HEARTBEAT_S,
+        heartbeat_period: float | str | timedelta = HEARTBEAT_S,
         virtual_time: bool | None = None,
         seed: int | None = None,
         **options: Unpack[LocalSwarmOptions],
@@ -245,7 +246,7 @@ class LocalSwarm(ApiObject, Closeable):
         *,
         images: Mapping[str, Callable[..., object]] | None = None,
         checks: Mapping[str, Callable[..., object]] | None = None,
-        heartbeat_period: float | str = HEARTBEAT_S,
+        heartbeat_period: float | str | timedelta = HEARTBEAT_S,
         virtual_time: bool | None = None,
         seed: int | None = None,
         **options: Unpack[LocalSwarmOptions],
@@ -329,9 +330,10 @@ class LocalSwarm(ApiObject, Closeable):
         return name
 
     @local
-    async def leader(self, *, timeout: float | str = READY_S) -> Cluster:
+    async def leader(self, *, timeout: float | str | timedelta = READY_S) -> Cluster:
         """Wait for a leader that is not paused, and return it."""
-        with trio.move_on_after(checked_timeout(timeout)):
+        timeout = checked_timeout(timeout)
+        with trio.move_on_after(timeout):
             while True:
                 for node in self.managers:
                     if node.is_leader and not self._is_paused(node):
@@ -367,7 +369,7 @@ class LocalSwarm(ApiObject, Closeable):
             await (node.crash() if is_crash else node.stop())
 
     @local
-    async def pause(self, node: NodeLike, duration: float | str) -> str:
+    async def pause(self, node: NodeLike, duration: float | str | timedelta) -> str:
         """Freeze a node with its applications and tasks, as a suspended machine or a long garbage
         collection does. Return its name when they run again, after ``duration``.
 
@@ -508,7 +510,9 @@ class LocalSwarm(ApiObject, Closeable):
     # -- virtual time
 
     @local
-    async def advance(self, duration: float | str, *, faults: bool | None = None) -> None:
+    async def advance(
+        self, duration: float | str | timedelta, *, faults: bool | None = None
+    ) -> None:
         """Let ``duration`` pass in virtual time: seconds, or a string such as ``"10m"``.
 
         With ``faults``, which is the default under the ``swarm_faults`` marker, the random faults
@@ -751,7 +755,7 @@ async def _serve_nursery(*, task_status: trio.TaskStatus[trio.Nursery]) -> None:
         await trio.Event().wait()
 
 
-def _seconds(duration: float | str) -> float:
+def _seconds(duration: float | str | timedelta) -> float:
     if (seconds := parse_duration(duration)) < 0:
         raise InvalidArgument(f"a duration must not be negative: {duration!r}")
     return seconds

@@ -70,7 +70,7 @@ NAN, INF = float("nan"), float("inf")
         (lambda: UpdateConfig(-1), "UpdateConfig.parallelism must be at least 0, not -1"),
         (lambda: UpdateConfig(delay=NAN), "UpdateConfig.delay must be a finite number, not nan"),
         (lambda: UpdateConfig(monitor=INF), "UpdateConfig.monitor must be a finite number"),
-        (lambda: UpdateConfig(delay="1s"), "UpdateConfig.delay must be a number, not '1s'"),
+        (lambda: UpdateConfig(delay=[1]), "UpdateConfig.delay must be a number, not [1]"),
         (lambda: UpdateConfig(delay=10**400), "UpdateConfig.delay must be a finite number"),
         (lambda: UpdateConfig(order="sideways"), "unrecognized update order sideways"),
         (

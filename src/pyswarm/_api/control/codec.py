@@ -15,7 +15,7 @@ from __future__ import annotations
 import copy
 import os
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum
 from pathlib import Path
 from typing import Any
@@ -109,6 +109,8 @@ class Wire:
             return ["v", name, [self.encode(content) for content in self._contents(value)]]
         if isinstance(value, datetime):
             return ["at", value.astimezone().isoformat()]
+        if isinstance(value, timedelta):  # servers of every release take seconds
+            return value.total_seconds()
         if isinstance(value, os.PathLike):
             return ["path", os.fsdecode(value)]
         if isinstance(value, (bytearray, memoryview)):

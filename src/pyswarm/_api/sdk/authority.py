@@ -8,6 +8,7 @@ object, the node may restart, or another rotation may replace this one.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 import attrs
@@ -73,7 +74,7 @@ class Rotation(ApiObject, target="rotation"):
         return await self._store_backend.read(self._read_progress)
 
     @reads
-    async def wait(self, *, timeout: float | str | None = None) -> RotationProgress:
+    async def wait(self, *, timeout: float | str | timedelta | None = None) -> RotationProgress:
         """Wait until every node has a certificate of the new root and trusts only that root.
 
         Raises ``DeadlineExceeded``, which names the nodes that are missing (the rotation

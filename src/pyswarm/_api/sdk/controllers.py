@@ -20,6 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic
 
@@ -78,7 +79,7 @@ finalizer. Replicas that have one may only be restarting."""
 class Requeue:
     """Return this from ``reconcile`` or ``finalize`` to be called again after a delay."""
 
-    after: float | str
+    after: float | str | timedelta
     """Seconds, or a duration such as ``"5m"``. The delay is at least 10 ms."""
     status: object = None
     """The new status, as ``reconcile`` would have returned it."""
@@ -104,7 +105,7 @@ class ControllerMetrics:
     durations: Histogram
 
 
-def _timeout_seconds(timeout: float | str | None) -> float:
+def _timeout_seconds(timeout: float | str | timedelta | None) -> float:
     seconds = math.inf if timeout is None else parse_duration(timeout)
     if not seconds > 0:
         raise InvalidArgument(f"timeout must be longer than 0 s, or None, not {timeout!r}")

@@ -6,6 +6,7 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Callable, Coroutine, Generator, Sequence
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import trio
@@ -100,7 +101,7 @@ class Converging(Protocol):
     _backend: Backend
 
     async def wait_converged(
-        self, *, timeout: float | str | None = None, monitored: bool = False
+        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
     ) -> core.Outcome: ...
 
 
@@ -118,7 +119,7 @@ class Chained(Coroutine[object, object, None]):
         self._call = method
 
     async def wait_converged(
-        self, *, timeout: float | str | None = None, monitored: bool = False
+        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
     ) -> core.Outcome:
         """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
 

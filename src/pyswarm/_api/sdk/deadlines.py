@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from datetime import timedelta
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, TypeVar
@@ -40,7 +41,7 @@ TRY_TIMEOUT_S = 10.0
 
 
 def limit_for(
-    backend: Backend, failure: str, timeout: float | str | None = None
+    backend: Backend, failure: str, timeout: float | str | timedelta | None = None
 ) -> TimeLimit | None:
     """Return the limit, if there is one, for a call through ``backend`` that has its own
     ``timeout``. The message of its error begins with ``failure``."""
@@ -64,7 +65,7 @@ async def run_limited(
     backend: Backend,
     failure: str,
     function: Callable[[], Awaitable[T]],
-    timeout: float | str | None = None,
+    timeout: float | str | timedelta | None = None,
     *,
     is_write: bool = False,
 ) -> T:

@@ -16,6 +16,7 @@ import os
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from datetime import timedelta
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
@@ -446,7 +447,7 @@ class FunctionCaller(ApiObject):
     def options(
         self,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         retries: int | None = None,
         **options: Unpack[ServiceOptions],
     ) -> FunctionCaller:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from math import isfinite
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from pyswarm._core.store import Store
 
 
-Since = float | str | datetime
+Since = float | str | timedelta | datetime
 """Seconds since the epoch, a date and time (``2026-11-22T21:00Z``), or how long ago (``10m``)."""
 
 TAIL_MAX = 2**31 - 1  # more lines than any log has, and a number that every engine accepts
@@ -80,6 +80,8 @@ def since_time(since: Since, now: float) -> float:
     """Return the time in seconds since the epoch."""
     if isinstance(since, datetime):
         return (since if since.tzinfo is not None else since.astimezone()).timestamp()
+    if isinstance(since, timedelta):
+        return now - since.total_seconds()
     if isinstance(since, str):
         return _parse_since(since, now)
     return parse_duration(since)  # this rejects anything but a finite number

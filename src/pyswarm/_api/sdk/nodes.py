@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from typing import TYPE_CHECKING, ClassVar, Unpack
 from uuid import uuid4
 
@@ -113,7 +114,7 @@ class NodeHandle(Handle[Node], target="node"):
         self,
         *,
         wait: bool = False,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         order: UpdateOrder | str | None = None,
         graceful: bool = False,
         force: bool = False,
@@ -158,7 +159,9 @@ class NodeHandle(Handle[Node], target="node"):
             watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
         )
 
-    def maintenance(self, *, timeout: float | str | None = None) -> Startable[NodeHandle]:
+    def maintenance(
+        self, *, timeout: float | str | timedelta | None = None
+    ) -> Startable[NodeHandle]:
         """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
 
         The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which

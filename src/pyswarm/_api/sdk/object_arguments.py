@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from pyswarm._api.sdk import core
@@ -33,7 +33,7 @@ UNCHANGED, NEVER = Expiry(), Expiry(PERMANENT)
 
 
 def requested_expiry(
-    ttl: float | str | None, expires_at: float | datetime | None, default: object = KEEP
+    ttl: float | str | timedelta | None, expires_at: float | datetime | None, default: object = KEEP
 ) -> Expiry:
     """Convert a caller's keywords, which are ``default`` if they were left out. Raises
     ``InvalidArgument``."""
@@ -49,7 +49,7 @@ def requested_expiry(
     return NEVER if expires_at is None else Expiry(deadline=_timestamp(expires_at))
 
 
-def _seconds(ttl: float | str) -> float:
+def _seconds(ttl: float | str | timedelta) -> float:
     try:
         seconds = parse_duration(ttl)
     except (InvalidArgument, OverflowError) as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
+from datetime import timedelta
 from functools import partial
 from math import inf
 from typing import Generic, TypeVar
@@ -107,7 +108,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         return status
 
     @local
-    async def sync(self, *, timeout: float | str | None = None) -> None:
+    async def sync(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Wait until the cache has every change that was acknowledged before this call.
 
         Like any linearizable read, it raises ``Unavailable`` without a quorum. It raises
@@ -120,7 +121,9 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         return f"<ObjectCache {self._kind}: {len(self)} objects{stale}>"
 
     @asynccontextmanager
-    async def _running(self, timeout: float | str | None, stale: bool) -> AsyncIterator[None]:
+    async def _running(
+        self, timeout: float | str | timedelta | None, stale: bool
+    ) -> AsyncIterator[None]:
         """Fill the cache, and keep it current during the block."""
         updates = ObjectUpdates(self._backend, self._kind, stale=stale, where=self._where)
         with closing(updates):
@@ -144,7 +147,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 self._advanced.unpark_all()
 
     async def _within(
-        self, timeout: float | str | None, wait: Callable[[], Awaitable[None]]
+        self, timeout: float | str | timedelta | None, wait: Callable[[], Awaitable[None]]
     ) -> None:
         seconds = optional_timeout(timeout)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Generic, Literal, TypeVar, overload
 
 import trio
@@ -233,13 +233,13 @@ class ObjectHandle(ApiObject, Generic[S]):
         return self._stop is not None and self._stop.is_set
 
     @in_caller
-    async def wait_cancelled(self, timeout: float | str | None = None) -> bool:
+    async def wait_cancelled(self, timeout: float | str | timedelta | None = None) -> bool:
         """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
         whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``."""
         await (self._stop or StopSignal(self._backend.loop)).wait(timeout)
         return self.is_cancelled
 
-    def _blocking_wait_cancelled(self, timeout: float | str | None = None) -> bool:
+    def _blocking_wait_cancelled(self, timeout: float | str | timedelta | None = None) -> bool:
         (self._stop or StopSignal(self._backend.loop)).wait_blocking(timeout)
         return self.is_cancelled
 
@@ -283,7 +283,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         spec: S | None = None,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = KEEP,
+        ttl: float | str | timedelta | None = KEEP,
         expires_at: float | datetime | None = KEEP,
     ) -> None:
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
@@ -341,7 +341,10 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @local
     async def wait_for(
-        self, condition: Callable[[ObjectHandle[S]], object], *, timeout: float | str | None = None
+        self,
+        condition: Callable[[ObjectHandle[S]], object],
+        *,
+        timeout: float | str | timedelta | None = None,
     ) -> ObjectHandle[S]:
         """Wait until ``condition(current)`` is true, and return this handle, refreshed to that
         state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
@@ -423,13 +426,13 @@ class HeldObject(ObjectHandle[S]):
         return self._claim.is_held
 
     @in_caller
-    async def wait_lost(self, timeout: float | str | None = None) -> bool:
+    async def wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has."""
         await self._claim.ended.wait(timeout)
         return not self.is_held
 
-    def _blocking_wait_lost(self, timeout: float | str | None = None) -> bool:
+    def _blocking_wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
         self._claim.ended.wait_blocking(timeout)
         return not self.is_held
 
@@ -472,7 +475,7 @@ class Objects(ApiObject, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = None,
+        ttl: float | str | timedelta | None = None,
         expires_at: float | datetime | None = None,
     ) -> ObjectHandle[S]:
         """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
@@ -499,8 +502,8 @@ class Objects(ApiObject, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str = 10.0,
-        timeout: float | str | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
     ) -> Startable[HeldObject[S]]:
         """Create an object that exists only during the block, for presence and service discovery.
 
@@ -547,7 +550,7 @@ class Objects(ApiObject, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = KEEP,
+        ttl: float | str | timedelta | None = KEEP,
         expires_at: float | datetime | None = KEEP,
         if_version: int | None = None,
     ) -> ObjectHandle[S]:
@@ -621,7 +624,7 @@ class Objects(ApiObject, Generic[S]):
         self,
         name: str,
         *,
-        ttl: float | str | None = KEEP,
+        ttl: float | str | timedelta | None = KEEP,
         expires_at: float | datetime | None = KEEP,
     ) -> ObjectHandle[S]:
         """Restart the ``ttl`` of an object, without reading it or conflicting with other writers.
@@ -761,7 +764,7 @@ class Objects(ApiObject, Generic[S]):
         *,
         prefix: str = "",
         label: LabelFilter = (),
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         stale: bool = False,
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
@@ -782,7 +785,7 @@ class Objects(ApiObject, Generic[S]):
 
     @asynccontextmanager
     async def _cache(
-        self, where: ObjectFilter, timeout: float | str | None, stale: bool
+        self, where: ObjectFilter, timeout: float | str | timedelta | None, stale: bool
     ) -> AsyncIterator[ObjectCache[S]]:
         cache = ObjectCache(self._backend, self.kind, self._codec, where)
         async with cache._running(timeout, stale):

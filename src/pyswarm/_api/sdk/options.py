@@ -7,6 +7,7 @@ time. The keywords of services are in :mod:`pyswarm.model.build`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import timedelta
 from typing import TypeAlias, TypedDict, TypeVar
 
 from pyswarm._base.exports import exported_by
@@ -142,12 +143,12 @@ class SwarmSettings(TypedDict, total=False):
     """Replaces the labels of the swarm."""
     task_history_retention_limit: int
     """How many tasks of each replica are kept. A negative number keeps all."""
-    heartbeat_period: float | str
+    heartbeat_period: float | str | timedelta
     """The seconds between two heartbeats of a node, from 0.01 to 86,400 (a day). 0 selects the
     default of 5."""
     default_log_driver: LogDriver | None
     """The log driver of services that name none."""
-    node_cert_expiry: float | str
+    node_cert_expiry: float | str | timedelta
     """The seconds for which a node's certificate is valid."""
     autolock: bool
     """Whether a manager needs the unlock key to restart."""

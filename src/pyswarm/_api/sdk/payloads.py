@@ -7,6 +7,7 @@ No call returns a secret: only the tasks that refer to it see its payload.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar
 
@@ -192,7 +193,7 @@ class _Payloads(Collection[H]):
         name: str,
         data: Source,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         remove_old: bool = True,
     ) -> H:
         """Replace the secret or config called ``name`` by a new version wherever it is used.

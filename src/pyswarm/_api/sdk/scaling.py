@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import timedelta
 
 import trio
 
@@ -146,8 +147,8 @@ async def autoscale(
     rule: core.Rule | None,
     least: int,
     most: int,
-    cooldown: float | str,
-    every: float | str,
+    cooldown: float | str | timedelta,
+    every: float | str | timedelta,
 ) -> AsyncIterator[Autoscaler]:
     """Scale a service (a handle or a name) during this block. Raises ``InvalidArgument``, and an
     error of the first measurement."""

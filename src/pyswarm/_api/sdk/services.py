@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Mapping, Sequence, Set
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
@@ -237,7 +238,9 @@ class ServiceHandle(Handle[Service], target="service"):
         await self._change(change)
 
     @writes(in_any_loop=True)
-    async def remove(self, *, wait: bool = False, timeout: float | str | None = None) -> None:
+    async def remove(
+        self, *, wait: bool = False, timeout: float | str | timedelta | None = None
+    ) -> None:
         """Remove the service; its tasks are shut down.
 
         ``wait`` waits until they have ended, except those on nodes that are down. It raises
@@ -285,7 +288,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @reads
     async def wait_converged(
-        self, *, timeout: float | str | None = None, monitored: bool = False
+        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
     ) -> core.Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack, overload
 
@@ -170,7 +171,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
 
     @reads
     async def wait_converged(
-        self, *, timeout: float | str | None = None, monitored: bool = False
+        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
@@ -217,7 +218,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         self.value = await self._store_backend.read(partial(_find_deployed, self.name))
 
     @writes
-    async def remove(self, *, timeout: float | str | None = None) -> None:
+    async def remove(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
         Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
         not waited for.

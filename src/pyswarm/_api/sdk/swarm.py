@@ -33,7 +33,7 @@ from pyswarm.errors import InvalidArgument, OutOfSequence, shown
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.limits import MIB
-from pyswarm.model.parse import parse_bytes, parse_duration
+from pyswarm.model.parse import parse_bytes
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import check_heartbeat_period
 from pyswarm.model.value import INT_MAX
@@ -154,9 +154,6 @@ def _parse_quota(size: int | str) -> int:
 
 def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     fields = dict(settings)
-    for name in ("heartbeat_period", "node_cert_expiry"):
-        if isinstance(fields.get(name), str):
-            fields[name] = parse_duration(fields[name])
     if "labels" in fields:
         fields["labels"] = with_user_labels(spec.labels, fields["labels"])
     raft = {name: fields.pop(name) for name in RAFT_SETTINGS if name in fields}

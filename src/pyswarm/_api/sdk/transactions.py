@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Generic, Unpack
 
 import attrs
@@ -220,7 +220,7 @@ class ObjectWrites(ApiObject, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = None,
+        ttl: float | str | timedelta | None = None,
         expires_at: float | datetime | None = None,
     ) -> None:
         """Create an object, as :meth:`Objects.create` does."""
@@ -233,7 +233,7 @@ class ObjectWrites(ApiObject, Generic[S]):
         spec: S | None = None,
         *,
         labels: Mapping[str, str] | None = None,
-        ttl: float | str | None = KEEP,
+        ttl: float | str | timedelta | None = KEEP,
         expires_at: float | datetime | None = KEEP,
     ) -> None:
         """Replace the spec, labels or expiry of an object, and renew it. With none of them, only

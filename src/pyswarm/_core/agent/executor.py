@@ -20,6 +20,7 @@ tries again in a second; anything else ends the task.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from datetime import timedelta
 from typing import Literal, Protocol, runtime_checkable
 
 import attrs
@@ -63,7 +64,7 @@ def drop_line(line: str) -> None:
     """Discard a line: the default of :attr:`TaskContext.log` and :attr:`TaskContext.progress`."""
 
 
-def _never(seconds: float | None) -> bool:
+def _never(seconds: float | str | timedelta | None) -> bool:
     """Return at once: only tasks that are functions can wait for a request to stop."""
     return False
 
@@ -147,7 +148,9 @@ class TaskContext:
     network."""
     wants_host_network: bool = False
     """Whether the service asks for the host's network, on a node where tasks have their own."""
-    wait_stop: Callable[[float | None], bool] = attrs.field(default=_never, repr=False, eq=False)
+    wait_stop: Callable[[float | str | timedelta | None], bool] = attrs.field(
+        default=_never, repr=False, eq=False
+    )
     """For a task that is a plain function: blocks for that many seconds (None: without limit) or
     until the task is asked to stop, and returns whether it was. ``while not task.wait_stop(1):``"""
     local_networks: tuple[Network, ...] = ()

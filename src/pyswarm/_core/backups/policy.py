@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from os import PathLike
 
 import attrs
@@ -53,14 +54,8 @@ def _location(value: str | PathLike[str]) -> str:
     return text
 
 
-def _seconds(value: str | float) -> float:
-    days = (
-        re.fullmatch(r"([0-9]{1,6}(?:\.[0-9]+)?)d([0-9].*)?", value) if type(value) is str else None
-    )
-    seconds = (
-        float(days[1]) * 86400 + parse_duration(days[2] or 0) if days else parse_duration(value)
-    )
-    if seconds <= 0:
+def _seconds(value: float | str | timedelta) -> float:
+    if (seconds := parse_duration(value)) <= 0:
         raise InvalidArgument(f"interval and keep must be positive durations, not {shown(value)}")
     return seconds
 

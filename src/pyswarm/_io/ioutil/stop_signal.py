@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from math import inf
 
 import trio
@@ -25,20 +26,20 @@ class StopSignal:
         self.is_set = True
         self._event.set()
 
-    async def wait(self, timeout: float | str | None) -> None:
+    async def wait(self, timeout: float | str | timedelta | None) -> None:
         """Wait until the flag is set, for at most ``timeout`` seconds."""
         try:
             await self._loop.run(self._wait, timeout)
         except Cancelled:
             self.is_set = True
 
-    def wait_blocking(self, timeout: float | str | None) -> None:
+    def wait_blocking(self, timeout: float | str | timedelta | None) -> None:
         """Do what :meth:`wait` does, for a thread."""
         try:
             self._loop.call(self._wait, timeout)
         except Cancelled:
             self.is_set = True
 
-    async def _wait(self, timeout: float | str | None) -> None:
+    async def _wait(self, timeout: float | str | timedelta | None) -> None:
         with trio.move_on_after(inf if timeout is None else checked_timeout(timeout)):
             await self._event.wait()

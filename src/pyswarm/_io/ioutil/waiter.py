@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from math import inf
 from typing import Any
 
 import trio
 
+from pyswarm._base.seconds import as_seconds
 from pyswarm.errors import InvalidArgument
 
 ROUNDS_MAX = 8
@@ -137,11 +139,11 @@ class RepeatingEvent:
         self._event = trio.Event()
 
 
-def checked_timeout(timeout: float | str) -> float:
+def checked_timeout(timeout: float | str | timedelta) -> float:
     """Return ``timeout``, a number or a duration such as ``"5s"``, in seconds from 0 (do not wait)
     to infinity. Raises ``InvalidArgument``."""
     try:
-        seconds = _parse_duration(timeout) if isinstance(timeout, str) else timeout
+        seconds = as_seconds(timeout)
         if seconds >= 0:  # False for NaN too
             return seconds
     except (TypeError, InvalidArgument):
@@ -152,12 +154,6 @@ def checked_timeout(timeout: float | str) -> float:
     )
 
 
-def optional_timeout(timeout: float | str | None) -> float | None:
+def optional_timeout(timeout: float | str | timedelta | None) -> float | None:
     """Like :func:`checked_timeout`, but None, which means no limit, stays as it is."""
     return None if timeout is None else checked_timeout(timeout)
-
-
-def _parse_duration(text: str) -> float:
-    from pyswarm.model.parse import parse_duration  # a Raft node alone does not load the model
-
-    return parse_duration(text)

@@ -18,6 +18,7 @@ import ssl
 from base64 import b64encode, urlsafe_b64decode
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
@@ -29,6 +30,7 @@ import attrs
 import trio
 
 from pyswarm._base.exports import exported_by
+from pyswarm._base.seconds import as_seconds
 from pyswarm._io.registry.certificates import registry_context
 from pyswarm._io.registry.http import RegistryResponse, fetch
 from pyswarm.errors import (
@@ -117,11 +119,11 @@ class RegistryClient:
         *,
         insecure: Sequence[str] = LOOPBACK,
         tls: ssl.SSLContext | None = None,
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float | str | timedelta = TIMEOUT_S,
     ) -> None:
         self._insecure = tuple(insecure)
         self._tls = tls
-        self._timeout_s = timeout_s
+        self._timeout_s = as_seconds(timeout_s)
         self._cache: dict[str, ResolvedImage] = {}  # by the tag's URL
 
     async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:

@@ -12,6 +12,7 @@ import inspect
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from typing import Any, ClassVar, cast
 
 from pyswarm._api.control.client import Connection, socket_path
@@ -131,6 +132,8 @@ class RemoteBackend(ForwardingBackend):
     def open(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Stream[Any]:
+        if isinstance(ago := kwargs.get("since"), timedelta):  # a number would mean a timestamp
+            kwargs = {**kwargs, "since": f"{ago.total_seconds():f}s"}
         bound = _signature(operation).bind(target, *args, **kwargs)
         return Stream(self.loop, _RemoteSource(self, self._encode_call(operation, target, bound)))
 
