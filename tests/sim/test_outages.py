@@ -11,7 +11,7 @@ from outages.application import first_value
 from outages.checks import violations
 from outages.history import History
 from outages.virtual import run_virtually
-from pyswarm._runtime import node
+from pyswarm._runtime import node_calls
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +44,7 @@ def test_stale_reads_are_found():
 
 @pytest.mark.release
 def test_false_not_applied_outcome_is_detected(monkeypatch):
-    monkeypatch.setattr(node, "with_unknown_outcome", lambda error: error)
+    monkeypatch.setattr(node_calls, "with_unknown_outcome", lambda error: error)
     assert finds("false-refusal", seconds=10, only_leaders=True)
 
 

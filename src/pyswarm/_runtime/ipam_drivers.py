@@ -197,7 +197,7 @@ class IpamDrivers:
         node, pauses = self._node, backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         while node.machine.manager is not None:
             try:
-                if await node.read(lambda store: store.network(network_id)) is None:
+                if await node.calls.read(lambda store: store.network(network_id)) is None:
                     await self._call(name, "release", network_id)
                     node.plugin_faults.clear(_plugin(name), "release")
                 return

@@ -104,7 +104,7 @@ if TYPE_CHECKING:
     from pyswarm._runtime.bootstrap import StateDir as StateDir
     from pyswarm._runtime.log_broker import Lines as Lines, LogQuery as LogQuery
     from pyswarm._runtime.network import Network as Network, Transport as Transport
-    from pyswarm._runtime.node import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
+    from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
     from pyswarm._runtime.secret_drivers import DriverFunction as DriverFunction
     from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
     from pyswarm._runtime.tls import TlsNetwork as TlsNetwork
@@ -208,7 +208,7 @@ else:
             "pyswarm._runtime.bootstrap": "StateDir",
             "pyswarm._runtime.log_broker": "Lines LogQuery",
             "pyswarm._runtime.network": "Network Transport",
-            "pyswarm._runtime.node": "REQUEST_TIMEOUT_S",
+            "pyswarm._runtime.node_calls": "REQUEST_TIMEOUT_S",
             "pyswarm._runtime.secret_drivers": "DriverFunction",
             "pyswarm._runtime.task_usage": "TaskUsage",
             "pyswarm._runtime.tls": "TlsNetwork",

@@ -539,7 +539,7 @@ class World:
         self.call(host, Request(name, body, host.identity), done)
 
     def barrier(self, host: SimulatedHost, done: Done) -> None:
-        """Ask for a linearizable read, as ``RunningNode.read`` does."""
+        """Ask for a linearizable read, as ``NodeCalls.read`` does."""
         if host.manager is not None and host.manager.is_store_current:
             done(None, None)
         else:

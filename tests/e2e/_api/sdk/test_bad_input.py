@@ -366,10 +366,11 @@ async def test_overloaded_node_rejects_further_calls(monkeypatch: pytest.MonkeyP
     async with LocalSwarm(managers=1, workers=1) as swarm:
         node = swarm["node-1"]._store_backend.node
         with monkeypatch.context() as patch:
-            patch.setattr("pyswarm._runtime.node.INBOX_MAX", 0)
+            patch.setattr("pyswarm._runtime.node_calls.INBOX_MAX", 0)
+            patch.setattr("pyswarm._runtime.node_messages.INBOX_MAX", 0)
             with pytest.raises(Unavailable, match="0 inputs are queued for this node") as caught:
                 await node.call(Barrier())
             assert caught.value.outcome == "not_applied"
-            node._receive(None, "nowhere:1", "a message")
+            node._messages._receive(None, "nowhere:1", "a message")
             assert node.driver.waiting == 0
         await swarm["node-1"].wait_ready(timeout=WAIT_S)

@@ -98,12 +98,12 @@ def test_a_write_is_retried_across_an_election():
 
 def test_a_retry_that_a_blocked_loop_delays_looks_for_the_first_attempt_again(monkeypatch):
     async def test(swarm, follower, handle):
-        node, kinds = follower._backend.node, []
-        submit, elapsed, read = node._submit, node._elapsed, node._read_current
+        calls, kinds = follower._backend.node.calls, []
+        submit, elapsed, read = calls._submit, calls._elapsed, calls._read_current
 
         async def return_late(*arguments):
             answer = await read(*arguments)
-            node._elapsed = lambda: elapsed() + 120
+            calls._elapsed = lambda: elapsed() + 120
             return answer
 
         def submit_late(token, body, *rest):
@@ -111,12 +111,12 @@ def test_a_retry_that_a_blocked_loop_delays_looks_for_the_first_attempt_again(mo
             if len(kinds) == 1:
                 raise Unavailable("the answer was lost", details={"outcome": "unknown"})
             if len(kinds) == 2:
-                node._elapsed = lambda: elapsed() + 60
+                calls._elapsed = lambda: elapsed() + 60
             submit(token, body, *rest)
 
         with monkeypatch.context() as patch:
-            patch.setattr(node, "_submit", submit_late)
-            patch.setattr(node, "_read_current", return_late)
+            patch.setattr(calls, "_submit", submit_late)
+            patch.setattr(calls, "_read_current", return_late)
             await handle.update(Count(1))
         assert kinds == ["Request", *["Request", "Barrier"] * 2, "Request"]
         assert (handle.spec, handle.generation) == (Count(1), 2)
@@ -131,7 +131,7 @@ def test_a_cancelled_caller_returns_at_once_and_leaves_no_waiter():
             async with asyncio.timeout(0.1):
                 await handle.update(Count(1))
         await follower.status()  # the node's loop removes it, before it answers this call
-        assert not follower._backend.node._waiters
+        assert not follower._backend.node.calls._waiters
 
     in_swarm(test)
 
@@ -147,7 +147,7 @@ def test_only_the_nodes_loop_removes_waiters():
                 in_nodes_loop.append(backend.loop.is_current)
                 return super().pop(*args)
 
-        backend.node._waiters = Waiters()
+        backend.node.calls._waiters = Waiters()
         await handle.update(Count(1))
         swarm.network.isolate(follower)
         with pytest.raises(TimeoutError):

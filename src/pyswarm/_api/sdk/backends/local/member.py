@@ -36,7 +36,8 @@ from pyswarm._runtime.backup import Backup, Image, backup_target, write_image
 from pyswarm._runtime.callers import client_format, current_caller
 from pyswarm._runtime.commit_hint import save_commit_hint
 from pyswarm._runtime.log_broker import LogBroker
-from pyswarm._runtime.node import REQUEST_TIMEOUT_S, RunningNode
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.secret_drivers import SecretDrivers
 from pyswarm._runtime.tls import TlsEndpoint
@@ -315,7 +316,7 @@ class Member(NodeBackend):
 
     async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
         if not stale:
-            return await self.node.read(question, timeout_s=READ_TIMEOUT_S)
+            return await self.node.calls.read(question, timeout_s=READ_TIMEOUT_S)
 
         def read_copy() -> T:
             if self.node.machine.disk_refusal:
@@ -357,9 +358,9 @@ class Member(NodeBackend):
             for step in (body, *getattr(body, "steps", ())):
                 self._check_no_field_lost(step, format)
         if traces.is_traced():
-            send = partial(self.node.request, body, timeout_s=timeout_s, scope=self.scope)
+            send = partial(self.node.calls.request, body, timeout_s=timeout_s, scope=self.scope)
             return await traces.request(self.loop, self.node, body, send)
-        return await self.node.request(body, timeout_s=timeout_s, scope=self.scope)
+        return await self.node.calls.request(body, timeout_s=timeout_s, scope=self.scope)
 
     def _check_no_field_lost(self, request: Any, format: int) -> None:
         """Refuse an older client's spec if it lacks settings that this client could not read."""

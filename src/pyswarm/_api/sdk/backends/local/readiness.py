@@ -5,7 +5,8 @@ from __future__ import annotations
 import trio
 
 from pyswarm._api.sdk.backends.protocols import with_timeout
-from pyswarm._runtime.node import REQUEST_TIMEOUT_S, RunningNode
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S
 from pyswarm._runtime.self_check import own_problem
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.model import NodeState, Role

@@ -1,0 +1,97 @@
+"""The messages between a running node's machine and its peers.
+
+Secrets are unsealed here, at the last moment, and only in the message to the node that may see
+them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from pyswarm._core.node import FromPeer, SessionBroken
+from pyswarm._core.node.messages import ForwardRequest, RaftPacket
+from pyswarm._runtime.driver import INBOX_MAX
+from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
+from pyswarm._runtime.network import Endpoint, MemoryEndpoint, MemoryNetwork, Network
+from pyswarm._runtime.revocations import Revocations
+from pyswarm._runtime.tls.endpoint import TlsEndpoint
+from pyswarm.model import Sealed
+from pyswarm.model.session import Assignments, Driven, Plain, SessionChanged, SessionOpened
+
+if TYPE_CHECKING:
+    from pyswarm._runtime.node import RunningNode
+
+
+class NodeMessages:
+    """Attaches a node to its network, and passes messages in both directions."""
+
+    def __init__(self, node: RunningNode, network: Network, addr: str) -> None:
+        self._node, self._machine = node, node.machine
+        self._is_over_sockets = not isinstance(network, MemoryNetwork)
+        self._revocations: Revocations | None = None
+        self.endpoint: Endpoint = network.attach(addr, lambda: node.machine.identity, self._receive)
+        if isinstance(self.endpoint, TlsEndpoint):
+            self._revocations = Revocations(node.disk, self.endpoint.restrict)
+            self.follow_revocations()
+        elif type(self.endpoint) is not MemoryEndpoint:  # the user's own transport
+            name = node.machine.config.description.hostname
+            self.endpoint = GuardedEndpoint(self.endpoint, node.plugin_faults, name)
+
+    def follow_revocations(self) -> None:
+        """Make a manager's endpoint refuse the certificates that its store has revoked."""
+        if self._revocations is not None and self._machine.manager is not None:
+            self._revocations.follow(self._machine.manager.store)
+
+    def on_broken(self, broken: SessionBroken) -> None:
+        """Tell the machine that a connection has broken.
+
+        A peer can claim any address. If a known manager has that address and the peer is another
+        node, the machine is not told, because it would conclude that the manager has failed.
+        """
+        machine = self._machine
+        if broken.node_id:
+            leader = machine.manager.leader if machine.manager is not None else None
+            known = (*machine.managers, *machine.agent.managers, machine.agent.manager, leader)
+            ids = [one.node_id for one in known if one is not None and one.addr == broken.addr]
+            if any(ids) and broken.node_id not in ids:
+                return
+        self._node.driver.post(broken)
+
+    def _receive(self, identity: Any, addr: str, message: Any) -> None:
+        if type(message) in (SessionOpened, SessionChanged) and self._revocations is not None:
+            self._revocations.learn(message.trust)
+        handler = self._node.message_handlers.get(type(message))
+        if handler is not None:
+            handler(identity, addr, message)
+        elif self._node.driver.waiting < INBOX_MAX:  # the protocol tolerates a dropped message
+            # Raft messages and a forwarded request delay a commit, so they are handled inline,
+            # without a switch to the driver's task. Requests that arrive together are queued, so
+            # that they share a turn. All messages on an in-memory network are queued too, because
+            # there the sender is another node in the middle of its own step.
+            if type(message) is ForwardRequest:
+                is_urgent = isinstance(self.endpoint, TlsEndpoint) and not self.endpoint.has_more
+            else:
+                is_urgent = self._is_over_sockets and type(message) is RaftPacket
+            deliver = self._node.driver.act if is_urgent else self._node.driver.post
+            deliver(FromPeer(identity, addr, message))
+
+    def send(self, node_id: str, addr: str, message: Any) -> None:
+        """Send a message of the machine."""
+        if isinstance(message, Assignments) and message.dependencies:
+            message = attrs.evolve(
+                message,
+                dependencies=tuple(
+                    attrs.evolve(dependency, payload=self._unseal(dependency.payload))
+                    for dependency in message.dependencies
+                ),
+            )
+        complete = self._node.message_completers.get(type(message))
+        if complete is not None:
+            complete(addr, message)
+        elif not self.endpoint.send(addr, message, node_id):
+            self.on_broken(SessionBroken(addr, node_id=node_id))
+
+    def _unseal(self, payload: Sealed | Plain | Driven) -> Plain | Driven:
+        return Plain(self._node.open_sealed(payload)) if isinstance(payload, Sealed) else payload
