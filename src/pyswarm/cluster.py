@@ -2,7 +2,7 @@
 
 ``async with Cluster.init() as cluster`` creates a swarm with this node as its first manager;
 ``Cluster.join`` joins one, and ``Cluster.open`` restarts a node. The swarm's objects are attributes
-(``cluster.services``), and each method here is one call into :mod:`pyswarm._api.sdk`.
+(``cluster.services``), and the methods here check their arguments and call :mod:`pyswarm._api.sdk`.
 
 It works under asyncio and trio. Leaving the block stops this node, which stays a member of its
 swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init().start()`` and
@@ -12,8 +12,7 @@ swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
@@ -28,8 +27,7 @@ from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
 from pyswarm._io.ioutil.in_progress import CallsInProgress
-from pyswarm._io.ioutil.loops import SHUTDOWN_S
-from pyswarm._io.ioutil.paths import absolute_path, absolute_url
+from pyswarm._io.ioutil.paths import absolute_path
 from pyswarm._io.ioutil.startable import Closeable, Startable
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import InvalidArgument
@@ -42,8 +40,6 @@ else:
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
-
-HEALTH_FORMAT = 5  # a client computes the health of a server from an earlier release itself
 
 
 async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
@@ -168,7 +164,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         Raises ``InvalidArgument`` at once, and ``FailedPrecondition`` if the directory has a node.
         """
-        return _start_node("init", locals())
+        return sdk.opening.start_node("init", locals())
 
     @classmethod
     @checks_keywords
@@ -184,7 +180,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Raises ``InvalidArgument`` for a wrong token, ``Unavailable`` if no manager answers, and
         ``FailedPrecondition`` if the state directory already has a node.
         """
-        return _start_node("join", locals())
+        return sdk.opening.start_node("join", locals())
 
     @classmethod
     @checks_keywords
@@ -207,7 +203,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
         no node or an unusable state (a subclass gives the reason, and nothing is changed).
         """
-        return _start_node("open", locals())
+        return sdk.opening.start_node("open", locals())
 
     @classmethod
     @checks_keywords
@@ -230,7 +226,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         node runs in a separate process, which ends when the last of these processes has ended. See
         docs/reference/cluster.md.
         """
-        return _start_node("open_or_init", locals())
+        return sdk.opening.start_node("open_or_init", locals())
 
     @classmethod
     @checks_keywords
@@ -273,7 +269,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
         """
         timeout = optional_timeout(timeout)
-        return _start_node("form", locals())
+        return sdk.opening.start_node("form", locals())
 
     @classmethod
     @checks_keywords
@@ -308,20 +304,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
         is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
         """
-        if url is None:
-            if secret is not None or certificates is not None:
-                raise InvalidArgument(
-                    "a secret or certificates were given, but no URL",
-                    hint="pass the swarm's address; a task with grants needs no arguments",
-                )
-            from pyswarm._api.sdk.backends.network import open_connection
-            from pyswarm._io.ioutil.virtual_threads import loop_of_virtual_thread
-
-            connection = open_connection(None, write=write is not False)
-            return Startable("Cluster", _as_cluster(cls, connection), loop_of_virtual_thread())
-        if certificates is not None:
-            certificates = absolute_path(certificates, "certificates")
-        return Startable("Cluster", _connect(cls, absolute_url(url), write, certificates, secret))
+        return sdk.opening.connect(cls, url, write, certificates, secret)
 
     # -- this node
 
@@ -371,24 +354,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         only its own problems. A node in another process that does not answer within seconds is
         ``unresponsive``. See docs/reference/health.md.
         """
-        if (timeout_s := self._backend.health_timeout_s) is None:
-            return await self._health()
-        return await self._backend.loop.run(self._health_within, timeout_s)
-
-    async def _health_within(self, timeout_s: float) -> pyswarm.Health:
-        with trio.move_on_after(timeout_s):
-            if self._backend.peer_format >= HEALTH_FORMAT:
-                return await self._health()
-            status = await self.status()
-            contents = await sdk.health_checks.listed_contents(self, status)
-            return sdk.health_checks.assess(status, contents)
-        message = (
-            f"the node has not answered within {timeout_s:g} s; check whether its process is "
-            "paused, overloaded or cut off"
-        )
-        if not self._backend.forwards:
-            message += ", and whether the engine's swarm has a leader"
-        return pyswarm.Health(False, (pyswarm.Problem("unresponsive", "error", message),))
+        return await sdk.health_queries.health(self)
 
     @reads(on_workers=True, in_any_loop=True)
     async def _health(self) -> pyswarm.Health:
@@ -604,11 +570,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         key), and its address contains a secret ``token``. See docs/how-to/monitor.md. Raises
         ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
         """
-        if certificate is not None:
-            cert, key = certificate
-            certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
-        block = _serve_dashboard(self, address, token, certificate)
-        return limited_block(self._backend, "Dashboard", block)
+        from pyswarm._api.web.server import dashboard_block
+
+        return dashboard_block(self, address, token, certificate)
 
     @checks_keywords
     def autoscale(
@@ -658,15 +622,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``LeaseLost``. Blocking code cannot be cancelled, so it must poll ``lease.is_held``. Writes
         through ``lease.cluster`` are refused once the lock is lost. See docs/how-to/locks.md.
         """
-        timeout = optional_timeout(timeout)
-        seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
-        block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
-        failure, error = f"lock {name} was not acquired", pyswarm.Lease._closed_error
-        lock = limited_block(
-            self._backend, "Lease", block, timeout, failure, if_closed=error, ends_with_lease=True
-        )
-        lock._advice = sdk.locks.USAGE
-        return lock
+        return sdk.locks.lock_block(self, name, ttl, optional_timeout(timeout), limit)
 
     @checks_keywords
     def singleton(
@@ -910,105 +866,6 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     def __repr__(self) -> str:
         return f"<Cluster {self._backend.describe()}>"
-
-
-def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cluster]:
-    """Return the block for a call of a constructor, given the values of all its parameters."""
-    arguments = {**parameters, **parameters.get("options", {})}
-    arguments.pop("options", None)
-    cls, shared = arguments.pop("cls"), arguments.pop("shared", False)
-    block: AbstractAsyncContextManager[Backend]
-    if arguments.pop("own_process", False):
-        block = sdk.ProcessSupervisor(constructor, arguments, shared=shared).connected()
-    else:
-        plan = sdk.constructors.plan(constructor, arguments)
-        if shared:
-            from pyswarm._api.daemon.shared import SharedNode
-
-            node = SharedNode(plan, cls)
-            block = node.connected(arguments.get("timeout"))
-        else:
-            block = sdk.running(plan.settings, *plan.first)
-    own_thread = bool(arguments.get("own_thread"))
-    return Startable("Cluster", _as_cluster(cls, block), own_thread=own_thread)
-
-
-@asynccontextmanager
-async def _as_cluster(
-    cls: type[Cluster], block: AbstractAsyncContextManager[Backend]
-) -> AsyncIterator[Cluster]:
-    async with block as backend, _closing(cls(backend)) as cluster:
-        yield cluster
-
-
-@asynccontextmanager
-async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
-    """At the end of this block, before the node stops, stop the singletons, remove the jobs that
-    callers still wait for, finish the cluster's clean-ups and end its leases."""
-    try:
-        yield cluster
-    finally:
-        with trio.CancelScope(shield=True):
-            with trio.move_on_after(SHUTDOWN_S):
-                await cluster._candidates.aclose()
-            await cluster._jobs.aclose()
-            await cluster._backend.wait_cleaned_up()
-        cluster._closed.set()
-
-
-@asynccontextmanager
-async def _connect(
-    cls: type[Cluster],
-    url: str | os.PathLike[str],
-    write: bool | None,
-    certificates: str | os.PathLike[str] | None,
-    secret: str | Sequence[str] | None,
-) -> AsyncIterator[Cluster]:
-    """Connect to replicas, to a Docker engine or to a daemon, whichever answers at ``url``."""
-    from pyswarm._io.ioutil.addresses import is_swarm_url
-
-    if is_swarm_url(url):
-        from pyswarm._api.sdk.backends.network import open_connection
-
-        if secret is None or certificates is not None:
-            raise InvalidArgument(
-                "a pyswarm:// URL needs a secret, and takes no certificates",
-                hint="pass as secret= what the replicas pass to Cluster.form, or a credential",
-            )
-        connection = open_connection(str(url), secret, write=write is not False)
-        async with _as_cluster(cls, connection) as cluster:
-            yield cluster
-        return
-    if secret is not None:
-        raise InvalidArgument(
-            "a secret is only for a pyswarm:// URL",
-            hint="write the replicas' address as pyswarm://HOST, or leave the secret out",
-        )
-    from pyswarm._api.sdk.backends import docker, remote
-
-    engine = await docker.engine_at(url, certificates)
-    if engine is not None:
-        async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
-            yield cluster
-        return
-    async with remote.open_connection(url, write=write is not False) as backend:
-        cluster = cls(backend)
-        if not backend.is_in_swarm:
-            await cluster.status()  # raises an error that says why the daemon is in no swarm
-        async with _closing(cluster):
-            yield cluster
-
-
-@asynccontextmanager
-async def _serve_dashboard(
-    cluster: Cluster, address: str, token: str | None, certificate: Any
-) -> AsyncIterator[pyswarm.Dashboard]:
-    """Serve the dashboard of ``cluster``."""
-    from pyswarm._api.web import options, served
-
-    server_options = options(address, token=token, certificate=certificate)
-    async with served(lambda: cluster, server_options) as dashboard:
-        yield dashboard
 
 
 async def run_in_asyncio(main: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from pyswarm._api.daemon import HostMethods
-from pyswarm._api.sdk.backends import remote
+from pyswarm._api.sdk.backends import opening, remote
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
 from pyswarm._io.ioutil.paths import absolute_url
 from pyswarm._io.ioutil.startable import Closeable, Startable
-from pyswarm.cluster import Cluster, _as_cluster
+from pyswarm.cluster import Cluster
 
 
 @exported_by("pyswarm")
@@ -36,7 +36,7 @@ class Daemon(HostMethods, Closeable):
     @classmethod
     @asynccontextmanager
     async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with _as_cluster(Cluster, remote.open_connection(url)) as cluster:
+        async with opening.as_cluster(Cluster, remote.open_connection(url)) as cluster:
             daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
             daemon._backend, daemon.cluster = cluster._backend, cluster
             yield daemon

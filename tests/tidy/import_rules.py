@@ -110,16 +110,11 @@ MAY_IMPORT: dict[str, set[str] | None] = {
         "storage",
         "web",
     },
-    "cluster": FACADE
-    | {
-        "prometheus_client",
-        "daemon",
-        "sdk.backends.docker",
-        "sdk.backends.network",
-        "sdk.backends.remote",
-        "web",
-    },
-    "daemon_client": VOCABULARY | {"cluster", "daemon", "ioutil", "sdk.backends.remote"},
+    "sdk.backends.opening": FACADE
+    | {"daemon", "sdk.backends.docker", "sdk.backends.network", "sdk.backends.remote"},
+    "cluster": FACADE | {"prometheus_client", "web"},
+    "daemon_client": VOCABULARY
+    | {"cluster", "daemon", "ioutil", "sdk.backends.opening", "sdk.backends.remote"},
     "blocking": {"cluster", "daemon_client", "ioutil", "sdk"},
     "testing": None,
     "cli": None,
@@ -154,6 +149,7 @@ STDLIB_EXCEPTIONS = {
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm"): "the owners of services, whose classes are imported on first use",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
+    ("sdk.backends.opening", "pyswarm.Cluster"): "for annotations only: it is given the class",
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",

@@ -51,7 +51,7 @@ class Import:
     node: ast.AST
 
 
-BACKENDS = ("local", "network", "remote", "child", "docker")
+BACKENDS = ("local", "network", "opening", "remote", "child", "docker")
 
 
 def unit_of(name: str) -> str:

@@ -17,7 +17,8 @@ The main modules, by subject:
   ``leased_command``.
 - Nodes and the swarm: ``swarm``, ``nodes``, ``rebalancing``, ``networks``, ``authority``,
   ``autolock``, ``credentials``, ``rescue``.
-- Observation: ``status``, ``health``, ``health_checks``, ``events``, ``dashboard``.
+- Observation: ``status``, ``health``, ``health_checks``, ``health_queries``, ``events``,
+  ``dashboard``.
 """
 
 from typing import TYPE_CHECKING
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
         controllers as controllers,
         events as events,
         health_checks as health_checks,
+        health_queries as health_queries,
         holds as holds,
         jobs as jobs,
         locks as locks,
@@ -44,6 +46,7 @@ if TYPE_CHECKING:
         rotate_unlock_key as rotate_unlock_key,
         unlock_key as unlock_key,
     )
+    from pyswarm._api.sdk.backends import opening as opening
     from pyswarm._api.sdk.backends.child.supervisor import ProcessSupervisor as ProcessSupervisor
     from pyswarm._api.sdk.backends.local import constructors as constructors
     from pyswarm._api.sdk.backends.local.member import Member as Member
@@ -132,11 +135,12 @@ else:
                 reopen_or_found settings
             """,
             "pyswarm._api.sdk": """
-                authority controller_watches controllers events health_checks holds jobs locks
-                resolution scaling singletons swarm
+                authority controller_watches controllers events health_checks health_queries holds
+                jobs locks resolution scaling singletons swarm
             """,
             "pyswarm._api.sdk.addresses": "address",
             "pyswarm._api.sdk.autolock": "rotate_unlock_key unlock_key",
+            "pyswarm._api.sdk.backends": "opening",
             "pyswarm._api.sdk.backends.child.supervisor": "ProcessSupervisor",
             "pyswarm._api.sdk.backends.local": "constructors",
             "pyswarm._api.sdk.backends.local.member": "Member",

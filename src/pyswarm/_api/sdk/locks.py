@@ -21,7 +21,7 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, require, with_timeout
-from pyswarm._api.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
+from pyswarm._api.sdk.deadlines import TRY_TIMEOUT_S, limited_block, run_shielded
 from pyswarm._api.sdk.object_requests import check_not_worker, has_format
 from pyswarm._api.sdk.operations import ApiObject, in_caller, local, reads, writes
 from pyswarm._base.backoff import backoffs
@@ -30,7 +30,7 @@ from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import lease_clock, simulated_clock
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.startable import HostedBlock, StartedBlocks
+from pyswarm._io.ioutil.startable import HostedBlock, Startable, StartedBlocks
 from pyswarm._io.ioutil.stop_signal import StopSignal
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
 from pyswarm._io.ioutil.waiter import checked_timeout
@@ -476,6 +476,20 @@ def checked_ttl(cluster: Cluster, name: str, ttl: float | str, limit: int = 1) -
     seconds = parse_duration(ttl)
     core.locks.check_lock(name, seconds, limit)
     return seconds
+
+
+def lock_block(
+    cluster: Cluster, name: str, ttl: float | str, timeout: float | None, limit: int
+) -> Startable[Lease]:
+    """Return the block for a call of ``cluster.lock``."""
+    seconds = checked_ttl(cluster, name, ttl, limit)
+    block = hold_lock(cluster, name, seconds, timeout, limit=limit)
+    failure, error = f"lock {name} was not acquired", Lease._closed_error
+    lock = limited_block(
+        cluster._backend, "Lease", block, timeout, failure, if_closed=error, ends_with_lease=True
+    )
+    lock._advice = USAGE
+    return lock
 
 
 @asynccontextmanager

@@ -17,13 +17,14 @@ from hmac import compare_digest
 from importlib.resources import files
 from os.path import splitext
 from socket import gethostname
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
 import attrs
 import trio
 
 from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
+from pyswarm._api.sdk.deadlines import limited_block
 from pyswarm._api.sdk.logs import TaskLine
 from pyswarm._api.sdk.services import ServiceHandle
 from pyswarm._api.web.certificate import ServerCertificate
@@ -39,8 +40,12 @@ from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
 from pyswarm._io.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
 from pyswarm._io.ioutil.paths import absolute_path
+from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.tls_server import TlsAcceptor
 from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
 
 DEFAULT_PORT = 8090
 CONNECTIONS_MAX = 256
@@ -234,6 +239,23 @@ def options(
         cert = absolute_path(certificate[0], "the certificate")
         files = str(cert), str(absolute_path(certificate[1], "the key"))
     return WebOptions(address=host_port, token=token, certificate=files)
+
+
+def dashboard_block(
+    cluster: Cluster, address: str, token: str | None, certificate: tuple[Any, Any] | None
+) -> Startable[Dashboard]:
+    """Return the block for a call of ``cluster.web``."""
+    if certificate is not None:
+        cert, key = certificate
+        certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
+
+    @asynccontextmanager
+    async def serving() -> AsyncIterator[Dashboard]:
+        where = options(address, token=token, certificate=certificate)
+        async with served(lambda: cluster, where) as dashboard:
+            yield dashboard
+
+    return limited_block(cluster._backend, "Dashboard", serving())
 
 
 @asynccontextmanager

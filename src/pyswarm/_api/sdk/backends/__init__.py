@@ -2,5 +2,5 @@
 
 The collections and handles know only ``protocols``, and ``support``, the table of what each backend
 lacks. The backends are ``local`` (a node in this process), ``remote`` (a node in another process)
-and ``docker`` (a swarm that Docker runs).
+and ``docker`` (a swarm that Docker runs). ``opening`` chooses among them.
 """

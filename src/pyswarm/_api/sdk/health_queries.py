@@ -1,0 +1,38 @@
+"""Asks a node for its health, and reports a node in another process that does not answer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from pyswarm._api import sdk
+from pyswarm._api.sdk.health import Health, Problem
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+HEALTH_FORMAT = 5  # a client computes the health of a server from an earlier release itself
+
+
+async def health(cluster: Cluster) -> Health:
+    """Return the result of ``cluster.health()``."""
+    if (timeout_s := cluster._backend.health_timeout_s) is None:
+        return await cluster._health()
+    return await cluster._backend.loop.run(_health_within, cluster, timeout_s)
+
+
+async def _health_within(cluster: Cluster, timeout_s: float) -> Health:
+    with trio.move_on_after(timeout_s):
+        if cluster._backend.peer_format >= HEALTH_FORMAT:
+            return await cluster._health()
+        status = await cluster.status()
+        contents = await sdk.health_checks.listed_contents(cluster, status)
+        return sdk.health_checks.assess(status, contents)
+    message = (
+        f"the node has not answered within {timeout_s:g} s; check whether its process is "
+        "paused, overloaded or cut off"
+    )
+    if not cluster._backend.forwards:
+        message += ", and whether the engine's swarm has a leader"
+    return Health(False, (Problem("unresponsive", "error", message),))
