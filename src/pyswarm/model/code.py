@@ -30,6 +30,17 @@ KEEP_S = 600.0
 """How long a part stays after it was uploaded or renewed, even if nothing refers to it."""
 
 _PART_NAME = re.compile(r"pyswarm-code-[0-9a-f]{40}")
+_STARTUP_MODULE = re.compile(r"(encodings|linecache)(/__init__)?\.py")
+
+
+def startup_conflict(names: Iterable[str]) -> str:
+    """Describe a file that replaces a module which Python imports before it runs any program.
+    Return "" if there is none."""
+    name = next(filter(_STARTUP_MODULE.fullmatch, names), "")
+    return name and (
+        f"code includes {name}, which replaces a standard module and can keep Python from "
+        "starting. Rename it, or move it into a package."
+    )
 
 
 def part_name(part: bytes) -> str:

@@ -5,12 +5,16 @@ from __future__ import annotations
 import codecs
 import os
 import re
-from collections.abc import Callable, Collection, Sequence
+import tarfile
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 from unicodedata import normalize
+from zipfile import ZipFile
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.limits import CODE_BYTES
 
 IGNORE_FILE = ".pyswarmignore"
 
@@ -22,6 +26,9 @@ _KEY_RING = STORAGE_MAGIC + b"KEY"
 _NODE_FILE = re.compile(r"keys|state|raft|certificates|backup\.json|set-aside-\d+")
 _DAEMON_FILES = frozenset({"page-address", "control.sock", "host.json", "containers.json"})
 """A daemon can have these without being in a swarm. The first holds the dashboard's token."""
+
+_ARCHIVE_SUFFIXES = (".zip", ".tar", ".tgz", ".tbz2", ".txz", ".tar.gz", ".tar.bz2", ".tar.xz")
+_SEARCH_BYTES = 32 * CODE_BYTES.maximum  # bounds the time to search a highly compressed archive
 
 _SECRET_NAME = re.compile(
     r"id_(rsa|dsa|ecdsa|ed25519)|\.env(rc|\..*)?|.*\.(env|key|p12|pfx|ppk)", re.IGNORECASE
@@ -116,6 +123,7 @@ def check_not_swarm_state(path: str) -> None:
     item = Path(path)
     is_state = holds_swarm_state(path, os.listdir(path)) if item.is_dir() else _is_stored_file(item)
     is_state |= item.name in _DAEMON_FILES and item.with_name("host.lock").exists()
+    is_state |= item.is_file() and is_archived_state(path, item.stat())
     if is_state or any(
         _NODE_FILE.fullmatch(entry.name) and _is_stored_file(entry.with_name("keys"))
         for entry in (item, *item.parents)
@@ -124,6 +132,38 @@ def check_not_swarm_state(path: str) -> None:
             f"code cannot include {path}, which belongs to a state directory or a backup",
             hint="name only the modules and packages that tasks need",
         )
+
+
+def is_archived_state(path: str, info: os.stat_result) -> bool:
+    """Return whether a file is a tar or zip archive that contains a state directory or a backup.
+    A file that is too large to ship is not searched."""
+    if not path.lower().endswith(_ARCHIVE_SUFFIXES) or info.st_size > CODE_BYTES.maximum:
+        return False
+    return _has_stored_member(path, (info.st_ino, info.st_size, info.st_ctime_ns, info.st_mtime_ns))
+
+
+@lru_cache(4096)
+def _has_stored_member(path: str, version: object) -> bool:
+    """``version`` is only part of the cache's key, so that a changed file is searched again."""
+    try:
+        return STORAGE_MAGIC in _member_prefixes(path)
+    except Exception:  # each decompressor has its own errors for a damaged or encrypted archive
+        return False
+
+
+def _member_prefixes(path: str) -> Iterator[bytes]:
+    if path.lower().endswith(".zip"):
+        with ZipFile(path) as zip_file:
+            for entry in zip_file.infolist():
+                with zip_file.open(entry) as contents:
+                    yield contents.read(len(STORAGE_MAGIC))
+        return
+    with tarfile.open(path) as tar:
+        for member in tar:
+            if member.isfile() and (file := tar.extractfile(member)):
+                yield file.read(len(STORAGE_MAGIC))
+            if member.offset + member.size > _SEARCH_BYTES:
+                return
 
 
 def _is_stored_file(path: Path) -> bool:

@@ -30,6 +30,7 @@ from pyswarm._api.sdk.code_exclusions import (
     Rule,
     check_not_swarm_state,
     holds_swarm_state,
+    is_archived_state,
     is_ignored,
     looks_secret,
     read_rules,
@@ -38,7 +39,7 @@ from pyswarm._api.sdk.code_packages import distribution_files, module_roots
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.code_archive import Entry, write_parts
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.code import PART_BYTES, part_name
+from pyswarm.model.code import PART_BYTES, part_name, startup_conflict
 from pyswarm.model.limits import CODE_BYTES, MIB
 
 logger: logging.Logger = logging.getLogger("pyswarm")
@@ -47,9 +48,6 @@ HEADER_BYTES = 512  # what each file adds to the archive, at least
 FILES_MAX = CODE_BYTES.maximum // HEADER_BYTES
 
 _WHEEL_LIBRARY = re.compile(r"^[^/]+\.data/(pure|plat)lib/")  # installed at the top level
-
-_STARTUP_MODULE = re.compile(r"(encodings|linecache)(/__init__)?\.py")
-"""Python imports these from ``PYTHONPATH`` before the runner can protect its imports."""
 
 TICK_S, COARSE_TICK_S = 0.02, 2.0
 """For how long a file can change again without getting a new timestamp: in general, and on a file
@@ -132,11 +130,8 @@ def _pack(files: dict[str, _File]) -> list[tuple[str, bytes]]:
             f"{', '.join(map(repr, suspects))}. Whoever may read configs can read them. "
             f"To leave them out, list them in a {IGNORE_FILE} file in their directory."
         )
-    for name in filter(_STARTUP_MODULE.fullmatch, files):
-        _warn_once(
-            f"code includes {name}, which replaces a standard module and can keep Python from "
-            "starting. Rename it, or move it into a package."
-        )
+    if conflict := startup_conflict(files):  # harmless unless the command runs Python
+        _warn_once(conflict)
     return [(part_name(part), part) for part in parts]
 
 
@@ -217,6 +212,9 @@ def _walk(path: str, name: str, rules: Sequence[Rule] = ()) -> Iterator[tuple[st
     """Yield the files at and below a path, except for those that are left out."""
     info = os.lstat(path)
     if stat.S_ISREG(info.st_mode):
+        if is_archived_state(path, info):
+            _warn_once(f"code leaves out {path!r}, which contains a state directory or a backup.")
+            return
         times = info.st_mtime, info.st_ctime
         yield name, _File(path, info.st_size, info.st_mode, info.st_ino, *times)
         return

@@ -254,6 +254,13 @@ def test_copied_keys_and_startup_modules_cause_warnings(node, state_dir, tmp_pat
         assert text in caplog.text
 
 
+@pytest.mark.parametrize("name", ["encodings.py", "linecache.py"])
+def test_a_function_is_rejected_if_its_code_replaces_a_startup_module(node, tmp_path, name):
+    (tmp_path / name).touch()
+    with pytest.raises(FailedPrecondition, match=f"{name}, which replaces"):
+        node.call.options(code=[tmp_path], timeout=WAIT_S)("os:getpid")
+
+
 SHADOWING = """
 import token
 

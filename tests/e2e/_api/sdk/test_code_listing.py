@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 import zipfile
 from types import ModuleType
@@ -57,6 +58,23 @@ def test_state_directories_and_backups_are_never_shipped(tmp_path):
     for name in ("state", "state/keys", "state/raft", "copy", "copy/state", "stream/log/a"):
         with pytest.raises(InvalidArgument, match="state directory or a backup"):
             listed(tmp_path / name)
+
+
+@pytest.mark.parametrize("format", ["tar", "gztar", "bztar", "xztar", "zip"])
+def test_an_archive_of_a_backup_is_never_shipped(tmp_path, format, caplog):
+    create(tmp_path, "data/keys backup/a", "text")
+    create(tmp_path, f"backup/{layout.LOG}/a", layout.MAGIC.decode())
+    data, backup = (
+        shutil.make_archive(tmp_path / "code" / name, format, tmp_path / name)
+        for name in ("data", "backup")
+    )
+    os.rename(backup, backup := tmp_path / "code" / os.path.basename(backup).upper())
+    assert listed(tmp_path / "code") == os.path.basename(data)
+    assert backup.name in caplog.text
+    with pytest.raises(InvalidArgument, match="state directory or a backup"):
+        listed(backup)
+    os.truncate(data, 40)  # a damaged archive is an ordinary file
+    assert listed(data) == os.path.basename(data)
 
 
 @pytest.mark.parametrize(
