@@ -1,15 +1,17 @@
-"""``docs/reference/compose.md`` lists the keys that the code defines; ``--rewrite`` updates it."""
+"""The manual and the package's README list the keys of the code; ``--rewrite`` updates them."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+
+import pytest
 
 from pyswarm.compose.files import FILE
 from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey
 
-PAGE = Path(__file__).parents[3] / "docs" / "reference" / "compose.md"
+ROOT = Path(__file__).parents[3]
 TABLES = re.compile(r"(?<=<!-- keys -->\n).*?(?=<!-- end of keys -->)", re.DOTALL)
 HEADINGS = {
     "Top-level keys": {key: one for key, one in FILE.items() if key != "services"},
@@ -46,10 +48,34 @@ def others(keys: Keys, kind: type, path: str = "") -> Iterator[tuple[str, str]]:
             yield from others(key.keys, kind, f"{path}{name}.")
 
 
-def tables() -> str:
+def rows_by_parent(keys: Keys, root: str) -> list[str]:
+    """Return a row for each key that has subkeys. Keys with the same subkeys share one."""
+    parents: dict[str, list[str]] = {}
+
+    def visit(keys: Keys, path: tuple[str, ...]) -> None:
+        if supported := {name: key for name, key in keys.items() if isinstance(key, Key)}:
+            names = ", ".join(f"`{name}`" for name in sorted(supported))
+            parents.setdefault(names, []).append(f"`{'.'.join(path)}`" if path else root)
+            for name, key in supported.items():
+                visit(key.keys, (*path, name))
+
+    visit(keys, ())
+    return [f"| {', '.join(paths)} | {names} |" for names, paths in parents.items()]
+
+
+def readme_tables() -> str:
     lines = [""]
     for heading, keys in HEADINGS.items():
-        lines += [f"### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
+        lines += [f"## {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
+    return "\n".join(lines) + "\n"
+
+
+def manual_tables() -> str:
+    lines = [""]
+    roots = ("The file, beside `services`", "A service")
+    for (heading, keys), root in zip(HEADINGS.items(), roots, strict=True):
+        found = rows_by_parent(keys, root)
+        lines += [f"### {heading}", "", "| In | Supported keys |", "| --- | --- |", *found, ""]
     for heading, kind in (
         ("Ignored keys (with a warning)", Ignored),
         ("Rejected keys", RejectedKey),
@@ -70,9 +96,18 @@ def tables() -> str:
     return "\n".join(lines) + "\n"
 
 
-def test_documentation_lists_the_supported_keys(rewrite: bool) -> None:
-    page = PAGE.read_text(encoding="utf-8")
+@pytest.mark.parametrize(
+    ("path", "tables"),
+    [
+        ("docs/reference/compose.md", manual_tables),
+        ("src/pyswarm/compose/README.md", readme_tables),
+    ],
+)
+def test_documentation_lists_the_supported_keys(
+    path: str, tables: Callable[[], str], rewrite: bool
+) -> None:
+    page = (ROOT / path).read_text(encoding="utf-8")
     if rewrite:
-        PAGE.write_text(TABLES.sub(lambda _: tables(), page), encoding="utf-8")
+        (ROOT / path).write_text(TABLES.sub(lambda _: tables(), page), encoding="utf-8")
     else:
         assert TABLES.findall(page) == [tables()], "other keys: pytest --rewrite"

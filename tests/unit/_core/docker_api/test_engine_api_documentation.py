@@ -1,4 +1,4 @@
-"""The tables in docs/reference/docker.md match the code."""
+"""The documented limits and versions of the Engine API match the code."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from pathlib import Path
 from pyswarm._core.docker_api import gojson, routes, versions
 from pyswarm._io.ioutil import httpserver
 
-PAGE = Path(__file__).parents[4] / "docs" / "reference" / "docker.md"
-TEXT = PAGE.read_text(encoding="utf-8")
+ROOT = Path(__file__).parents[4]
+PAGES = ("docs/reference/docker.md", "src/pyswarm/_core/docker_api/README.md")
+TEXT = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 
 
 def test_documented_limits_match_the_code() -> None:
