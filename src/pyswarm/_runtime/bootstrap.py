@@ -185,9 +185,10 @@ class Settings:
         check_addresses(self.network, self.listen_addr, self.advertise_addr)
         data_path_address(self.data_path_addr or "")
         NodeDescription(hostname=self.name or "", engine_labels=self.labels)
-        if self.python is not None and (self.executor is not None or sys.platform != "linux"):
+        if self.python is not None and (self.executor is not None or not _can_run_processes()):
             raise InvalidArgument(
-                "python applies only to own_process=True and to the default executor on Linux",
+                "python applies only to own_process=True and to the default executor on Linux "
+                "and macOS",
                 hint="pass it to the executor instead, as in ProcessExecutor(python=…)",
             )
         if self.executor is not None:
@@ -275,17 +276,21 @@ class PreparedNode:
 Prepare = Callable[[], Awaitable[PreparedNode]]  # run in the loop that the node will run in
 
 
+def _can_run_processes() -> bool:
+    return sys.platform in ("linux", "darwin")
+
+
 def default_executor(settings: Settings) -> Executor:
-    """Return the default executor: processes on Linux, async functions elsewhere."""
+    """Return the default executor, which runs processes where that is possible."""
     if settings.make_executor is not None:
         return settings.make_executor()
-    if sys.platform.startswith("linux"):
+    if _can_run_processes():
         from pyswarm.executors import ProcessExecutor
 
         return ProcessExecutor(_tasks_directory(settings), python=settings.python)
-    from pyswarm.executors import CallableExecutor
+    from pyswarm.executors.function import FallbackExecutor
 
-    return CallableExecutor()
+    return FallbackExecutor()
 
 
 def _tasks_directory(settings: Settings) -> str | None:

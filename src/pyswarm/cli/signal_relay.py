@@ -66,7 +66,7 @@ class SignalRelay:
 
     def _receive(self, keys: list[signal.Signals]) -> None:
         while True:
-            info = signal.sigwaitinfo(keys)
+            info = signal.sigwaitinfo(keys)  # type: ignore[attr-defined, unused-ignore]
             if self.send is not None:
                 is_from_kernel = info.si_code > 0
                 self._pass_on(info.si_signo, is_from_kernel)

@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from support.documented import BLOCK, released_marks, versions
+from support.macos import MACOS_PYTHON
 from support.swarms import free_ports
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(sys.platform != "linux", reason="it needs several loopback addresses"),
+    pytest.mark.skipif(sys.platform == "win32", reason="its tasks are processes"),
 ]
 
 
@@ -27,9 +28,20 @@ TODAYS, *RELEASED = versions("docs/tutorial.md")
     ids=lambda page: page.parts[-3],
 )
 def test_tutorial_prints_the_documented_output(page: Path, tmp_path: Path) -> None:
+    follow(page, [sys.executable], tmp_path)
+
+
+def test_tutorial_works_on_macos_with_the_addresses_that_it_adds(tmp_path, monkeypatch) -> None:
+    aliases = re.findall(r"^sudo ifconfig lo0 alias (.*)", TODAYS.read_text("utf-8"), re.M)
+    monkeypatch.setenv("ALIASES", " ".join(aliases))
+    monkeypatch.delenv("PYSWARM_HOST_NETWORK", raising=False)
+    follow(TODAYS, MACOS_PYTHON, tmp_path)
+
+
+def follow(page: Path, python: list[str], tmp_path: Path) -> None:
     text = page.read_text(encoding="utf-8").replace("8080", str(free_ports(1)[0]))
     typed = "\n".join(BLOCK.findall(text)) + "\n"
-    command = [sys.executable, "-m", "asyncio"]
+    command = [*python, "-m", "asyncio"]
     done = subprocess.run(
         command, input=typed, capture_output=True, text=True, cwd=tmp_path, timeout=300
     )

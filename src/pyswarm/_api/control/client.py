@@ -35,6 +35,7 @@ from pyswarm._io.ioutil.clock import SystemClock, boot_time, loop_entropy
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.outcomes import uncertain_refusal
 from pyswarm._io.ioutil.paths import checked_path
+from pyswarm._io.ioutil.unix_sockets import connect_unix
 from pyswarm._io.ioutil.waiter import Wakeup
 from pyswarm.errors import (
     InvalidArgument,
@@ -450,7 +451,7 @@ def _with_clock_offset(info: list[Any] | None, clock: SystemClock) -> list[Any] 
 
 async def _dial(path: str) -> Frames:
     try:
-        stream = await trio.open_unix_socket(path)
+        stream = await connect_unix(path)
     except OSError as problem:
         raise Unavailable(
             f"no daemon listens at {path}: {problem.strerror or problem}",

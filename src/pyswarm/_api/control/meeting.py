@@ -7,11 +7,8 @@ use this module for both ``shared=True`` and ``own_process=True``.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-from pyswarm._io.ioutil import fork
 from pyswarm.errors import InvalidArgument, Unavailable
 
 SOCKET = "control.sock"
@@ -22,8 +19,6 @@ TAKEOVER_S = 60.0
 """How long calls wait for another process to start the node."""
 
 RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0  # the pauses after restarts that have failed
-
-SOCKET_PATH_BYTES_MAX = 103  # the limit on macOS; Linux allows 107
 
 
 def directory_of(state_dir: object) -> Path:
@@ -41,18 +36,3 @@ def not_started(directory: Path, timeout: float) -> Unavailable:
         f"the process that runs the node of {directory} has not started it within {timeout:g} s",
         hint="its log shows what it is waiting for",
     )
-
-
-@contextmanager
-def socket_path(directory: Path) -> Iterator[str]:
-    """Return the socket's path. On Linux, a path that is too long is shortened through
-    ``/proc/self/fd``."""
-    path = os.fspath(directory / SOCKET)
-    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):
-        yield path
-        return
-    descriptor = fork.close_on_fork(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
-    try:
-        yield f"/proc/self/fd/{descriptor}/{SOCKET}"
-    finally:
-        fork.close(descriptor)

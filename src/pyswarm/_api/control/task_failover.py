@@ -16,9 +16,10 @@ import trio
 from pyswarm._api.control.authentication import DESCRIPTION_BYTES_MAX, Description
 from pyswarm._api.control.failover import Address, Failover, Replica
 from pyswarm._api.control.frames import IDLE_PULSE_S, BadFrame, Frames
-from pyswarm._api.control.meeting import SOCKET, socket_path
+from pyswarm._api.control.meeting import SOCKET
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.task_identity import ByteStream, NodeLink, TaskCredential, in_process
+from pyswarm._io.ioutil.unix_sockets import connect_unix
 from pyswarm.errors import PeerUnreachable, Unavailable
 
 NODE = "its node"
@@ -40,8 +41,7 @@ class _SocketLink:
         directory = next((one for one in directories if _has_socket(one)), None)
         if directory is None:
             raise FileNotFoundError("the socket of this task is missing")
-        with socket_path(directory) as path:
-            stream = await trio.open_unix_socket(path)
+        stream = await connect_unix(directory / SOCKET)
         fork.close_on_fork(stream.socket)
         try:
             await stream.send_all(f"{self._credential.secret} {manager}\n".encode())

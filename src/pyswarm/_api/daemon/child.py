@@ -114,8 +114,7 @@ class NodeProcess:
         with ExitStack() as stack:
             for name in (meeting.LOCK, OUTPUT):
                 stack.enter_context(hide_from_tasks(self._directory / name))
-            path = stack.enter_context(meeting.socket_path(self._directory))
-            address = ListenAddress(path=os.path.join(os.path.dirname(path), SOCKET))
+            address = ListenAddress(path=str(self._directory / SOCKET))
             async with (
                 listening([address]) as (sock,),
                 run_alongside(
@@ -127,7 +126,7 @@ class NodeProcess:
                 while not self._has_launcher_connected and not _has_input_ended():
                     await self._wait_changed(POLL_S)
                 if self._has_launcher_connected:
-                    await self._run_node(path)
+                    await self._run_node(str(self._directory / meeting.SOCKET))
                 self._is_stopping = self._has_stopped = True
                 self._changed.unpark_all()
                 with trio.move_on_after(FINAL_REPORTS_S):

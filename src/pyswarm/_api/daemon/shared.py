@@ -68,10 +68,10 @@ class SharedNode:
         with disk_errors(f"the state directory {self.directory}"):
             SystemFiles().make_directory(self.directory)
         connection = Connection(repeats_calls=True)
-        with meeting.socket_path(self.directory) as path:
-            async with run_alongside(partial(self._keep_connected, connection, path, timeout)):
-                await connection.established.wait()
-                yield RemoteBackend(connection)
+        path = str(self.directory / meeting.SOCKET)
+        async with run_alongside(partial(self._keep_connected, connection, path, timeout)):
+            await connection.established.wait()
+            yield RemoteBackend(connection)
 
     async def _keep_connected(
         self, connection: Connection, path: str, timeout: float | None

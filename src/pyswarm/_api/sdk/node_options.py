@@ -62,7 +62,8 @@ class NodeOptions(SharedOptions, total=False):
     hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr`` or an
     ``advertise_addr``."""
     executor: core.Executor | None
-    """Runs the node's tasks. The default runs processes on Linux, and functions elsewhere."""
+    """Runs the node's tasks. The default runs processes on Linux and macOS. Elsewhere, pass a
+    ``CallableExecutor`` with the functions to run."""
     storage: core.Storage | None
     """A key-value store for the node's state, in place of a ``state_dir``."""
     backup: core.BackupPolicy | str | os.PathLike[str] | None

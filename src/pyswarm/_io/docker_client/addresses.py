@@ -15,6 +15,7 @@ import os
 import socket
 import ssl
 import struct
+import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
@@ -26,6 +27,7 @@ from pyswarm._base.exports import exported_by
 from pyswarm._io.docker_client.ssh import dial_ssh, ssh_command
 from pyswarm._io.ioutil.paths import absolute_path, absolute_socket_path, is_socket
 from pyswarm._io.ioutil.resolver import connect_any, resolve
+from pyswarm._io.ioutil.unix_sockets import connect_unix, socket_address
 from pyswarm.errors import InvalidArgument, Unavailable
 
 PLAIN_PORT, TLS_PORT = 2375, 2376  # Docker's defaults for an address without a port
@@ -80,14 +82,18 @@ class EngineAddress:
 
     @property
     def owner(self) -> tuple[int, int] | None:
-        """The user and group of the engine; ``None`` unless it is a process of this host."""
+        """The user and group of the engine; ``None`` unless it is a process of this host. Outside
+        Linux, it runs in a virtual machine."""
+        if sys.platform != "linux":
+            return None
         if not self.socket:
             return None
         size = struct.calcsize("3i")
         with socket.socket(socket.AF_UNIX) as sock:
             sock.setblocking(True)  # whatever the default timeout
             try:
-                sock.connect(self.socket)
+                with socket_address(self.socket) as address:
+                    sock.connect(address)
                 peer = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
             except OSError:
                 return None
@@ -104,7 +110,7 @@ class EngineAddress:
         """Open a connection. Raises ``Unavailable`` with the docker CLI's wording."""
         try:
             if path := self.socket:
-                return await trio.open_unix_socket(path)
+                return await connect_unix(path)
             if self._parts().scheme == "ssh":
                 return await dial_ssh(self._parts())
             return await self._dial_tcp()

@@ -28,6 +28,7 @@ from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.addresses import HostPort, bind_tcp, is_ip
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.private_paths import hide_from_tasks
+from pyswarm._io.ioutil.unix_sockets import socket_address
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.model.strings import printable, trimmed
 
@@ -111,10 +112,11 @@ class SocketStream:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         if sock.family != socket.AF_UNIX:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            if hasattr(socket, "TCP_KEEPIDLE"):  # on Linux
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+            with suppress(OSError):  # macOS refuses options after a reset, which a read reports
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                if hasattr(socket, "TCP_KEEPIDLE"):  # on Linux
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
         self._socket = fork.close_on_fork(sock)
         self._poll = select.poll()
         self._poll.register(sock, 0)
@@ -209,7 +211,8 @@ def _open(address: ListenAddress, stack: ExitStack) -> socket.socket:
     if path := address.path:
         _remove_stale(path)
         sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-        sock.bind(path)
+        with socket_address(path) as short:
+            sock.bind(short)
         stack.callback(Path(path).unlink, missing_ok=True)
         os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
         stack.enter_context(hide_from_tasks(path))
@@ -230,7 +233,8 @@ def _remove_stale(path: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:
-            probe.connect(path)
+            with socket_address(path) as address:
+                probe.connect(address)
         except ConnectionRefusedError:
             os.unlink(path)
             return

@@ -18,7 +18,7 @@ _TIMEOUT_S = 1.0  # a generous timeout: the kernel answers at once
 
 def query(protocol: int, request_type: int, flags: int, body: bytes) -> Iterator[bytes]:
     """Yield the body of each reply. Raises ``OSError``, also if the kernel refuses the request."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:  # type: ignore[attr-defined, unused-ignore]
         kernel.settimeout(_TIMEOUT_S)
         kernel.send(_HEADER.pack(_HEADER.size + len(body), request_type, flags, 1, 0) + body)
         while data := kernel.recv(_READ_BYTES):

@@ -56,7 +56,7 @@ def absolute_path(path: str | os.PathLike[str], argument_name: str) -> Path:
 
 def absolute_socket_path(path: str | os.PathLike[str], argument_name: str) -> str:
     """Return the absolute path of a Unix socket. A path that would become too long for a socket
-    address is returned as it was given, because only that form can be used."""
+    address is returned as it was given, because other programs can use only that form."""
     absolute = str(absolute_path(path, argument_name))
     return absolute if len(os.fsencode(absolute)) <= SOCKET_PATH_BYTES_MAX else os.fspath(path)
 
@@ -130,7 +130,12 @@ def sync_data(fd: int) -> None:
     if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
         import fcntl
 
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+        try:
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno != errno.ENOTSUP:
+                raise
+            os.fsync(fd)  # network file systems offer nothing stronger
     else:
         os.fdatasync(fd)
 
@@ -139,7 +144,7 @@ def sync_data(fd: int) -> None:
 def as_private_file(content: bytes) -> Iterator[str]:
     """Return a path for ``content``, since ``ssl`` reads keys from files only. The file is in
     memory if possible, else in a private folder."""
-    if hasattr(os, "memfd_create"):
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("pyswarm", os.MFD_CLOEXEC)
         try:
             os.write(descriptor, content)

@@ -739,8 +739,8 @@ def describe_failure(addr: str, problem: BaseException, node_id: str = "") -> Se
 def _set_socket_options(tcp: trio.SocketStream) -> None:
     """Disable Nagle's algorithm, and keep the kernel's send queue short, so that urgent messages do
     not wait behind large messages."""
-    tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     lowat = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if hasattr(socket, "TCP_USER_TIMEOUT") else 0)
-    if lowat:
-        with suppress(OSError):
+    with suppress(OSError):  # macOS refuses options after a reset, which a read reports
+        tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if lowat:
             tcp.setsockopt(socket.IPPROTO_TCP, lowat, 2 * FRAGMENT_BYTES_MAX)

@@ -144,7 +144,10 @@ async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -
         channel = manager.connection.channel
         leaf = channel.peer_certificate
         check_clock(remote, leaf, response.root, theirs=response.at, ours=wall_time())
-        return response.root, channel.sock.getsockname()[0]
+        try:
+            return response.root, channel.sock.getsockname()[0]
+        except OSError as problem:  # on macOS, a connection has no address after a reset
+            raise Unavailable(f"the connection to {remote} was lost: {problem}") from None
 
 
 async def pinned_root(remotes: Sequence[str], token: JoinToken) -> tuple[bytes, str]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import shutil
 import stat
+import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -123,6 +124,12 @@ class TaskFiles:
         self._earlier_roots = {}
 
     def _directory_of(self, task_id: str) -> Path:
+        if sys.platform != "linux":
+            raise TaskRejected(
+                "a container's secrets, configs and other files are mounted from the node's "
+                "memory, which needs Linux: run the node in the engine's virtual machine, or use "
+                "a ProcessExecutor"
+            )
         if self._root.path is None and not is_memory(MEMORY_PLACE):
             raise TaskRejected(f"secrets are kept in memory, but {MEMORY_PLACE} is not a tmpfs")
         return self._root.ensure() / task_id

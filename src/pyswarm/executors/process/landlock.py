@@ -73,7 +73,7 @@ def siblings(hidden: "list[str]") -> "list[str]":
 
 def allow(ruleset: int, path: str, access: int) -> None:
     try:
-        fd = os.open(path, os.O_PATH | os.O_NOFOLLOW)
+        fd = os.open(path, os.O_PATH | os.O_NOFOLLOW)  # type: ignore[attr-defined, unused-ignore]
     except OSError:
         return  # it was removed meanwhile, or is out of this user's reach
     if not stat.S_ISLNK(os.fstat(fd).st_mode):  # the rule for a link's target applies

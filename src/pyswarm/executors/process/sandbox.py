@@ -408,7 +408,7 @@ def mount_points() -> "list[tuple[str, list[str]]]":
 def clone(source: str, subpath: str = "", *, flat: bool = False) -> int:
     """Return a copy of the mount at a path, as a descriptor."""
     try:
-        path_fds = [os.open(source, os.O_PATH | os.O_CLOEXEC)]
+        path_fds = [os.open(source, os.O_PATH | os.O_CLOEXEC)]  # type: ignore[attr-defined, unused-ignore]
     except OSError as error:
         reason = os.strerror(error.errno or 0).lower()
         raise OSError(error.errno, f"mount {source}: {reason}") from None
@@ -427,7 +427,7 @@ def clone(source: str, subpath: str = "", *, flat: bool = False) -> int:
 def open_beneath(top: int, path: str) -> int:
     """Open a path below a directory; symbolic links cannot lead out of it."""
     resolve = RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS
-    open_how = struct.pack("QQQ", os.O_PATH | os.O_CLOEXEC, 0, resolve)
+    open_how = struct.pack("QQQ", os.O_PATH | os.O_CLOEXEC, 0, resolve)  # type: ignore[attr-defined, unused-ignore]
     name = os.fsencode(path.lstrip("/") or ".")
     descriptor: int = libc.syscall(SYS_OPENAT2, top, name, open_how, len(open_how))
     check_call(f"mount {path}", min(descriptor, 0))

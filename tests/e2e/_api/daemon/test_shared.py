@@ -37,7 +37,7 @@ async def own(path: Path, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> Non
 async def test_a_call_without_an_answer_is_repeated_and_applied_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = tmp_path / ("a-path-that-is-too-long-for-a-socket" * 3 * (sys.platform == "linux"))
+    path = tmp_path / ("a-path-that-is-too-long-for-a-socket" * 3)
     write = Frames.write
 
     async def exit_before_answering(self: Frames, frame: list[Any]) -> None:

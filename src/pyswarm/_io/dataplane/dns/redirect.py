@@ -74,5 +74,5 @@ table ip pyswarm_dns {{
 
 def _marked_socket(address: str, kind: int) -> Sequence[socket.socket]:
     sock = socket.socket(family_of(address), kind)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)  # type: ignore[attr-defined, unused-ignore]
     return [sock]

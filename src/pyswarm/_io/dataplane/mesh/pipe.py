@@ -45,13 +45,13 @@ class Pipe:
         because ``splice`` stops at TCP's urgent mark as if the data had ended.
         """
         try:
-            left = size = os.splice(source, self._into, most)
+            left = size = os.splice(source, self._into, most)  # type: ignore[attr-defined, unused-ignore]
         except OSError as error:
             if error.errno in _NOT_FAILURES:
                 return 0, b""
             raise
         with suppress(OSError):
-            left -= os.splice(self._out, target, size)
+            left -= os.splice(self._out, target, size)  # type: ignore[attr-defined, unused-ignore]
         return size, os.read(self._out, left) if left else b""
 
     def close(self) -> None:

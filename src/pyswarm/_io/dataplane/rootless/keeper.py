@@ -121,7 +121,7 @@ def serve(connection: socket.socket) -> None:
             os.close(descriptor)
     for process in guarded:
         try:
-            signal.pidfd_send_signal(process, signal.SIGKILL)
+            signal.pidfd_send_signal(process, signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
         except OSError:
             pass  # the process has ended
 

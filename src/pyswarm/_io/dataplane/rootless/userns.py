@@ -388,7 +388,7 @@ class UserNamespace:
             start_new_session=True,
         )
         self._processes.append(stack)
-        guarded = os.pidfd_open(stack.pid)
+        guarded = os.pidfd_open(stack.pid)  # type: ignore[attr-defined, unused-ignore]
         try:
             self._request(["guard"], guarded)
         finally:

@@ -118,8 +118,8 @@ class ProcessSupervisor:
         supervising = trio.CancelScope(shield=True)  # a cancelled block stops its node cleanly too
         with ExitStack() as stack:
             self._directory = self._open_directory(stack)
-            path = stack.enter_context(meeting.socket_path(self._directory))
-            async with run_alongside(partial(self._supervise, supervising, path)):
+            path = str(self._directory / meeting.SOCKET)
+            async with run_alongside(partial(self._supervise, supervising)):
                 try:
                     async with run_alongside(partial(self._keep_connected, path)):
                         await self._connection.established.wait()
@@ -162,9 +162,9 @@ class ProcessSupervisor:
 
     # -- the process
 
-    async def _supervise(self, scope: trio.CancelScope, node_path: str) -> None:
+    async def _supervise(self, scope: trio.CancelScope) -> None:
         """Monitor the node's process, and start one whenever none is running."""
-        path = os.path.join(os.path.dirname(node_path), SOCKET)
+        path = str(self._directory / SOCKET)
         pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
         may_restart_at_once = True
         with scope, ExitStack() as stack:

@@ -17,6 +17,7 @@ import trio
 
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._io.ioutil.errorgroups import plain_errors
+from pyswarm._io.ioutil.unix_sockets import connect_unix
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ async def engine_at(
 
 async def _speaks_http(path: str) -> bool:
     with trio.move_on_after(PROBE_S), suppress(OSError, ValueError, trio.BrokenResourceError):
-        async with await trio.open_unix_socket(path) as stream:
+        async with await connect_unix(path) as stream:
             await stream.send_all(PROBE)
             return bytes(await stream.receive_some(5)) == b"HTTP/"
     return False

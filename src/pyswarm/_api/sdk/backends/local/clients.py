@@ -135,7 +135,7 @@ class ClientServer:
         assert self._nursery is not None
         with suppress(AttributeError, OSError):  # the option exists on Linux
             sock = connection.channel.sock
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)  # type: ignore[attr-defined, unused-ignore]
         if claim.credential:
             self._nursery.start_soon(self._serve_limited, stream, access, connection.close)
         else:

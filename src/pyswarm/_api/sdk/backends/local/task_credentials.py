@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
-from pyswarm._api.control.meeting import SOCKET, socket_path
+from pyswarm._api.control.meeting import SOCKET
 from pyswarm._core.agent import TaskContext, TaskFile
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.clock import simulated_clock
@@ -40,6 +40,7 @@ from pyswarm._io.ioutil.task_identity import (
     in_process,
 )
 from pyswarm._io.ioutil.temporary import TemporaryDirectory, remove_tree, temporary_place
+from pyswarm._io.ioutil.unix_sockets import socket_address
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.relay import CHUNK_BYTES, Relay, RelayStream
 from pyswarm.errors import Cancelled, TaskRejected
@@ -168,8 +169,8 @@ class TaskCredentials:
         (root / SOCKET).unlink(missing_ok=True)
         listener = fork.close_on_fork(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         try:
-            with socket_path(root) as path:
-                listener.bind(path)
+            with socket_address(root / SOCKET) as address:
+                listener.bind(address)
             os.chmod(root / SOCKET, 0o666)  # the task may run as any user
             listener.listen(BACKLOG)
             listener.setblocking(False)
