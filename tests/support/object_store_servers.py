@@ -94,7 +94,7 @@ def serving(port=None):
 @pytest.fixture(autouse=True)
 def no_cloud_settings(monkeypatch, tmp_path):
     for name in list(os.environ):
-        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "CLOUDSDK_")):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "CLOUDSDK_", "BOTO_", "REQUESTS_CA")):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
@@ -106,7 +106,8 @@ def no_cloud_settings(monkeypatch, tmp_path):
 def refusing(monkeypatch):
     """A server that refuses everything, and also stands in for the metadata service."""
     with serving() as proxy:
-        monkeypatch.setenv("AWS_METADATA_ENDPOINT", proxy.url)
+        for name in "AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT":
+            monkeypatch.setenv(name, proxy.url)
         for name in "GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP":
             monkeypatch.setenv(name, proxy.url.removeprefix("http://"))
         yield proxy

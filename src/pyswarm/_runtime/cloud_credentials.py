@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+import re
+import ssl
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from importlib import import_module
@@ -18,6 +21,7 @@ from typing import Any, NoReturn
 import attrs
 
 from pyswarm._runtime.cloud_settings import ENDPOINTS, Settings, check_endpoint, check_single_line
+from pyswarm._runtime.container_credentials import ContainerCredentials
 from pyswarm.errors import FailedPrecondition
 
 AWS_REFRESH = timedelta(minutes=9)  # botocore renews credentials with less than 10 minutes left
@@ -27,8 +31,10 @@ METADATA_DISABLED = (
 )
 
 _NO_ENDPOINTS = "ignore_configured_endpoint_urls"
+_CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_WEB_IDENTITY = ("web_identity_token_file", "role_arn")
 _AWS_ROLES = (  # the settings with which obstore gets a role without the instance metadata service
-    ("web_identity_token_file", "role_arn"),
+    _WEB_IDENTITY,
     ("container_credentials_relative_uri",),
     ("container_credentials_full_uri", "container_authorization_token_file"),
 )
@@ -48,6 +54,7 @@ class Profile:
     endpoint: str = ""
     former_endpoint: str = ""
     """The endpoint that releases before 1.0 took from it."""
+    ca_bundle: str = ""
     is_readable: bool = False
     advice: str = ""
     """Why a profile that exists is not used. The host may have other credentials."""
@@ -55,16 +62,17 @@ class Profile:
 
 def read_profile(settings: Settings) -> Profile:
     """Read the AWS profile, if there is one and it is needed. Raises ``FailedPrecondition``."""
-    has_place = settings.first("region", "default_region") and settings.first(*ENDPOINTS["s3"])
-    if settings.scheme != "s3" or (has_place and _has_aws_credentials(settings)):
+    if settings.scheme != "s3" or _is_complete(settings):
         return Profile()
     name, *files = _profile_variables(settings).values()
-    if not name and not any(os.path.isfile(os.path.expanduser(file)) for file in files):
+    has_profile = name or any(os.path.isfile(os.path.expanduser(file)) for file in files)
+    if not has_profile and not _has_boto_config_keys():
         return Profile()
     try:
         session = _new_session(settings)
     except ImportError:
-        return Profile(advice="AWS_PROFILE and ~/.aws are ignored, as boto3 is not installed")
+        sources = "AWS_PROFILE and ~/.aws" if has_profile else "BOTO_CONFIG and ~/.boto"
+        return Profile(advice=f"{sources} are ignored, as boto3 is not installed")
     try:
         profile = session.get_scoped_config()
     except import_module("botocore.exceptions").BotoCoreError as error:
@@ -81,7 +89,67 @@ def read_profile(settings: Settings) -> Profile:
         endpoint = ""
     if endpoint and not settings.first(*ENDPOINTS["s3"]):
         check_endpoint(endpoint, "endpoint_url in the AWS profile")
-    return Profile(profile.get("region", ""), endpoint, former_endpoint, is_readable=True)
+    region, ca_bundle = profile.get("region", ""), profile.get("ca_bundle", "")
+    return Profile(region, endpoint, former_endpoint, ca_bundle, is_readable=True)
+
+
+def _is_complete(settings: Settings) -> bool:
+    """Return whether the settings leave nothing for a profile to supply."""
+    endpoint, region = settings.first(*ENDPOINTS["s3"]), settings.first("region", "default_region")
+    needs_ca = endpoint.startswith("https://") and not settings.first("ca_bundle")
+    return bool(endpoint and region) and not needs_ca and _has_aws_credentials(settings)
+
+
+def _has_boto_config_keys() -> bool:
+    """Return whether boto3 would find a key in the files of boto 2, which gsutil also creates."""
+    named = os.environ.get("BOTO_CONFIG")
+    for path in [named] if named else ["/etc/boto.cfg", "~/.boto"]:
+        with suppress(OSError):
+            if re.search(rb"(?im)^aws_access_key_id", Path(os.path.expanduser(path)).read_bytes()):
+                return True
+    return False
+
+
+def read_ca_bundle(settings: Settings, profile: Profile) -> tuple[str, str]:
+    """Return the certificates in the CA bundle that boto3 would use, and the reason if it is
+    unusable. That is not an error, since the host's own certificates may be enough."""
+    paths = {
+        "AWS_CA_BUNDLE": settings.first("ca_bundle"),
+        "the AWS profile's ca_bundle": profile.ca_bundle,
+        "REQUESTS_CA_BUNDLE": os.environ.get("REQUESTS_CA_BUNDLE", ""),
+    }
+    source = next(filter(paths.get, paths), None)
+    if source is None or settings.scheme != "s3":
+        return "", ""
+    try:
+        text = Path(os.path.expanduser(paths[source])).read_text("ascii", "ignore")
+        certificates = "\n".join(_CERTIFICATE.findall(text))
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=certificates)
+    except (ssl.SSLError, ValueError):
+        return "", f"{source} is ignored, as {paths[source]} is not a file of PEM certificates"
+    except OSError as error:
+        return "", f"{source} is ignored, as {paths[source]} cannot be read: {error.strerror}"
+    return certificates, ""
+
+
+def ignored_aws_settings(settings: Settings, profile: Profile) -> Iterator[str]:
+    """Describe the settings with which boto3 would use another identity or endpoint. They are not
+    errors, because existing backups may rely on the present choice."""
+    if profile.advice and not _has_aws_credentials(settings):
+        yield f"{profile.advice}; the backup uses the role of the container or the host instead"
+    token_file, role = map(settings.first, _WEB_IDENTITY)
+    uses_profile = profile.is_readable and not settings.has_given_credentials
+    if token_file and not (role or uses_profile or settings.first("access_key_id")):
+        yield "the web identity token is ignored, as AWS_ROLE_ARN is not set"
+    endpoint = settings.first(*ENDPOINTS["s3"])
+    if endpoint and settings.given.keys().isdisjoint(ENDPOINTS["s3"]):
+        standard = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")
+        if standard and standard != endpoint:
+            yield "AWS_ENDPOINT_URL is ignored in favour of AWS_ENDPOINT; set only one of them"
+        if settings.first(_NO_ENDPOINTS).lower() == "true":
+            yield "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS does not apply to an endpoint in a variable"
+    if problem := read_ca_bundle(settings, profile)[1]:
+        yield problem
 
 
 def find_credentials(settings: Settings, profile: Profile) -> dict[str, object]:
@@ -101,14 +169,43 @@ def _aws_credentials(settings: Settings, profile: Profile) -> dict[str, object]:
         keys = {name: str(given[name]) for name in ("access_key_id", "secret_access_key")}
         fixed = {**keys, "token": None, "expires_at": None}
         return {"credential_provider": lambda: fixed} if "session_token" in inherited else {}
-    if _has_aws_credentials(settings):
+    if settings.first("access_key_id") or settings.is_on("skip_signature"):
         is_old_name = "security_token" in inherited and "session_token" not in inherited
         return {"session_token": inherited["security_token"]} if is_old_name else {}
-    if profile.is_readable:
+    if "secret_access_key" in given:
+        return {}  # obstore reports the missing half
+    if profile.is_readable and not settings.has_given_credentials:
         return {"credential_provider": _profile_provider(settings)}
-    has_role = any(all(map(settings.first, names)) for names in _AWS_ROLES)
-    if settings.first("ec2_metadata_disabled").lower() == "true" and not has_role:
+    return _aws_role(settings)
+
+
+def _aws_role(settings: Settings) -> dict[str, object]:
+    """Return the keywords for a web identity, the container's role or the host's, in this order."""
+    sts = settings.first("endpoint_url_sts", "sts_endpoint")
+    if all(map(settings.first, _WEB_IDENTITY)) and sts.startswith("http://"):
+        # obstore insists on TLS for STS. botocore does not, but it sees only the variables.
+        if sts == os.environ.get("AWS_ENDPOINT_URL_STS") and settings.given.keys().isdisjoint(
+            _WEB_IDENTITY
+        ):
+            with suppress(ImportError):
+                import_module("botocore.session")
+                return {"credential_provider": _profile_provider(settings)}
+        raise FailedPrecondition(
+            "the backup's client cannot exchange a web identity at an http:// STS endpoint",
+            hint="use https://, or install boto3 and set AWS_ENDPOINT_URL_STS, AWS_ROLE_ARN and "
+            "AWS_WEB_IDENTITY_TOKEN_FILE instead of options",
+        )
+    if any(all(map(settings.first, names)) for names in _AWS_ROLES):
+        return {}
+    if uri := settings.first("container_credentials_full_uri"):
+        token = settings.first("container_authorization_token")
+        return {"credential_provider": ContainerCredentials(uri, token)}
+    if settings.first("ec2_metadata_disabled").lower() == "true":
         return {"credential_provider": _refuse_metadata}
+    endpoint = settings.first("ec2_metadata_service_endpoint")
+    if endpoint and not settings.first("metadata_endpoint"):
+        check_endpoint(endpoint, "AWS_EC2_METADATA_SERVICE_ENDPOINT")
+        return {"metadata_endpoint": endpoint.rstrip("/")}
     return {}
 
 
@@ -131,9 +228,16 @@ def _profile_variables(settings: Settings) -> dict[str, str]:
 
 
 def _new_session(settings: Settings) -> Any:
-    """Return a botocore session. It would take an empty variable for the name of a profile."""
+    """Return a botocore session. It would take an empty variable for a profile or a path."""
     variables = _profile_variables(settings)
-    fixed = {name: (None, None, value or None, None) for name, value in variables.items()}
+    # Each tuple has the name in the profile, the variable, the default and a converter.
+    fixed: dict[str, tuple[str | None, ...]] = {
+        name: (None, None, value or None, None) for name, value in variables.items()
+    }
+    if not settings.first("ca_bundle"):
+        fixed["ca_bundle"] = ("ca_bundle", None, None, None)
+    if settings.first("endpoint_url_sts") and not settings.first("default_region"):
+        fixed["region"] = ("region", None, settings.first("region") or None, None)
     return import_module("botocore.session").Session(session_vars=fixed)
 
 

@@ -133,6 +133,11 @@ class Settings:
         sources = (self.given, self.inherited)
         return next((str(one[name]) for one in sources for name in names if name in one), "")
 
+    def variables_quoted_in(self, message: str) -> list[str]:
+        """Return the variables whose values an error of obstore quotes. It never names them."""
+        names = (name for name in os.environ if name.startswith(self._provider.prefixes))
+        return [name for name in names if f'parse "{os.environ[name]}"' in message]
+
     def is_on(self, name: str) -> bool:
         """Return whether a setting is present, and is not false."""
         return _is_on(self.first(name))
@@ -160,10 +165,13 @@ class Settings:
         return None
 
     def _is_rival(self, variable: str, value: str) -> bool:
-        """Return whether obstore would prefer a variable to the options, or refuse the two."""
+        """Return whether obstore would prefer a variable to the options or to its standard name, or
+        refuse the two."""
         name = self._plain(variable)
         if name in ("endpoint_url_s3", "use_emulator"):
             return self.given.get("endpoint", value) != value
+        if variable == "AWS_TOKEN" and os.environ.get("AWS_SESSION_TOKEN"):
+            return True
         if name == "service_account" and "service_account_key" in self.given:
             return True
         return any(name in names for names in self._provider.credentials[: self._given_kind() or 0])

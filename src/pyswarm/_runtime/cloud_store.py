@@ -19,6 +19,8 @@ from pyswarm._runtime.cloud_credentials import (
     METADATA_DISABLED,
     Profile,
     find_credentials,
+    ignored_aws_settings,
+    read_ca_bundle,
     read_profile,
 )
 from pyswarm._runtime.cloud_settings import ENDPOINTS, Settings, hiding_variables
@@ -33,6 +35,10 @@ NOT_DELETED = (
 STILL_STORED = (
     "the store confirms a delete, but keeps the objects; check its retention rules, and any cache "
     "or gateway in between"
+)
+PRIVATE_CA = (
+    'to trust a private CA, set AWS_CA_BUNDLE for S3, or "root_certificate" in '
+    'options["client_options"]'
 )
 
 _CLIENT_OPTIONS = re.compile(
@@ -68,6 +74,8 @@ class CloudStore:
         self._client(2 * STALL_S)
         if settings.scheme == "s3":
             _warn_if_moved(policy.location, settings, profile)
+            for reason in ignored_aws_settings(settings, profile):
+                log_event("backup", "backup.setting_ignored", "warning", {"reason": reason})
 
     def _client(self, limit_s: float) -> Any:
         """Return a client that closes a silent connection soon after ``limit_s``. A blocking call
@@ -83,14 +91,16 @@ class CloudStore:
         ``FailedPrecondition``."""
         location, settings = self._policy.location, self._settings()
         profile = read_profile(settings)
-        self._advice = profile.advice
+        certificates, problem = read_ca_bundle(settings, profile)
+        self._advice = "; ".join(filter(None, (profile.advice, problem)))
+        credentials = find_credentials(settings, profile)
         try:
             keywords: dict[str, Any] = {
                 # The backup code retries by itself, and reports the failure meanwhile.
                 "retry_config": {"max_retries": 2, "retry_timeout": timedelta(seconds=STALL_S)},
-                **find_credentials(settings, profile),
+                **credentials,
                 **settings.keywords,
-                "client_options": _client_options(settings, timeout_s),
+                "client_options": _client_options(settings, timeout_s, certificates),
             }
             with hiding_variables(settings.hidden):
                 return self._obstore.store.from_url(location, **keywords)
@@ -102,8 +112,10 @@ class CloudStore:
                     f"{location} needs even for an http:// endpoint",
                     hint="install the package ca-certificates, or set SSL_CERT_FILE",
                 ) from None
+            variables = " or ".join(settings.variables_quoted_in(str(error)))
             raise InvalidArgument(
                 f"the location {location} or its options are invalid: {_plain_text(error)}"
+                + (f"; check the environment variable {variables}" if variables else "")
             ) from None
         except BaseException as error:
             # obstore panics for an option of its HTTP client among those of the store.
@@ -196,6 +208,8 @@ class CloudStore:
                 -1:
             ]
             text = ": ".join([*origin, text.rpartition(" - ")[2], *reason])
+            if "UnknownIssuer" in dump:
+                text += f"; {PRIVATE_CA}"
         return "; ".join(filter(None, (text, self._advice))), is_refusal
 
 
@@ -253,7 +267,7 @@ def _warn_if_moved(location: str, settings: Settings, profile: Profile) -> None:
         log_event("backup", "backup.moved", "warning", {"reason": _plain_text(reason)})
 
 
-def _client_options(settings: Settings, timeout_s: float) -> dict[str, object]:
+def _client_options(settings: Settings, timeout_s: float, certificates: str) -> dict[str, object]:
     # The read timeout also covers an upload, and starts anew with each part of a reply.
     options: dict[str, object] = {
         "read_timeout": timedelta(seconds=timeout_s),
@@ -264,6 +278,8 @@ def _client_options(settings: Settings, timeout_s: float) -> dict[str, object]:
     endpoint = settings.first(*ENDPOINTS[settings.scheme])
     if settings.is_on("use_emulator") or endpoint.startswith("http://"):
         options["allow_http"] = True
+    if certificates:
+        options["root_certificate"] = certificates
     given: Any = settings.given.get("client_options", {})
     return options | dict(given)
 

@@ -316,6 +316,29 @@ async def test_foreign_keys_stop_no_start_expiry_verification_or_restore(tmp_pat
 # -- credentials
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("source", ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "profile"])
+def test_a_private_ca_is_trusted_as_in_boto3(tmp_path, refusing, monkeypatch, source):
+    ca, other_ca = RootCA.create(time.time()), RootCA.create(time.time())
+    refusing.fault = odd_bucket("app")
+    refusing.fault.page_keys = 1000
+    serve_tls(refusing, ca)
+    options = {**S3_KEYS, "endpoint": refusing.url, "region": "moon-1"}
+    store = CloudStore(BackupPolicy("s3://bucket/app", options=options))
+    with pytest.raises(Exception, match="InvalidCertificate") as caught:
+        store.create("name", b"", 5.0)
+    assert "set AWS_CA_BUNDLE" in store.explain(caught.value)[0]
+    text = f"{ca.cert_pem.decode()}# Zürich\n{other_ca.cert_pem.decode()}"
+    (bundle := tmp_path / "ca.pem").write_text(text, "utf-8-sig", newline="\r\n")
+    if source == "profile":
+        pytest.importorskip("boto3")
+        (tmp_path / "config").write_text(f"[default]\nca_bundle = {bundle}\n")
+        monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    else:
+        monkeypatch.setenv(source, str(bundle))
+    assert own_names("s3://bucket/app", **options) == OWN_NAMES
+
+
 def test_a_disabled_metadata_service_is_not_asked(refusing, monkeypatch):
     error = failure("s3://bucket/app", endpoint=refusing.url)
     assert "AWS_EC2_METADATA_DISABLED" in error.message and not refusing.seen

@@ -15,7 +15,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from pyswarm import BackupPolicy, InvalidArgument
+from pyswarm import BackupPolicy, FailedPrecondition, InvalidArgument
 from pyswarm._runtime.cloud_store import CloudStore
 from support.object_store_servers import (
     ACCOUNT,
@@ -98,6 +98,11 @@ AWS_CASES = {
         {},
         ("variable", "t", "us-east-1", "/s3"),
     ),
+    "the standard name of the token": (
+        {**KEYS, "AWS_SESSION_TOKEN": "t", "AWS_TOKEN": "other", "AWS_ENDPOINT_URL": "URL"},
+        {},
+        ("variable", "t", "us-east-1", ""),
+    ),
     "empty variables": (
         {**KEYS, "AWS_ENDPOINT_URL": "URL"}
         | dict.fromkeys(["AWS_SESSION_TOKEN", "AWS_ENDPOINT_URL_S3", "AWS_REGION"], "")
@@ -175,6 +180,136 @@ def test_a_key_file_is_read_when_it_appears_and_after_a_refusal(server, arrange)
     for key in "third", "fourth":
         write(".aws/credentials", PROFILE.format(key))
         assert provide()["access_key_id"] == key
+
+
+CONTAINER = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": "URL/container?id=1"}
+WEB_IDENTITY = {
+    "AWS_WEB_IDENTITY_TOKEN_FILE": "token",
+    "AWS_ROLE_ARN": "arn:aws:iam::1:role/made-up",
+}
+ROLE_CASES = {
+    "container": CONTAINER,
+    "container-secret": {**CONTAINER, "AWS_CONTAINER_AUTHORIZATION_TOKEN": "-secret"},
+    "container-file": {**CONTAINER, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": "token"},
+    "variable": {**CONTAINER, **KEYS},
+    "host": {},
+}
+BOTOCORE_CASES = {"boto": {"BOTO_CONFIG": "boto.cfg"}, "sts": WEB_IDENTITY}
+
+
+@pytest.fixture
+def roles(server, arrange, monkeypatch, tmp_path):
+    """Let the server hand out keys that are named after their source."""
+
+    def answer(request):
+        name = request.path.partition("?")[0].strip("/").rpartition("/")[2]
+        keys = {"SecretAccessKey": "made-up", "Token": "t", "Expiration": "2100-01-01T00:00:00Z"}
+        keys["AccessKeyId"] = name + request.headers.get("Authorization", "")
+        if name == "sts":
+            text = "".join(f"<{k}>{v}</{k}>" for k, v in {**keys, "SessionToken": "t"}.items())
+            for tag in "Credentials", "AssumeRoleWithWebIdentityResult", "Response":
+                text = f"<{tag}>{text}</{tag}>"
+        else:
+            text = json.dumps(keys) if name in ("container", "host") else "host"
+        return name not in ("bucket", "denied") and request.answer(200, text.encode())
+
+    server.fault = answer
+    monkeypatch.chdir(tmp_path)
+    write("token", "-file")
+    write("boto.cfg", PROFILE.format("boto").replace("default", "Credentials"))
+    arrange({"AWS_EC2_METADATA_DISABLED": "false", "AWS_DEFAULT_REGION": "moon-1"}, {})
+    arrange({"AWS_ENDPOINT_URL": "URL", "AWS_ENDPOINT_URL_STS": "URL/sts"}, {})
+
+
+@pytest.fixture
+def no_boto3(monkeypatch):
+    monkeypatch.setitem(sys.modules, "botocore.session", None)
+
+
+def key_used(server, **options):
+    store = CloudStore(BackupPolicy("s3://bucket/app", options=options))
+    return signed_as(refused_request(server, store))[0]
+
+
+@pytest.mark.parametrize("key", ROLE_CASES)
+def test_roles_need_no_boto3(server, arrange, roles, no_boto3, key, caplog):
+    arrange(ROLE_CASES[key], {})
+    assert key_used(server) == key and not caplog.records
+
+
+@pytest.mark.long
+@pytest.mark.release
+@pytest.mark.parametrize("key", ROLE_CASES | BOTOCORE_CASES)
+def test_boto3_uses_the_same_role(server, arrange, roles, key):
+    boto3 = pytest.importorskip("boto3")
+    arrange((ROLE_CASES | BOTOCORE_CASES)[key], {})
+    client = boto3.Session().client("s3")
+    with pytest.raises(client.exceptions.ClientError):
+        client.list_objects_v2(Bucket="bucket")
+    assert signed_as(server.seen[-1])[0] == key_used(server) == key
+    write(".aws/config", "")
+    arrange({"AWS_CA_BUNDLE": "", "AWS_DEFAULT_REGION": "", "AWS_REGION": "moon-1"}, {})
+    assert key_used(server) == key
+
+
+def test_a_containers_endpoint_can_be_an_option(server, arrange, roles):
+    options = arrange(KEYS, {"container_credentials_full_uri": "URL/container"})
+    assert key_used(server, **options) == "container"
+
+
+def test_the_metadata_endpoint_of_boto3_is_passed_on(server, arrange, roles):
+    arrange({"AWS_METADATA_ENDPOINT": "", "AWS_EC2_METADATA_SERVICE_ENDPOINT": "URL/"}, {})
+    config = CloudStore(BackupPolicy("s3://bucket/app"))._client(5.0).config
+    assert config["metadata_endpoint"] == server.url  # before any request could go elsewhere
+    assert key_used(server) == "host"
+
+
+@pytest.mark.parametrize(("path", "cause"), [("/denied", "status 403"), ("/text", "no valid")])
+def test_a_failing_container_endpoint_never_leads_to_the_hosts_role(
+    server, arrange, roles, path, cause
+):
+    arrange({"AWS_CONTAINER_CREDENTIALS_FULL_URI": f"URL{path}"}, {})
+    store = CloudStore(BackupPolicy("s3://bucket/app"))
+    with pytest.raises(Exception, match=cause) as caught:
+        store.create("name", b"", 5.0)
+    assert "AWS_CONTAINER_CREDENTIALS_FULL_URI" in store.explain(caught.value)[0]
+    assert {request.path for request in server.seen} == {path}
+
+
+@pytest.mark.parametrize(
+    ("variables", "cause"),
+    [
+        ({"AWS_CONTAINER_CREDENTIALS_FULL_URI": "http://other.invalid"}, "loopback address"),
+        ({**CONTAINER, "AWS_CONTAINER_AUTHORIZATION_TOKEN": "t\n"}, "TOKEN .* newline"),
+        (WEB_IDENTITY, "http:// STS endpoint"),
+        ({"AWS_TIMEOUT": "30"}, "AWS_TIMEOUT"),
+    ],
+)
+def test_an_unusable_variable_is_refused_before_any_request(
+    arrange, roles, no_boto3, variables, cause
+):
+    arrange(variables, {})
+    with pytest.raises((InvalidArgument, FailedPrecondition), match=cause):
+        CloudStore(BackupPolicy("s3://bucket/app"))
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("AWS_PROFILE", "shop", "AWS_PROFILE"),
+        ("BOTO_CONFIG", "boto.cfg", "BOTO_CONFIG"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", "token", "AWS_ROLE_ARN"),
+        ("AWS_ENDPOINT", "URL/other", "set only one"),
+        ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true", "does not apply"),
+        ("AWS_CA_BUNDLE", "missing", "cannot be read"),
+        ("AWS_CA_BUNDLE", "token", "not a file of PEM"),
+    ],
+)
+def test_an_ignored_setting_is_a_warning(arrange, roles, no_boto3, caplog, name, value, reason):
+    arrange({name: value}, {})
+    CloudStore(BackupPolicy("s3://bucket/app"))
+    (record,) = caplog.records
+    assert record.event == "backup.setting_ignored" and reason in record.fields["reason"]
 
 
 def endpoint_warnings(caplog, **options):
