@@ -10,7 +10,6 @@ from pyswarm import Cluster
 from pyswarm._core.agent import TaskFile
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm.errors import TaskRejected
-from pyswarm.executors.container.task_files import TaskFiles
 from support.swarms import until
 
 
@@ -45,6 +44,8 @@ def test_engine_on_macos_is_not_a_process_of_the_host(engine_on_macos):
 
 
 def test_container_with_a_secret_is_rejected_on_macos_with_a_way_out(engine_on_macos):
+    from pyswarm.executors.container.task_files import TaskFiles  # Unix only
+
     secret = TaskFile(kind="secret", name="key", path="/run/secrets/key", data=b"x")
     with pytest.raises(TaskRejected, match="needs Linux: run the node in"):
         TaskFiles(engine_on_macos).write("task", [secret])

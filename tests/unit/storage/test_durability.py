@@ -3,11 +3,13 @@
 import errno
 import os
 import sys
+from types import SimpleNamespace
 
 import pytest
 from storage_crash_files import CrashFiles, FailingFiles
 from storage_helpers import Log, Model, batch, entries, entry, snapshot
 
+from pyswarm._io.ioutil.paths import sync_data
 from pyswarm.storage import DiskFull, DiskThread, StateFile
 
 pytestmark = pytest.mark.usefixtures("closes_its_files")
@@ -151,3 +153,18 @@ def test_a_segment_that_cannot_be_begun_is_closed(tmp_path):
     files.code, files.at = errno.ENOSPC, {"allocate"}
     assert isinstance(log.write(batch(entry(1))), DiskFull)
     assert Log(tmp_path).recovered.is_empty
+
+
+def test_macos_falls_back_to_fsync_only_where_a_full_sync_is_unsupported(monkeypatch):
+    codes, synced = [errno.ENOTSUP, errno.EIO], []
+
+    def fail(fd, command):
+        raise OSError(codes.pop(0), "failed")
+
+    monkeypatch.setattr("sys.platform", "darwin")
+    monkeypatch.setitem(sys.modules, "fcntl", SimpleNamespace(fcntl=fail, F_FULLFSYNC=51))
+    monkeypatch.setattr("os.fsync", synced.append)
+    sync_data(7)
+    with pytest.raises(OSError, match="failed"):
+        sync_data(8)
+    assert synced == [7]

@@ -1,6 +1,7 @@
-"""Lists this host's network interfaces with all their addresses, by rtnetlink.
+"""Lists this host's network interfaces with all their addresses.
 
-The older ioctl returns only the first address of an interface.
+On Linux this uses rtnetlink, because the older ioctl returns only the first address of an
+interface. On other systems it uses psutil.
 """
 
 from __future__ import annotations
@@ -13,6 +14,9 @@ from collections.abc import Iterator
 import attrs
 
 from pyswarm._io.ioutil import netlink
+
+# psutil does not report kinds. macOS and Windows give these names to VPNs and to virtual switches.
+_VIRTUAL_PREFIXES = ("utun", "bridge", "vmnet", "vEthernet")
 
 _LINK = struct.Struct("=BxHiII")  # family, type, index, flags, change
 _ADDRESS = struct.Struct("=BBBBI")  # family, prefix, flags, scope, index
@@ -51,9 +55,9 @@ class Interface:
 
 def interfaces() -> tuple[Interface, ...]:
     """Return all interfaces in the kernel's order; none if they cannot be read."""
-    if not hasattr(socket, "AF_NETLINK"):
-        return ()
     try:
+        if not hasattr(socket, "AF_NETLINK"):
+            return tuple(_from_psutil())
         links = list(_dump(_GET_LINK, _LINK))
         addresses = list(_dump(_GET_ADDRESS, _ADDRESS))
     except OSError:
@@ -73,6 +77,25 @@ def interfaces() -> tuple[Interface, ...]:
         )
         for (_, _, index, flags, _), attributes in links
     )
+
+
+def _from_psutil() -> Iterator[Interface]:
+    import psutil  # it is not installed on Linux
+
+    states = psutil.net_if_stats()
+    for name, entries in psutil.net_if_addrs().items():
+        addresses = tuple(
+            entry.address.partition("%")[0]
+            for entry in entries
+            if entry.family in (socket.AF_INET, socket.AF_INET6)
+        )
+        yield Interface(
+            name=name,
+            is_up=name in states and states[name].isup,
+            is_loopback=any(ipaddress.ip_address(address).is_loopback for address in addresses),
+            kind=next(filter(name.startswith, _VIRTUAL_PREFIXES), ""),
+            addresses=addresses,
+        )
 
 
 def _link_kind(link_info: bytes) -> str:

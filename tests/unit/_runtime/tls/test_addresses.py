@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from types import SimpleNamespace
 
 import pytest
 
@@ -145,3 +146,29 @@ def test_host_interfaces_are_listed() -> None:
     after = {name for _, name in socket.if_nameindex()}  # those of containers come and go
     assert before & after <= found.keys() <= before | after
     assert found["lo"].is_loopback and "127.0.0.1" in found["lo"].addresses
+
+
+def test_interfaces_are_found_without_netlink_as_on_macos(monkeypatch):
+    def loopback():
+        [found] = [one for one in interfaces() if one.is_loopback]
+        return found.name, found.is_up, found.usable(4)
+
+    expected = loopback()
+    monkeypatch.delattr("socket.AF_NETLINK", raising=False)
+    assert loopback() == expected
+
+
+def test_a_mac_advertises_its_device_and_not_its_vpn_or_virtual_machines(monkeypatch):
+    hosts = {"lo0": "127.0.0.1", "utun3": "10.8.0.2", "bridge100": "10.9.0.1", "en0": "192.0.2.7"}
+    entries = {
+        name: [
+            SimpleNamespace(family=socket.AF_INET, address=host),
+            SimpleNamespace(family=socket.AF_INET6, address=f"fe80::1%{name}"),
+        ]
+        for name, host in hosts.items()
+    }
+    states = dict.fromkeys(hosts, SimpleNamespace(isup=True))
+    monkeypatch.delattr("socket.AF_NETLINK", raising=False)
+    monkeypatch.setattr("psutil.net_if_addrs", lambda: entries)
+    monkeypatch.setattr("psutil.net_if_stats", lambda: states)
+    assert addresses.system_addresses() == [("en0", "192.0.2.7")]
