@@ -179,11 +179,11 @@ if TYPE_CHECKING:
     )
     from pyswarm.executors import (
         CallableExecutor as CallableExecutor,
+        ContainerExecutor as ContainerExecutor,
         Executor as Executor,
         ProcessExecutor as ProcessExecutor,
         TaskContext as TaskContext,
     )
-    from pyswarm.executors.container import ContainerExecutor as ContainerExecutor
     from pyswarm.model import (
         Availability as Availability,
         Config as Config,
@@ -262,8 +262,7 @@ _NAMES_BY_MODULE = {
         PeerUnreachable PermissionDenied ResourceExhausted SwarmError Unauthenticated Unavailable
         UndecodableObject Unimplemented UnknownKeyword WrongSecret RemoteError TaskLost
     """,
-    "pyswarm.executors": "CallableExecutor Executor ProcessExecutor TaskContext",
-    "pyswarm.executors.container": "ContainerExecutor",
+    "pyswarm.executors": "CallableExecutor ContainerExecutor Executor ProcessExecutor TaskContext",
     "pyswarm._core.invariants.state": "Violation",
     "pyswarm._io.ioutil.observe": "JsonFormatter Observer",
     "pyswarm._io.ioutil.startable": "Startable",

@@ -108,10 +108,12 @@ def test_reading_the_main_collections_needs_no_requests_locks_or_objects():
 
 
 WITHOUT_UNIX = """
-import os, select, signal, socket, sys, time
+import os, select, signal, socket, sys, time, types
 import asyncio, cryptography.x509, ctypes, logging, psutil, subprocess, tempfile, trio, zoneinfo
 
+trio._core._io_epoll.select = types.SimpleNamespace(**vars(select))
 for module, names in {
+    select: "epoll poll POLLIN POLLOUT",
     os: "fork register_at_fork geteuid getuid getegid getgid sysconf fchown fchmod chown "
     "killpg pread "
     "fdatasync statvfs sched_getaffinity getloadavg O_CLOEXEC O_DIRECTORY O_NOFOLLOW O_PATH",

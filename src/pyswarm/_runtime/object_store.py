@@ -35,6 +35,7 @@ from pyswarm._core.backups.requests import (
 )
 from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm._io.ioutil.paths import checked_path
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.shared_secret import NEW_SECRET, derive_keys
 from pyswarm._runtime.backup import MANIFEST_FILE
 from pyswarm._runtime.cloud_store import CloudStore
@@ -166,6 +167,7 @@ class DirectoryStore:
 def as_policy(value: object, secret: str | Sequence[str] | None = None) -> BackupPolicy:
     """Return the policy for a ``backup`` argument, with ``secret`` unless it has its own. Raises
     ``InvalidArgument``."""
+    require_unix("a continuous backup")
     if isinstance(value, str | os.PathLike):
         value = BackupPolicy(value)
     if not isinstance(value, BackupPolicy):

@@ -17,6 +17,7 @@ from urllib.parse import quote
 import click
 
 from pyswarm._base.ids import abbreviates
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.cli.address import CONTROL, ON, chosen_address, chosen_engine, connected
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import remove_each
@@ -126,6 +127,7 @@ def execute(
       pyswarm exec web cat /run/secrets/password
       pyswarm exec -it web.2 sh
     """
+    require_unix("`pyswarm exec`")
     from pyswarm.cli.docker_syntax import variable
     from pyswarm.executors.container import execs
     from pyswarm.model.engine import Command

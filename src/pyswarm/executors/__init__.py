@@ -6,6 +6,7 @@ of Docker or Podman, and :class:`CallableExecutor` runs Python functions. They i
 is the conformance test.
 """
 
+import sys
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use
@@ -85,3 +86,5 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
             "pyswarm.model.engine": "Command Image TaskFile Volume",
         },
     )
+    if sys.platform == "win32":
+        from pyswarm.executors.windows import ContainerExecutor, ProcessExecutor

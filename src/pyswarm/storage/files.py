@@ -19,6 +19,7 @@ import msgpack
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.errors import NewerFormat
 from pyswarm.raft.records import TRAILER_BYTES, damaged
 from pyswarm.storage.errors import disk_errors
@@ -74,6 +75,9 @@ class Files(Protocol):
 
 class SystemFiles:
     """The operating system's files."""
+
+    def __init__(self) -> None:
+        require_unix("keeping state on disk")
 
     def create(self, path: Path) -> int:
         with contextlib.suppress(FileNotFoundError):

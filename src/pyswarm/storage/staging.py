@@ -21,6 +21,7 @@ from tempfile import mkdtemp
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import absolute_path, checked_path
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.temporary import open_locked, unlock_file
 from pyswarm.errors import AlreadyExists
 from pyswarm.storage.errors import disk_errors
@@ -60,6 +61,7 @@ def staged_directory(target: Path, what: str) -> Iterator[Path]:
 def new_path(path: str | os.PathLike[str], what: str) -> Path:
     """Resolve the path of a directory that is to be created. Raises ``InvalidArgument``, and
     ``AlreadyExists`` if there is anything at the path, even a dangling symbolic link."""
+    require_unix("writing or restoring a backup")
     check_free(absolute_path(path, what))
     return checked_path(path, what)
 

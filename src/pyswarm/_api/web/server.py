@@ -40,6 +40,7 @@ from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
 from pyswarm._io.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
 from pyswarm._io.ioutil.paths import absolute_path
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.tls_server import TlsAcceptor
 from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
@@ -218,6 +219,7 @@ def options(
     ``address`` is ``host:port``; port 0 is any free one. For an address other than loopback, a
     random token is created unless one is given.
     """
+    require_unix("the dashboard")
     try:
         host_port = split(address, DEFAULT_PORT)
         if host_port.host == "localhost":

@@ -18,6 +18,7 @@ import attrs
 
 from pyswarm._base.arguments import check_type
 from pyswarm._io.ioutil.interfaces import interfaces
+from pyswarm._io.ioutil.platforms import IS_WINDOWS
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.strings import trimmed
 
@@ -119,7 +120,9 @@ def bind_tcp(address: HostPort) -> socket.socket:
             return bind_tcp(HostPort("::", address.port))
     sock = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET)
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # Windows reuses a closed port anyway, and the option would let it bind one that is in use.
+        if not IS_WINDOWS:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if address.host == "::":
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.bind((address.host, address.port))

@@ -117,6 +117,9 @@ def _is_exempt() -> bool:
         is_import = frame.f_code.co_filename.startswith("<frozen importlib")
         if is_import or module.startswith("pyswarm._io.dataplane."):
             return True
+        # On Windows, each event loop's socket pair uses TCP, and `platform.system` runs a program.
+        if module == "platform" or (module == "socket" and function.endswith("socketpair")):
+            return True
         if function.endswith(".run_forever") or (module.startswith("trio.") and function == "run"):
             break  # the whole loop may run during an import
     return False

@@ -23,6 +23,7 @@ from pathlib import Path
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.platforms import require_unix
 
 if sys.platform != "win32":
     import fcntl
@@ -36,6 +37,7 @@ MEMORY_PLACE = Path("/dev/shm")
 def open_locked(path: Path, flags: int, *, is_shared: bool = False) -> int:
     """Open ``path`` with ``flags``, and lock it until :func:`unlock_file` or the end of the
     process. Raises ``BlockingIOError`` if it is locked already, unless both locks are shared."""
+    require_unix("keeping state on disk")
     fd = os.open(path, flags, 0o600)
     try:
         fcntl.flock(fd, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)

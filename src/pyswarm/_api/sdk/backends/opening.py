@@ -16,6 +16,7 @@ from pyswarm._api import sdk
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._io.ioutil.loops import SHUTDOWN_S
 from pyswarm._io.ioutil.paths import absolute_path, absolute_url
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm.errors import InvalidArgument
 
@@ -28,8 +29,13 @@ def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Clu
     arguments = {**parameters, **parameters.get("options", {})}
     arguments.pop("options", None)
     cls, shared = arguments.pop("cls"), arguments.pop("shared", False)
+    if shared:
+        require_unix("shared=True")
+    if isinstance(arguments.get("state_dir"), str | os.PathLike):
+        require_unix("a state directory")
     block: AbstractAsyncContextManager[Backend]
     if arguments.pop("own_process", False):
+        require_unix("own_process=True")
         block = sdk.ProcessSupervisor(constructor, arguments, shared=shared).connected()
     else:
         plan = sdk.constructors.plan(constructor, arguments)

@@ -24,7 +24,7 @@ from pyswarm._io.ioutil.open_files import raise_limit, release_limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
-IN, OUT = select.POLLIN, select.POLLOUT  # the same bits for ``epoll`` and for ``poll``
+IN, OUT = 1, 4  # POLLIN and POLLOUT, which ``epoll`` shares and Windows lacks
 READ_BYTES = 256 * 1024  # the size of a read: a quarter of what a socket's buffer grows to
 PLAIN_BYTES = READ_BYTES  # the size of a read of decrypted data
 CONGESTED_READ_BYTES = 4 * 1024  # the size of a read while too much data waits for slow readers

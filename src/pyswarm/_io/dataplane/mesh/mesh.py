@@ -43,7 +43,8 @@ from pyswarm._io.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm._io.ioutil.addresses import is_local_address, source_host, split
 from pyswarm._io.ioutil.channel import Channel
-from pyswarm.errors import SwarmError, Unavailable
+from pyswarm._io.ioutil.platforms import IS_WINDOWS, WINDOWS_HINT
+from pyswarm.errors import SwarmError, TaskRejected, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
 from pyswarm.model.session import Traffic
@@ -52,6 +53,7 @@ from pyswarm.model.states import Protocol as Transport
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 LOOPBACK = "127.0.0.1"
+NEEDS_UNIX = "publishing a port needs Linux or macOS"
 START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once
 REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
@@ -200,6 +202,8 @@ class Mesh:
             self._by_service[forward.service_id] = (*service_ports, port)
             if self.rules.get(port) != forward:
                 self.rules[port] = forward
+                if IS_WINDOWS:  # the service was created through another node
+                    self._report_taken(port, NEEDS_UNIX, WINDOWS_HINT)
                 self._post(self._apply_rule, port, forward, self._expects_task(forward.service_id))
 
     def follow(self, touched: Iterable[Subject]) -> None:
@@ -308,6 +312,8 @@ class Mesh:
         """Close ports for a moment before a task starts, so that the task can bind them. This
         applies to the ports that its service is known to bind, and to published ports that a failed
         task of the service may have tried to bind."""
+        if IS_WINDOWS and self.is_on and task.endpoint is not None and task.endpoint.ports:
+            raise TaskRejected(NEEDS_UNIX)
         wildcard_ports = self._loopback_rules.wildcard_ports if self.shares_host else {}
         ports = frozenset(wildcard_ports.get(task.service_id, ()))
         contested = await self._contested_ports(task)
@@ -381,7 +387,7 @@ class Mesh:
         """Forward connections to the tasks of ``executor`` for the duration of the block."""
         if self.is_standalone and not isinstance(executor, ReachesTasks):
             self.is_on = False  # its tasks bind the published ports, and no peer asks for them
-        if not self.is_on:
+        if not self.is_on or IS_WINDOWS:
             yield
             return
         self._executor = executor

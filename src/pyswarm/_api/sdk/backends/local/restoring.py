@@ -23,6 +23,7 @@ from pyswarm._core.backups.reader import Reader
 from pyswarm._core.backups.requests import retrying
 from pyswarm._io.ioutil.addresses import is_ip, split
 from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._runtime.backup import MANIFEST_FILE, read_manifest
 from pyswarm._runtime.backup_clone import (
     check_other_secret,
@@ -144,6 +145,7 @@ async def restore_any(
     progress: Progress = SILENT,
 ) -> Restoration:
     """Do the work of :func:`restore`."""
+    require_unix("restoring a backup")
     if not all(isinstance(place, BackupPolicy | str | os.PathLike) for place in (source, target)):
         raise InvalidArgument("the source and the target must each be a URL, a path or a policy")
     for place in source, target:
