@@ -12,8 +12,8 @@ import signal
 import sys
 from importlib.util import find_spec
 
-# The optional modules that commands import, and the packages that provide them.
-PACKAGES = {"click": "click", "rich": "rich", "yaml": "pyyaml"}
+# The optional modules that commands import, and their requirements in the extra `cli`.
+PACKAGES = {"click": "click>=8.2", "rich": "rich>=13", "yaml": "pyyaml>=6"}
 EXIT_USAGE = 2
 EXIT_TERMINATED = 128 + signal.SIGTERM  # a shell's status for a process that the signal ended
 
@@ -31,6 +31,6 @@ def main() -> None:
     except ModuleNotFoundError as error:
         if error.name not in PACKAGES:
             raise
-        missing = " ".join(package for module, package in PACKAGES.items() if not find_spec(module))
+        missing = " ".join(f'"{PACKAGES[module]}"' for module in PACKAGES if not find_spec(module))
         print(f"pyswarm: this command needs more packages: pip install {missing}", file=sys.stderr)
         raise SystemExit(EXIT_USAGE) from None

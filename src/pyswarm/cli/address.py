@@ -148,6 +148,7 @@ def _secret_for(address: str) -> list[str] | None:
 def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
     """Return the lines of the ``--secret-file`` at ``path``, or else of ``$PYSWARM_SECRET``."""
     from pyswarm._base.document.reader import decode
+    from pyswarm._io.ioutil.shared_secret import SECRET_CHARACTERS_MIN
 
     if path is None:
         text = os.environ.get("PYSWARM_SECRET", "")
@@ -157,6 +158,13 @@ def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
                 text = decode(file.read(SECRET_FILE_BYTES_MAX), path)
         except OSError as problem:  # the path is not shown, in case it is the secret itself
             raise InvalidArgument(f"cannot read the --secret-file: {problem.strerror}") from None
+    for number, line in enumerate(text.splitlines(), 1) if path is not None else ():
+        if 0 < (length := len(line.strip())) < SECRET_CHARACTERS_MIN:
+            raise InvalidArgument(
+                f"{path}:{number}: the secret has {length} characters, but needs at least "
+                f"{SECRET_CHARACTERS_MIN}",
+                hint="each line of a --secret-file is one secret, and it cannot have comments",
+            )
     if secrets := [line for line in text.splitlines() if line.strip()]:
         return secrets
     raise InvalidArgument(

@@ -9,13 +9,14 @@ from __future__ import annotations
 import shlex
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import click
 
+from pyswarm import __version__
 from pyswarm._io.ioutil.addresses import is_swarm_url
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
@@ -23,11 +24,13 @@ from pyswarm.cli.completion import completion
 from pyswarm.cli.containers import container, execute, inspect, volume
 from pyswarm.cli.credentials import credential
 from pyswarm.cli.events import events
+from pyswarm.cli.leads import raise_lead
 from pyswarm.cli.locks import lock
 from pyswarm.cli.names import HAS_FAILED
 from pyswarm.cli.networks import network
 from pyswarm.cli.nodes import node
 from pyswarm.cli.objects import object_group, objects
+from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import (
     AS_JSON,
     JSON,
@@ -55,8 +58,10 @@ EXIT_REFUSED = 1
 FILE = click.Path(dir_okay=False, path_type=Path)
 
 
-class SwarmGroup(click.Group):
+class SwarmGroup(AliasGroup):
     """A group whose commands report an error as one sentence and its hint, or as JSON."""
+
+    aliases: ClassVar[Mapping[str, str]] = {"info": "status"}
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # A usage error can arise before the option is parsed; parsing it corrects this guess.
@@ -66,7 +71,11 @@ class SwarmGroup(click.Group):
 
     def invoke(self, ctx: click.Context) -> Any:
         with _reporting_errors(ctx):
-            result = super().invoke(ctx)
+            try:
+                result = super().invoke(ctx)
+            except click.NoSuchOption as error:
+                raise_lead(error.ctx or ctx, error.option_name)
+                raise
         if ctx.meta.get(HAS_FAILED):
             ctx.exit(EXIT_REFUSED)
         return result
@@ -115,6 +124,27 @@ def pyswarm() -> None:
       pyswarm service create --name web --replicas 3 host sleep 3600
       pyswarm status
     """
+
+
+@pyswarm.command()
+@JSON
+def version() -> None:
+    """Show the version of this command."""
+    print_result({"version": __version__}, f"pyswarm, version {__version__}")
+
+
+@pyswarm.command("help")
+@click.argument("names", metavar="[COMMAND]...", nargs=-1)
+def show_help(names: tuple[str, ...]) -> None:
+    """Show the help of a command."""
+    ctx = click.get_current_context().find_root()
+    for name in names:
+        group = ctx.command
+        command = group.get_command(ctx, name) if isinstance(group, click.Group) else None
+        if command is None:
+            raise click.UsageError(f"No such command {name!r}.", ctx)
+        ctx = click.Context(command, ctx, name, **command.context_settings)
+    click.echo(ctx.get_help())
 
 
 @pyswarm.command()

@@ -3,23 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import attrs
 import click
 
+from pyswarm._base.seconds import parse_duration
 from pyswarm.cli.address import CONTROL, STALE
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.leads import raise_lead
 from pyswarm.cli.output import JSON, PRETTY
+from pyswarm.errors import InvalidArgument
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+
+class Seconds(click.FloatRange):
+    """A number of seconds, or a duration such as ``1m30s``."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        with suppress(InvalidArgument):
+            value = parse_duration(value)
+        return super().convert(value, param, ctx)
+
+
 TIMEOUT = click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
+    type=Seconds(min=0, min_open=True),
     metavar="SECONDS",
-    help="How long to wait (default: no limit).",
+    help="How long to wait, such as 90 or 5m (default: no limit).",
 )
 QUIET_LIST = click.option("-q", "--quiet", is_flag=True, help="Print only the ids.")
 QUIET_PROGRESS = click.option("-q", "--quiet", is_flag=True, help="Do not show progress.")
@@ -73,10 +89,15 @@ def list_matching(collection: Any, filters: Mapping[str, list[str]], **keywords:
 
 
 class AliasGroup(click.Group):
-    """A group that also accepts Docker's longer names of its commands."""
+    """A group that also accepts Docker's names of its commands, or else points to ours."""
+
+    aliases: ClassVar[Mapping[str, str]] = {"list": "ls", "remove": "rm"}
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return super().get_command(ctx, {"list": "ls", "remove": "rm"}.get(cmd_name, cmd_name))
+        command = super().get_command(ctx, self.aliases.get(cmd_name, cmd_name))
+        if command is None:
+            raise_lead(ctx, cmd_name)
+        return command
 
 
 def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
