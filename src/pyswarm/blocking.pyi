@@ -351,7 +351,7 @@ class Lease(SyncProxy):
         the last renewal, so it is also right immediately after a pause of the process or a suspend
         of the system.
         """
-    def wait_lost(self, timeout: float | str | None = None) -> bool:
+    def wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``.
         """
@@ -1659,7 +1659,7 @@ class _Payloads(Collection[H]):
         """
 
 class ServiceHandle(Handle[Service]):
-    """One service."""
+    """A service as it was last read, with methods to scale, update, inspect and remove it."""
     value: Service
     warnings: tuple[str, ...]
     spec: ServiceSpec

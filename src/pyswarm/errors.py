@@ -602,9 +602,10 @@ class OtherNode(FailedPrecondition):
 class DirectoryInUse(FailedPrecondition):
     """Another process (or another node in this process) has the directory open."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, *, in_this_process: bool = False) -> None:
+        user = "another node in this process" if in_this_process else "another process"
         super().__init__(
-            f"{path} is in use by another process",
+            f"{path} is in use by {user}",
             hint="stop the other node, or give this one its own state_dir; the workers of a "
             "web server can share one node with Cluster.open_or_init(..., shared=True)",
             details={"path": path},

@@ -181,7 +181,7 @@ def update(
       pyswarm service update --args 'sleep 7200' --env-add MODE=fast web
       pyswarm service update --image nginx:1.27 --update-parallelism 2 web
     """
-    from pyswarm._api.sdk.sources import with_host_paths
+    from pyswarm._api.sdk.sources import resolved_in_caller
     from pyswarm.cli.service_flags import changes_of
     from pyswarm.model.change import changed
 
@@ -203,7 +203,7 @@ def update(
         else:  # as in Docker, this is an ordinary update to the changed previous spec
             wanted = changed(
                 spec,
-                with_host_paths(changes),
+                resolved_in_caller(changes, spec),
                 network_id=lambda network: cluster.networks.get(network).id,
                 endpoint=handle.endpoint,
             )

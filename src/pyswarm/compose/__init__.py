@@ -1,6 +1,6 @@
 """Stack files: converts compose files to specs of the model, and back.
 
-The package is pure: the caller passes the function that reads files, and no swarm is contacted.
+No swarm is contacted. The package does no I/O if the caller passes the function that reads files.
 """
 
 from typing import TYPE_CHECKING

@@ -15,6 +15,7 @@ from pyswarm._base.document import Place
 from pyswarm._base.document.reader import decode
 from pyswarm.compose.variables import Dialect, Variables
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.commands import defined_variables
 
 # The next entry may follow a closing quote on the same line.
 _entry = re.compile(
@@ -42,7 +43,7 @@ def read_dotenv(data: str | bytes, file: str, env: Mapping[str, str]) -> dict[st
     earlier line, except in single quotes. Raises :class:`~pyswarm.errors.InvalidArgument` with file
     and line.
     """
-    return parse_dotenv(data, file, env, "stack")
+    return parse_dotenv(data, file, defined_variables(env), "stack")
 
 
 def parse_dotenv(

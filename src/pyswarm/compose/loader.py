@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from os import PathLike, fsdecode
 from typing import Any, get_args
 
 import attrs
 
-from pyswarm.compose import resources
+from pyswarm._base.arguments import as_tuple, check_type
+from pyswarm.compose import local, resources
 from pyswarm.compose.entry import Diagnostics, Entry, Severity
 from pyswarm.compose.files import FILE, ProjectFiles, Read
 from pyswarm.compose.mounts import BaseDirectories
@@ -32,10 +34,10 @@ SOURCES = ("file", "content", "environment", "driver")
 
 def load_stack(
     name: str,
-    files: Sequence[str],
+    files: str | PathLike[str] | Sequence[str | PathLike[str]],
     *,
-    env: Mapping[str, str],
-    read: Read,
+    env: Mapping[str, str] | None = None,
+    read: Read | None = None,
     folder: str = "",
     rules: Rules | None = None,
     dialect: Dialect = "stack",
@@ -46,8 +48,9 @@ def load_stack(
     them.
 
     ``env`` has the variables that files may use, and ``read`` returns a file's content by its path.
-    Relative paths are resolved against ``folder``, the absolute path of the first file's directory,
-    which is required if the files' own paths are relative. With ``rules``, anything that a swarm
+    They default to this process's environment and to the files on disk. Relative paths are resolved
+    against ``folder``, the absolute path of the first file's directory, which is required if you
+    pass ``read`` and the files' own paths are relative. With ``rules``, anything that a swarm
     would refuse is reported as a mistake too. Raises one :class:`~pyswarm.errors.InvalidArgument`
     with a line for each mistake (``FILE:LINE: path: …``); ``details["mistakes"]`` has them as data.
 
@@ -57,20 +60,21 @@ def load_stack(
     ``require_contents``, a secret or config whose content cannot be read is a warning, and the
     stack cannot be deployed.
     """
-    project = _read(files, env, read, folder, dialect, name)
+    paths = _paths(files)
+    project = _read(paths, env, read, folder, dialect, name)
     as_docker = _as_docker_reads(project)
     normalize(project, _active_profiles(profiles, project))
     locations = [mistake.details["at"] for mistake in project.notes.mistakes.values()]
     if any(not at or (at in FILE and at not in project.raw) for at in locations):
-        project.notes.check(files)  # a whole section is missing, which would cause more mistakes
-    stack = _assemble(name, project, tuple(files), require_contents)
+        project.notes.check(paths)  # a whole section is missing, which would cause more mistakes
+    stack = _assemble(name, project, paths, require_contents)
     if rules is not None:
         _apply_rules(rules, stack, project)
-    project.notes.check(files)
+    project.notes.check(paths)
     if as_docker is None:
         return stack
     normalize(as_docker, _active_profiles(profiles, project))
-    docker_stack = _assemble(name, as_docker, tuple(files), require_contents)
+    docker_stack = _assemble(name, as_docker, paths, require_contents)
     other = {
         key: spec for key, spec in docker_stack.services.items() if spec != stack.services[key]
     }
@@ -107,10 +111,10 @@ def _apply_rules(rules: Rules, stack: Stack, project: ProjectFiles) -> None:
 
 
 def merge_files(
-    files: Sequence[str],
+    files: str | PathLike[str] | Sequence[str | PathLike[str]],
     *,
-    env: Mapping[str, str],
-    read: Read,
+    env: Mapping[str, str] | None = None,
+    read: Read | None = None,
     folder: str = "",
     dialect: Dialect = "stack",
     profiles: Sequence[str] | None = None,
@@ -121,16 +125,24 @@ def merge_files(
     Variables are replaced and paths are absolute. Arguments and errors are the same as for
     :func:`load_stack`.
     """
-    project = _read(files, env, read, folder, dialect)
+    paths = _paths(files)
+    project = _read(paths, env, read, folder, dialect)
     normalize(project, _active_profiles(profiles, project))
-    project.notes.check(files)
+    project.notes.check(paths)
     return merged_document(project.raw, project.base)
+
+
+def _paths(files: object) -> tuple[str, ...]:
+    paths = as_tuple(files)
+    for path in paths:
+        check_type("files", path, str | bytes | PathLike, "a path or a list of paths")
+    return tuple(map(fsdecode, paths))
 
 
 def _read(
     files: Sequence[str],
-    env: Mapping[str, str],
-    read: Read,
+    env: Mapping[str, str] | None,
+    read: Read | None,
     folder: str,
     dialect: Dialect,
     name: str = "",
@@ -139,6 +151,9 @@ def _read(
         raise InvalidArgument("a stack needs a file")
     if dialect not in get_args(Dialect):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
+    env = local.variables(env)
+    if read is None:
+        read, folder = local.read_file, folder or local.folder_of(files[0])
     base = BaseDirectories(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
     project = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
     for file in files:

@@ -5,9 +5,16 @@ from __future__ import annotations
 import attrs
 
 from pyswarm._base.seconds import as_seconds, optional_seconds
+from pyswarm.model.commands import CommandLine, command_words
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.states import MountType
 from pyswarm.model.value import Spec, unordered
+
+
+def _health_test(test: CommandLine) -> tuple[str, ...]:
+    if isinstance(test, str):
+        return ("NONE",) if test == "NONE" else ("CMD-SHELL", test)
+    return command_words(test)
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -15,8 +22,9 @@ class Healthcheck(Spec):
     """A command that decides whether a task is healthy. In each number, 0 means Docker's
     default."""
 
-    test: tuple[str, ...] = ()
-    """``("CMD", program, …)``, ``("CMD-SHELL", script)``, or ``("NONE",)`` for no check."""
+    test: tuple[str, ...] = attrs.field(default=(), converter=_health_test)
+    """``("CMD", program, …)``, ``("CMD-SHELL", script)``, or ``("NONE",)`` for no check. A
+    string is a shell script, or ``"NONE"``."""
     interval: float = attrs.field(default=0.0, converter=as_seconds)
     """The seconds between two checks."""
     timeout: float = attrs.field(default=0.0, converter=as_seconds)
@@ -206,9 +214,9 @@ class ContainerSpec(Spec):
 
     image: str
     """The image's name."""
-    command: tuple[str, ...] = ()
+    command: tuple[str, ...] = attrs.field(default=(), converter=command_words)
     """The program and its arguments, in place of the image's entrypoint."""
-    args: tuple[str, ...] = ()
+    args: tuple[str, ...] = attrs.field(default=(), converter=command_words)
     """Further arguments, in place of the image's command."""
     env: tuple[str, ...] = unordered(lambda entry: entry.partition("=")[0])
     """Environment variables, as ``KEY=VALUE`` strings."""

@@ -8,6 +8,7 @@ from typing import Literal
 import attrs
 
 from pyswarm._base.exports import exported_by
+from pyswarm.model.commands import command_words, defined_variables
 from pyswarm.model.specs import Healthcheck
 
 
@@ -16,9 +17,9 @@ from pyswarm.model.specs import Healthcheck
 class Image:
     """An image, with the defaults for tasks whose service sets nothing else."""
 
-    entrypoint: tuple[str, ...] = ()
-    command: tuple[str, ...] = ()
-    env: Mapping[str, str] = attrs.field(factory=dict)
+    entrypoint: tuple[str, ...] = attrs.field(default=(), converter=command_words)
+    command: tuple[str, ...] = attrs.field(default=(), converter=command_words)
+    env: Mapping[str, str] = attrs.field(factory=dict, converter=defined_variables)
     dir: str = ""
     user: str = ""
     stop_signal: str = ""
@@ -67,7 +68,7 @@ class TaskFile:
 class Command:
     """A command to run within a task (``docker exec``)."""
 
-    argv: tuple[str, ...] = attrs.field(repr=False)
+    argv: tuple[str, ...] = attrs.field(repr=False, converter=command_words)
     env: tuple[str, ...] = attrs.field(default=(), repr=False)
     """Changes to the task's environment: ``NAME=value``, or ``NAME`` to remove a variable."""
     user: str = ""

@@ -214,14 +214,14 @@ def parse_healthcheck(check: str | Mapping[str, Any] | Healthcheck) -> Healthche
         raise InvalidArgument(f"invalid health check: {shown(check)}")
     fields = dict(check)
     test = fields.pop("test", ())
-    if isinstance(test, str):
-        test = ("NONE",) if test == "NONE" else ("CMD-SHELL", test)
     retries = fields.pop("retries", 0)
     unknown = [name for name in fields if name not in _HEALTH_TIMES]
     if unknown:
         raise InvalidArgument(f"a health check has no {shown(unknown[0])}")
     times = {name: parse_duration(text) for name, text in fields.items()}
-    return Healthcheck(test=tuple(test), retries=retries, **times)
+    return Healthcheck(
+        test=test if isinstance(test, str) else tuple(test), retries=retries, **times
+    )
 
 
 _REFERENCE_FIELDS = {

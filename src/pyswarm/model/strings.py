@@ -26,10 +26,11 @@ NAMES_SHOWN = 5  # a list of this many names fits into one line
 
 
 def trimmed(given: T) -> T:
-    """Strip a string, or each string of a list or tuple; anything else is returned unchanged."""
+    """Strip a string, or each string of a list or tuple; anything else is returned unchanged.
+    A byte order mark goes too, since tokens and keys are often read from files."""
     result: Any = given
     if isinstance(given, str):
-        result = given.strip()
+        result = given.strip().removeprefix("\ufeff").lstrip()
     elif type(given) in (list, tuple):
         result = type(given)(trimmed(item) for item in given)  # type: ignore[call-arg, attr-defined]
     return result  # type: ignore[no-any-return]

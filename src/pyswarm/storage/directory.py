@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Protocol
 
 from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._io.ioutil.fork import is_open_here
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._io.ioutil.private_paths import hide_from_tasks
 from pyswarm._io.ioutil.temporary import open_locked, unlock_file
@@ -366,7 +367,7 @@ def lock_file(path: Path) -> int:
     try:
         return open_locked(path, os.O_RDWR | os.O_CREAT)
     except BlockingIOError:
-        raise DirectoryInUse(str(path.parent)) from None
+        raise DirectoryInUse(str(path.parent), in_this_process=is_open_here(path)) from None
 
 
 def open_ring(

@@ -197,7 +197,7 @@ def test_a_singletons_command_is_retried_after_a_failure_and_stopped_with_sigter
     with blocking.Cluster.init() as cluster:
         for wrong in (
             {},
-            {"command": "ls -l"},
+            {"command": "ls | wc"},
             {"command": []},
             {"command": ["a"], "function": id},
         ):

@@ -166,7 +166,7 @@ def test_handles_and_objects_are_references() -> None:
         {"ports": ["80:x"]},
         {"env": "A=b"},
         {"env": [1]},
-        {"command": "sh -c"},
+        {"command": "ls | wc"},
         {"memory": "lots"},
         {"cpu": "many"},
         {"update": {"speed": 1}},

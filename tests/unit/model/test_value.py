@@ -95,8 +95,8 @@ NAN, INF = float("nan"), float("inf")
         (lambda: PortConfig(-80), "PortConfig.target_port must be at least 0, not -80"),
         (lambda: Placement(max_replicas=-1), "Placement.max_replicas must be at least 0"),
         (
-            lambda: ContainerSpec("x", command="sh"),
-            "command must be a list, not 'sh'",
+            lambda: ContainerSpec("x", groups="sh"),
+            "groups must be a list, not 'sh'",
         ),
         (
             lambda: ContainerSpec("x", env=["A=b", 4]),

@@ -41,7 +41,7 @@ async def test_directory_is_private_and_its_log_survives_reopening(tmp_path) -> 
 
 async def test_directory_can_be_opened_by_only_one_process(tmp_path) -> None:
     directory = FileDirectory.open(tmp_path)
-    with pytest.raises(DirectoryInUse, match="in use by another process"):
+    with pytest.raises(DirectoryInUse, match="in use by another node in this process"):
         FileDirectory.open(tmp_path)
     code = (
         "import sys; from pyswarm.storage import FileDirectory as D, DirectoryInUse as U\n"

@@ -325,7 +325,7 @@ class UrlFailover(Failover):
         """Check the arguments. Raises ``InvalidArgument``."""
         self._entries = parse_url(url)
         self._secret = parse_secret(secret)
-        self._is_join_token = isinstance(secret, str) and secret.lstrip().startswith("SWMTKN-")
+        self._is_join_token = isinstance(secret, str) and trimmed(secret).startswith("SWMTKN-")
         super().__init__(is_limited=isinstance(self._secret, NamedKeys))
         self._context = unverified_context()
         self._context.set_alpn_protocols([CONTROL_PROTOCOL])

@@ -21,7 +21,6 @@ from pyswarm import compose
 from pyswarm._api.sdk.backends.protocols import ComparesSecrets, StoreBackend, supports
 from pyswarm._api.sdk.pinning import pin_image
 from pyswarm._base.arguments import check_type
-from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm._core.node import stack_rules
 from pyswarm._core.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm._core.node.control import payload_size
@@ -96,19 +95,12 @@ async def read_stack(
             name,
             paths,
             env=variables,
-            read=_read_file,
-            folder=os.path.abspath(os.path.dirname(paths[0]) if paths else ""),
             rules=stack_rules.RULES,
             dialect=dialect,
             profiles=profiles,
         )
 
     return await trio.to_thread.run_sync(load)
-
-
-def _read_file(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read(SIZE_MAX + 1)  # one byte more than allowed
 
 
 @attrs.frozen

@@ -28,6 +28,7 @@ from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.open_files import restore_limit
 from pyswarm._io.ioutil.programs import source
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.commands import command_words
 
 PROGRAM = ("pyswarm.executors.process.supervisor", "pyswarm.executors.process.lease_supervisor")
 
@@ -43,11 +44,11 @@ POLL_S = 0.05
 def checked_command(command: Sequence[str | os.PathLike[str]]) -> tuple[str, ...]:
     """Return the program and its arguments as strings. Raises ``InvalidArgument``."""
     with suppress(TypeError):
-        arguments = () if isinstance(command, str) else tuple(map(os.fsdecode, command))
+        arguments = tuple(map(os.fsdecode, command_words(command)))
         if arguments and arguments[0] and not any("\0" in argument for argument in arguments):
             return arguments
     raise InvalidArgument(
-        "a command must be a list of strings without NUL bytes: a program and its arguments",
+        "a command must be a program and its arguments, as strings without NUL bytes",
         hint='write it like ["celery", "beat"], or ["sh", "-c", "…"] for a shell',
     )
 

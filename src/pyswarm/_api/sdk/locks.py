@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -301,13 +302,13 @@ class Lease(ApiObject):
         return not self._ended.is_set and not self._has_expired()
 
     @in_caller
-    async def wait_lost(self, timeout: float | str | None = None) -> bool:
+    async def wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``."""
         await self._ended.wait(timeout)
         return not self.is_held
 
-    def _blocking_wait_lost(self, timeout: float | str | None = None) -> bool:
+    def _blocking_wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
         self._ended.wait_blocking(timeout)
         return not self.is_held
 
@@ -470,7 +471,7 @@ class Lease(ApiObject):
         return f"<Lease {self._name} token={self._token} {'held' if self.is_held else 'ended'}>"
 
 
-def checked_ttl(cluster: Cluster, name: str, ttl: float | str, limit: int = 1) -> float:
+def checked_ttl(cluster: Cluster, name: str, ttl: float | str | timedelta, limit: int = 1) -> float:
     """Check the arguments of a lock or singleton, and return ``ttl`` in seconds."""
     require(cluster._backend, "locks")
     seconds = parse_duration(ttl)
@@ -479,7 +480,7 @@ def checked_ttl(cluster: Cluster, name: str, ttl: float | str, limit: int = 1) -
 
 
 def lock_block(
-    cluster: Cluster, name: str, ttl: float | str, timeout: float | None, limit: int
+    cluster: Cluster, name: str, ttl: float | str | timedelta, timeout: float | None, limit: int
 ) -> Startable[Lease]:
     """Return the block for a call of ``cluster.lock``."""
     seconds = checked_ttl(cluster, name, ttl, limit)

@@ -25,7 +25,7 @@ from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
 from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
 from pyswarm._api.sdk.pinning import pin_image
-from pyswarm._api.sdk.sources import resolve_host_paths, with_host_paths
+from pyswarm._api.sdk.sources import resolve_arguments, resolved_in_caller
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._api.sdk.tasks import TaskHandle, Tasks
 from pyswarm._api.sdk.update_status import UpdateSource, UpdateStep
@@ -52,6 +52,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.build import ServiceOptions, service_spec
 from pyswarm.model.change import REFERENCE_REMOVALS, ServiceChanges, changed, edited_networks
+from pyswarm.model.images import HOST_IMAGE
 from pyswarm.model.keyword_rules import named_tasks
 from pyswarm.model.limits import check_keywords
 from pyswarm.model.references import (
@@ -76,14 +77,15 @@ async def _prepare_scale(service: object, arguments: dict[str, Any]) -> None:
 
 async def _prepare_keywords(target: Any, arguments: dict[str, Any]) -> None:
     """Resolve paths and upload code in the client, since a daemon cannot see its files."""
-    await resolve_host_paths(target, arguments)
+    current = target.value.spec if isinstance(target, ServiceHandle) else None
+    resolve_arguments(arguments, current)
     for name in arguments.keys() & {"options", "changes"}:
         arguments[name] = await with_uploaded_code(target._backend, arguments[name])
 
 
 @exported_by("pyswarm")
 class ServiceHandle(Handle[Service], target="service"):
-    """One service."""
+    """A service as it was last read, with methods to scale, update, inspect and remove it."""
 
     kind = "service"
     value: Service
@@ -163,9 +165,11 @@ class ServiceHandle(Handle[Service], target="service"):
             check_type("spec", spec, ServiceSpec, "a ServiceSpec (pass single changes as keywords)")
             if changes:
                 raise InvalidArgument("give a spec, or keywords to change, not both")
-            await self._replace(with_host_paths(spec))
+            await self._replace(resolved_in_caller(spec))
             return
-        changes = await with_uploaded_code(self._backend, with_host_paths(changes))
+        changes = await with_uploaded_code(
+            self._backend, resolved_in_caller(changes, self.value.spec)
+        )
 
         async def change(current: Service) -> core.requests.UpdateService:
             ids = await network_ids(self._store_backend, changes)
@@ -491,9 +495,23 @@ class Services(Collection[ServiceHandle], target="services"):
             self._store_backend, core.stacks.with_force_count(spec, current.spec)
         )
         wanted, warnings = await pin_image(self._store_backend, wanted, current=current.spec)
+        if _names_program(current.spec) and not _names_program(wanted):
+            warnings += (
+                f"service {wanted.name} has lost its image or command, because apply() resets what "
+                "it is not given; rollback() undoes this, and update() changes single settings",
+            )
         if not self._store_backend.is_unchanged(wanted, current.spec):
             current = await self._store_backend.request(_update(current, wanted))
         return self._wrap_with_warnings(current, warnings)
+
+
+def _names_program(spec: ServiceSpec) -> bool:
+    container = spec.task.container
+    return (
+        container is None
+        or container.image != HOST_IMAGE
+        or bool(container.command or container.args)
+    )
 
 
 def _update(current: Service, spec: ServiceSpec) -> core.requests.UpdateService:
@@ -513,12 +531,15 @@ async def _with_current_removals(
 def spec_from_arguments(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
     """Return the spec that the arguments of ``create`` describe."""
     if name and spec is not None:
-        raise InvalidArgument("give the name once: as the first argument, or as name=")
+        raise InvalidArgument(
+            "give the name once: as the first argument, or as name=",
+            hint="the first argument is the service's name; pass an image as image=",
+        )
     if isinstance(spec, ServiceSpec):
         if options:
             raise InvalidArgument("give a spec, or a name and keywords, not both")
-        return attrs.evolve(with_host_paths(spec), name=trimmed(spec.name))
-    return service_spec(spec or name, **with_host_paths(options))
+        return attrs.evolve(resolved_in_caller(spec), name=trimmed(spec.name))
+    return service_spec(spec or name, **resolved_in_caller(options))
 
 
 async def resolve_references(backend: StoreBackend, spec: ServiceSpec) -> ServiceSpec:

@@ -5,7 +5,7 @@ above the size limit, so a huge file does no harm. No error shows the payload, o
 was passed by mistake.
 
 The relative source of a bind mount is made absolute, because the nodes do not know the caller's
-working directory.
+working directory. So is the working directory of a program that runs on the host.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.user_calls import call_user
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
+from pyswarm.model.commands import command_words, text_variables
+from pyswarm.model.images import HOST_IMAGE
 from pyswarm.model.parse import parse_mount
 from pyswarm.model.references import with_container
 
@@ -95,29 +97,48 @@ T = TypeVar("T")
 MOUNT_KEYWORDS = ("mounts", "mount_add", "mount_rm")
 
 
-def with_host_paths(arguments: T) -> T:
-    """Return a service's spec, or its keywords, with absolute sources of bind mounts: ``./data`` is
-    relative to the calling program, whose directory the nodes do not know. Other values are
-    left for later validation. Raises ``InvalidArgument`` for an invalid mount.
+def resolved_in_caller(arguments: T, current: ServiceSpec | None = None) -> T:
+    """Return a service's spec, or its keywords, in a form that means the same in any process.
+
+    Relative paths become absolute, variables become text, and commands become lists. ``current`` is
+    the spec that the keywords change. Other values are left for later validation. Raises
+    ``InvalidArgument``.
     """
     result: Any = arguments
-    if isinstance(arguments, ServiceSpec) and arguments.task.container is not None:
-        mounts = tuple(map(_with_absolute_source, arguments.task.container.mounts))
-        if mounts != arguments.task.container.mounts:
-            result = with_container(arguments, mounts=mounts)
+    if isinstance(arguments, ServiceSpec) and (container := arguments.task.container) is not None:
+        mounts = tuple(map(_with_absolute_source, container.mounts))
+        directory = _absolute_workdir(container.dir, container.image)
+        if (mounts, directory) != (container.mounts, container.dir):
+            result = with_container(arguments, mounts=mounts, dir=directory)
     elif isinstance(arguments, Mapping):
-        result = dict(arguments)
-        for key in MOUNT_KEYWORDS:
-            if key != "mounts" and isinstance(result.get(key), (str, Mount)):
-                result[key] = [result[key]]
-            if isinstance(result.get(key), (list, tuple)):
-                result[key] = [*map(_with_absolute_source, result[key])]
+        container = current.task.container if current else None
+        image = arguments.get("image", container.image if container else HOST_IMAGE)
+        result = {key: _resolved_keyword(key, value, image) for key, value in arguments.items()}
     return result  # type: ignore[no-any-return]
 
 
-async def resolve_host_paths(_: object, arguments: dict[str, Any]) -> None:
-    """Apply :func:`with_host_paths` to the arguments of a call that is sent to a daemon."""
-    arguments.update({name: with_host_paths(value) for name, value in arguments.items()})
+def resolve_arguments(arguments: dict[str, Any], current: ServiceSpec | None) -> None:
+    """Apply :func:`resolved_in_caller` to the arguments of a call that is sent to a daemon."""
+    arguments.update({key: resolved_in_caller(value, current) for key, value in arguments.items()})
+
+
+def _resolved_keyword(key: str, value: Any, image: object) -> object:
+    if key in MOUNT_KEYWORDS:
+        if key != "mounts" and isinstance(value, (str, Mount)):
+            value = [value]
+        return [*map(_with_absolute_source, value)] if isinstance(value, (list, tuple)) else value
+    if key in ("env", "env_add", "env_rm") and isinstance(value, Mapping):
+        return text_variables(value)
+    if key in ("workdir", "dir") and isinstance(value, (str, os.PathLike)):
+        return _absolute_workdir(os.fsdecode(value), image)
+    return command_words(value) if key in ("command", "args") else value
+
+
+def _absolute_workdir(path: str, image: object) -> str:
+    """Resolve a path for the host only, since the caller's directory does not exist in an image."""
+    if image != HOST_IMAGE or not path or path.startswith("/"):
+        return path
+    return os.path.abspath(os.path.expanduser(path))
 
 
 def _with_absolute_source(value: str | Mount) -> str | Mount:

@@ -30,7 +30,7 @@ from pyswarm._api.sdk.options import NetworkOptions
 from pyswarm._api.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
 from pyswarm._api.sdk.pinning import pin_image
 from pyswarm._api.sdk.services import ServiceHandle, spec_from_arguments
-from pyswarm._api.sdk.sources import Source, read_payload, with_host_paths
+from pyswarm._api.sdk.sources import Source, read_payload, resolved_in_caller
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import (
     FailedPrecondition,
@@ -143,7 +143,8 @@ class ServiceWrites(ApiObject):
         if spec is not None and changes:
             raise InvalidArgument("give a spec, or keywords to change, not both")
         uploaded_code(changes.get("code", ()))  # a module could not even be sent to a daemon
-        wanted = with_host_paths(changes) if spec is None else with_host_paths(spec)
+        current = service.spec if isinstance(service, ServiceHandle) else None
+        wanted = resolved_in_caller(changes if spec is None else spec, current)
         self._tx._add_for("update", "service", service, wanted)
 
     def remove(self, service: ServiceHandle) -> None:

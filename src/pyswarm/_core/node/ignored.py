@@ -28,7 +28,11 @@ from pyswarm.model import (
     Service,
     ServiceSpec,
 )
+from pyswarm.model.resources import NANO
 from pyswarm.scheduler.shape import level_of
+
+IMPLAUSIBLE_S = 10**8  # more than three years, but only 100 ms in Docker's nanoseconds
+IMPLAUSIBLE_CPUS = 10**6  # Docker's smallest amount, a thousandth of a CPU, in nano-CPUs
 
 
 def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
@@ -49,6 +53,7 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
 
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each setting of a service that Docker's managers ignore too."""
+    yield from _in_wrong_units(spec)
     for preference in spec.task.placement.preferences:
         if level_of(preference) is None:
             yield (
@@ -59,6 +64,31 @@ def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
         yield f"service {spec.name}: rollback settings are ignored for a job"
     elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
         yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
+
+
+def _in_wrong_units(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each number that is plainly in the units of Docker's API."""
+    task, container = spec.task, spec.task.container
+    parts = {
+        "": container,
+        "healthcheck ": container and container.healthcheck,
+        "restart_": task.restart,
+        "update_": spec.update,
+        "rollback_": spec.rollback,
+    }
+    for prefix, part in parts.items():
+        for name, value in attrs.asdict(part, recurse=False).items() if part else ():
+            if isinstance(value, float) and value >= IMPLAUSIBLE_S:
+                yield (
+                    f"service {spec.name}: {prefix}{name} is {value // (365 * 86400):.0f} years; "
+                    f'durations are seconds, not nanoseconds, so you may mean "{value / NANO:g}s"'
+                )
+    cpus = max(task.resources.limits.nano_cpus, task.resources.reservations.nano_cpus) // NANO
+    if cpus >= IMPLAUSIBLE_CPUS:
+        yield (
+            f"service {spec.name} asks for {cpus} CPUs; the unit is CPUs, not nano-CPUs, so you "
+            f"may mean {cpus / NANO:g}"
+        )
 
 
 def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:

@@ -65,6 +65,15 @@ def close_on_fork(descriptor: D) -> D:
     return descriptor
 
 
+def is_open_here(path: os.PathLike[str]) -> bool:
+    """Return whether a descriptor that was passed to :func:`close_on_fork` refers to this file."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return False
+    return any(os.path.samestat(status, other) for other in _files.copy().values())
+
+
 def close(descriptor: int) -> None:
     """Close a file descriptor that was passed to :func:`close_on_fork`."""
     _files.pop(descriptor, None)

@@ -175,7 +175,7 @@ async def test_cold_backup_of_a_stopped_manager_can_be_restored(tmp_path: Path) 
         await cluster.services.create("web", image="sleeper")
         key = await cluster.unlock_key()
         code, output = await run("backup", state, target)
-        assert code == 1 and "in use by another process" in output
+        assert code == 1 and "in use by another node in this process" in output
     code, output = await run("backup", state, target, "--json")
     assert code == 0, output
     form = json.loads(output)

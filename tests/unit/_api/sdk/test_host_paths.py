@@ -56,7 +56,7 @@ async def test_relative_bind_sources_are_resolved_by_the_daemon_client(
     here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client resolves them, because the daemon may run in another directory."""
-    monkeypatch.setattr(services, "with_host_paths", lambda given: given)
+    monkeypatch.setattr(services, "resolved_in_caller", lambda given, current=None: given)
     config = HostConfig(state_dir=here, executor=executor, name="one")
     async with (
         open_host(config) as host,

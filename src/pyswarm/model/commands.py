@@ -1,0 +1,94 @@
+"""Converts a program's command line and environment from the forms in which callers write them.
+
+Both may hold secrets, so no message repeats them.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import warnings
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
+from os import PathLike
+from typing import Any, TypeAlias, cast
+
+from pyswarm._base.arguments import check_type
+from pyswarm.errors import InvalidArgument
+
+CommandLine: TypeAlias = str | Sequence[str | PathLike[str]]
+
+_QUOTED = re.compile(r"""\\.|'[^']*'|"((?:[^"\\]|\\.)*)\"""", re.DOTALL)
+_EXPANSION = re.compile(r"`|\$(?=[\w{(@*#?$!])")
+_SHELL_SYNTAX = re.compile(rf"[|&;<>]+|\n|(?<!\S)[#~]|{_EXPANSION.pattern}")
+
+
+def command_words(command: CommandLine) -> tuple[str, ...]:
+    """Split a string into words by the quoting rules of a POSIX shell. The caller checks any other
+    value. Raises ``InvalidArgument`` for syntax that needs a shell, such as a pipe."""
+    if not isinstance(command, str):
+        return cast("tuple[str, ...]", command)
+    command = _QUOTED.sub(lambda part: "" if part[0] == "\\\n" else part[0], command)
+    try:
+        words = shlex.split(command)
+    except ValueError:
+        raise InvalidArgument(
+            "the command has an unclosed quote, or ends with a backslash",
+            hint="a list of a program and its arguments needs no quotes",
+        ) from None
+    if syntax := _SHELL_SYNTAX.search(_QUOTED.sub(_mask_quoted, command).strip()):
+        raise InvalidArgument(
+            f"the command contains {syntax[0]!r}, but it is not run by a shell",
+            hint='to use a shell, pass ["sh", "-c", command]; to pass those characters to the '
+            "program, put them in single quotes or use a list",
+        )
+    return tuple(words)
+
+
+def _mask_quoted(part: re.Match[str]) -> str:
+    """Replace quoted text by a plain character, but keep what a shell expands in double quotes."""
+    expansion = _EXPANSION.search(part[1] or "")
+    return f"{expansion[0]}_" if expansion else "_"
+
+
+def text_variables(env: Mapping[Any, object]) -> dict[str, str | None]:
+    """Return variables with their names and values as text. A value of None stays None."""
+    check_type("env", env, Mapping, "a dict")
+    named = {_text("a name in env", name): value for name, value in env.items()}
+    return {
+        name: None if value is None else _text(f"env[{name!r}]", value)
+        for name, value in named.items()
+    }
+
+
+def defined_variables(env: Mapping[str, object]) -> Mapping[str, str]:
+    """Like :func:`text_variables`, but a variable whose value is None is left out."""
+    return {name: text for name, text in text_variables(env).items() if text is not None}
+
+
+def _text(where: str, value: object) -> str:
+    if isinstance(value, Enum) and type(value).__str__.__qualname__ == "Enum.__str__":
+        value = value.value  # an enum that defines its own text keeps it
+    if isinstance(value, PathLike):
+        value = value.__fspath__()
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        with suppress(UnicodeDecodeError):  # that error holds the value
+            return bytes(value).decode()
+        raise InvalidArgument(
+            f"{where} has bytes that are not valid UTF-8", hint="encode them, as with base64"
+        )
+    cls: Any = type(value)
+    if hasattr(cls, "get_secret_value"):
+        raise InvalidArgument(
+            f"{where} is a {cls.__name__}, whose text hides its value",
+            hint="store it as a secret and use env_secrets, or pass its get_secret_value(), which "
+            "everyone who can inspect the service can read",
+        )
+    if cls.__str__ is object.__str__ and not isinstance(value, (int, float)):
+        warnings.warn(  # not an error, since a program may parse that text
+            f"{where} is a {cls.__name__}, so the program receives its Python repr; pass a string, "
+            "such as the result of json.dumps()",
+            stacklevel=1,  # the caller may be in another thread
+        )
+    return f"{value}"

@@ -1,0 +1,163 @@
+"""Durations, commands and variables in the forms that other libraries accept."""
+
+import enum
+import os
+import uuid
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from pyswarm import InvalidArgument, blocking
+from pyswarm.ca import JoinToken
+from pyswarm.compose import load_stack
+from pyswarm.executors import Image
+from pyswarm.model import ContainerSpec, Healthcheck, UpdateConfig, parse_duration, service_spec
+from pyswarm.secretstore import UnlockKey
+
+MINUTE = timedelta(minutes=1)
+Level = enum.Enum("Level", {"DEBUG": "debug"}, type=str)
+
+
+class Named(enum.Enum):
+    ONE = 1
+
+    def __str__(self):
+        return self.name
+
+
+class SecretStr:
+    def get_secret_value(self):
+        return "hunter2"
+
+
+def container(**options):
+    return service_spec("web", **options).task.container
+
+
+@pytest.mark.parametrize("duration", ["1.5d", "1d12h", timedelta(hours=36), 129_600])
+def test_keywords_and_specs_take_every_form_of_a_duration(duration):
+    assert parse_duration(duration) == UpdateConfig(monitor=duration).monitor == 129_600
+    check = container(healthcheck={"test": "true", "interval": duration}).healthcheck
+    assert check == Healthcheck("true", duration) == Healthcheck(("CMD-SHELL", "true"), 129_600)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("sleep  100\n", ("sleep", "100")),
+        ("sh -c 'a | b > $C'", ("sh", "-c", "a | b > $C")),
+        ('python -c "a; b(\'#\')" ""', ("python", "-c", "a; b('#')", "")),
+        (r"find -exec a {} \;", ("find", "-exec", "a", "{}", ";")),
+        ("grep a#b$ \\\n c~", ("grep", "a#b$", "c~")),
+    ],
+)
+def test_a_command_string_is_split_into_words(text, words):
+    assert container(command=text).command == container(args=text).args == words
+    assert ContainerSpec("host", text).command == Image(command=text).command == words
+
+
+@pytest.mark.parametrize(
+    "rest", ["| b", "&& b", ";b", "2>&1", "<b", "$B", '"${B}"', "`b`", "\nb", "# b", "~/b", "'b"]
+)
+def test_a_command_string_that_needs_a_shell_is_refused(rest):
+    with pytest.raises(InvalidArgument, match="the command") as caught:
+        container(command=f"login hunter2 {rest}")
+    assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (b"a2V5", "a2V5"),
+        (Level.DEBUG, "debug"),
+        (enum.Enum("Port", {"HTTP": 80}).HTTP, "80"),
+        (Named.ONE, "ONE"),
+        (True, "True"),
+        (0.5, "0.5"),
+        (Path("data"), "data"),
+        (uuid.UUID(int=0), "00000000-0000-0000-0000-000000000000"),
+    ],
+)
+def test_a_variable_gets_the_text_of_its_value(value, text):
+    assert container(env={b"A": value}).env == (f"A={text}",)
+    assert Image(env={"A": value}).env == {"A": text}
+
+
+@pytest.mark.parametrize("value", [b"\xff", SecretStr()])
+def test_a_variable_without_usable_text_is_refused(value):
+    with pytest.raises(InvalidArgument, match=r"env\['A'\]"):
+        container(env={"A": value})
+
+
+def test_a_list_in_a_variable_keeps_its_repr_with_a_warning():
+    with pytest.warns(UserWarning, match=r"env\['A'\] is a list"):
+        assert container(env={"A": [1, 2]}).env == ("A=[1, 2]",)
+
+
+def test_load_stack_reads_the_disk_and_the_environment_by_default(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TAG", "1")
+    Path("stack.yml").write_text("services: {web: {image: 'web:$TAG', env_file: web.env}}")
+    Path("web.env").write_text("A=b")
+    web = load_stack("s", Path("stack.yml")).services["s_web"].task.container
+    assert (web.image, web.env) == ("web:1", ("A=b",))
+    stack = load_stack("s", ["stack.yml"], env={"TAG": Level.DEBUG})
+    assert stack.services["s_web"].task.container.image == "web:debug"
+
+
+@pytest.fixture(params=[False, True], ids=["node", "client"])
+def cluster(request, tmp_path_factory):
+    state = tmp_path_factory.mktemp("state")
+    with blocking.Cluster.open_or_init(state_dir=state, shared=request.param) as cluster:
+        yield cluster
+
+
+@pytest.mark.long
+def test_a_task_gets_what_the_caller_meant(cluster):
+    options = {"env": {"A": b"a", "B": Level.DEBUG}, "workdir": "."}
+    done = cluster.run("sh -c 'echo $A $B; pwd'", timeout=MINUTE, **options)
+    assert done.stdout == f"a debug\n{os.getcwd()}\n"
+    job = cluster.services.create(
+        "job", command="echo hi", mode="replicated-job", restart_delay=MINUTE, **options
+    )
+    job.wait_converged(timeout=MINUTE)
+    assert job.spec.task.restart.delay == 60
+    assert [line.data for line in job.logs(since=60 * MINUTE)] == [b"hi"]
+    assert list(job.logs(since=-MINUTE)) == []
+
+
+@pytest.mark.long
+def test_updates_take_the_same_forms_but_resolve_no_directory_for_an_image(cluster):
+    web = cluster.services.create("edited", image="nginx", replicas=0)
+    web.update(env_add={"A": Level.DEBUG}, workdir="src", args="-g 'daemon off;'")
+    with cluster.transaction() as tx:
+        tx.services.update(web, env_add={"B": Level.DEBUG}, stop_grace_period=MINUTE)
+    assert cluster.services.get("edited").spec.task.container == ContainerSpec(
+        "nginx", (), ("-g", "daemon off;"), ("A=debug", "B=debug"), "src", stop_grace_period=60
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "warning"),
+    [
+        ({}, "has nothing to run"),
+        ({}, "has lost its image or command"),
+        ({"command": "a", "healthcheck": {"test": "b", "interval": 10**9}}, "interval is 31 years"),
+        ({"command": "a", "restart": {"delay": 5 * 10**9}}, 'you may mean "5s"'),
+        ({"command": "a", "reserve_cpu": 500_000_000}, "you may mean 0.5"),
+    ],
+)
+def test_a_spec_that_cannot_be_meant_gets_a_warning(cluster, options, warning):
+    assert not cluster.services.apply(
+        "web", command="a", replicas=0, restart_window="365d"
+    ).warnings
+    assert warning in " ".join(cluster.services.apply("web", replicas=0, **options).warnings)
+
+
+def test_an_unlock_key_and_a_join_token_may_have_a_byte_order_mark():
+
+    key, token = UnlockKey.generate(), f"SWMTKN-1-{'1' * 50}-{'2' * 25}"
+    assert UnlockKey.parse(f"\ufeff{key.text}\r\n") == key
+    assert JoinToken.parse(f"\ufeff{token}\r\n") == JoinToken.parse(token)
