@@ -14,7 +14,7 @@ from pyswarm._core.dispatch.network_table import NetworkTable, without_prefix
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.network import NetworksView, TrafficView, data_plane, overlay_rules
 from pyswarm._core.network.overlay import LoadBalancingRule, Rule
-from pyswarm._core.network.topology import Subject
+from pyswarm._core.network.topology import ChangeKey
 from pyswarm._core.store import Store
 from pyswarm.model import Node, PublishMode
 
@@ -26,7 +26,7 @@ class _NodeView:
 
     traffic: TrafficView = attrs.field(factory=TrafficView)
     networks: NetworksView = attrs.field(factory=NetworksView)
-    rules: dict[Subject, tuple[Rule, ...]] = attrs.field(factory=dict)
+    rules: dict[ChangeKey, tuple[Rule, ...]] = attrs.field(factory=dict)
 
 
 class ForwardingRuleChecker:
@@ -71,8 +71,8 @@ def _difference(actual: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
     return ""
 
 
-def _nonempty(rules: Mapping[Subject, tuple[Rule, ...]]) -> dict[Subject, tuple[Rule, ...]]:
-    return {subject: its_rules for subject, its_rules in rules.items() if its_rules}
+def _nonempty(rules: Mapping[ChangeKey, tuple[Rule, ...]]) -> dict[ChangeKey, tuple[Rule, ...]]:
+    return {key: its_rules for key, its_rules in rules.items() if its_rules}
 
 
 def _published(store: Store) -> dict[tuple[str, int], list[str]]:
@@ -95,8 +95,8 @@ def _network_differences(
     rules, wanted = _nonempty(received.rules), _nonempty(overlay_rules(fresh_view, node.id))
     if difference := _difference(rules, wanted):
         yield Violation("networks", f"{node.hostname} has {difference}")
-    for (network_id, kind, id), subject_rules in rules.items():
-        balances = [rule for rule in subject_rules if isinstance(rule, LoadBalancingRule)]
+    for (network_id, kind, id), its_rules in rules.items():
+        balances = [rule for rule in its_rules if isinstance(rule, LoadBalancingRule)]
         tasks = store.tasks_of_service(id) if kind == "service" else ()
         serving = sorted(
             [

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pyswarm._core.network.answers import TASKS, DnsClient
 from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
-from pyswarm._core.network.topology import NetworkView, Subject
+from pyswarm._core.network.topology import ChangeKey, NetworkView
 from pyswarm.model.session import NetworkMember
 
 LINES_MAX = 5000
@@ -36,9 +36,9 @@ class HostsTable:
         self._addresses: dict[str, dict[str, list[str]]] = {id: {} for id in client.networks}
         """A cache of the tasks' addresses as the client sees them, by network and task."""
 
-    def invalidate(self, subject: Subject, names: Iterable[str]) -> None:
-        """Record that ``subject`` has changed. ``names`` are its old and new names."""
-        network_id, _, id = subject
+    def invalidate(self, key: ChangeKey, names: Iterable[str]) -> None:
+        """Record that the object with this key has changed. ``names`` are its old and new names."""
+        network_id, _, id = key
         self._addresses[network_id].pop(id, None)
         self._stale.update({name: None for name in names if not name.endswith(REVERSE)})
 

@@ -22,7 +22,7 @@ import attrs
 
 from pyswarm._core.network.forwarding import Forward, Port, Target
 from pyswarm._core.network.loopback import loopback_of
-from pyswarm._core.network.topology import NetworksView, NetworkView, Subject
+from pyswarm._core.network.topology import ChangeKey, NetworksView, NetworkView
 from pyswarm.model.session import WIDE, NetworkMember
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import PublishMode
@@ -41,27 +41,27 @@ class LoopbackRules:
 
     def __init__(self, view: NetworksView) -> None:
         self._view = view
-        self._rules: dict[Subject, dict[LoopbackListener, Forward]] = {}
+        self._rules: dict[ChangeKey, dict[LoopbackListener, Forward]] = {}
         self.wildcard_ports: dict[str, set[Port]] = {}
         """The ports that a service's tasks bind at the wildcard address, by service id."""
 
     def update(
-        self, node_id: str, touched: Iterable[Subject], zone: str
+        self, node_id: str, touched: Iterable[ChangeKey], zone: str
     ) -> Iterator[tuple[LoopbackListener, Forward | None]]:
-        """Yield the listeners that change with these subjects, each with its new rule, or with None
+        """Yield the listeners that change with these objects, each with its new rule, or with None
         if it is to be closed. For ``zone`` see :func:`listener_rules`."""
-        for subject, new in listener_rules(self._view, node_id, touched, zone).items():
-            old = self._rules.pop(subject, {})
+        for key, new in listener_rules(self._view, node_id, touched, zone).items():
+            old = self._rules.pop(key, {})
             if new:
-                self._rules[subject] = new
+                self._rules[key] = new
             yield from ((listener, None) for listener in old if listener not in new)
             for listener, forward in new.items():
                 if old.get(listener) != forward:
                     yield listener, forward
-            self._update_wildcard_ports(subject)
+            self._update_wildcard_ports(key)
 
-    def _update_wildcard_ports(self, subject: Subject) -> None:
-        network_id, kind, id = subject
+    def _update_wildcard_ports(self, key: ChangeKey) -> None:
+        network_id, kind, id = key
         network = self._view.networks.get(network_id)
         if kind == "service" and (network is None or id not in network.services):
             self.wildcard_ports.pop(id, None)
@@ -74,27 +74,24 @@ class LoopbackRules:
 
 
 def listener_rules(
-    view: NetworksView, node_id: str, subjects: Iterable[Subject] | None = None, zone: str = ""
-) -> dict[Subject, dict[LoopbackListener, Forward]]:
-    """Return the rules for all subjects in ``view``, or only for ``subjects``; a subject without
-    rules has an empty dict.
+    view: NetworksView, node_id: str, subjects: Iterable[ChangeKey] | None = None, zone: str = ""
+) -> dict[ChangeKey, dict[LoopbackListener, Forward]]:
+    """Return the rules for every network, member and service in ``view``, or only for those whose
+    keys are in ``subjects``. An object without rules has an empty dict.
 
     ``zone`` is empty unless the node runs without root and gives its tasks network namespaces. Such
     tasks connect to the overlay addresses themselves, so the proxy also listens at those, in the
     namespace that routes between the tasks. ``zone`` is the suffix that marks an address of that
     namespace, as in ``10.0.1.2%router``. The loopback listeners then serve the host's programs.
     """
-    wanted = view.subjects() if subjects is None else subjects
-    return {
-        subject: _listeners(view.networks.get(subject[0]), node_id, subject, zone)
-        for subject in wanted
-    }
+    wanted = view.change_keys() if subjects is None else subjects
+    return {key: _listeners(view.networks.get(key[0]), node_id, key, zone) for key in wanted}
 
 
 def _listeners(
-    view: NetworkView | None, node_id: str, subject: Subject, zone: str
+    view: NetworkView | None, node_id: str, key: ChangeKey, zone: str
 ) -> dict[LoopbackListener, Forward]:
-    _, kind, id = subject
+    _, kind, id = key
     if view is None:
         return {}
     if kind == "service" and (service := view.services.get(id)) is not None and service.address:

@@ -14,7 +14,7 @@ from ipaddress import ip_address
 import attrs
 
 from pyswarm._core.network.loopback import loopback_of
-from pyswarm._core.network.topology import NetworksView, NetworkView, Subject
+from pyswarm._core.network.topology import ChangeKey, NetworksView, NetworkView
 from pyswarm.model.session import NetworkMember, NetworkService
 
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
@@ -66,74 +66,75 @@ class Names:
 
     def __init__(self, view: NetworksView) -> None:
         self.view = view
-        self._index: dict[str, dict[str, dict[Subject, None]]] = {}  # network → name → holders
-        self._of: dict[Subject, tuple[str, ...]] = {}
-        self.update(view.subjects())
+        self._index: dict[str, dict[str, dict[ChangeKey, None]]] = {}  # network → name → holders
+        self._of: dict[ChangeKey, tuple[str, ...]] = {}
+        self.update(view.change_keys())
 
-    def update(self, touched: Iterable[Subject]) -> None:
-        """Index the subjects that changed in the view, as its ``learn`` returned them."""
-        for subject in touched:
-            holder = self._holder(subject)
-            self._put(subject, _names_of(holder) if holder is not None else ())
+    def update(self, touched: Iterable[ChangeKey]) -> None:
+        """Index the objects that changed in the view, given the keys that its ``learn``
+        returned."""
+        for key in touched:
+            holder = self._holder(key)
+            self._put(key, _names_of(holder) if holder is not None else ())
 
     def find(self, networks: Sequence[str], name: str) -> list[NameOwner]:
         """Return the owners of ``name`` (in lower case) on the first of ``networks`` that knows it;
         ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
         candidates = (self._owners_of(id, name) for id in networks)
-        matching = next((subjects for subjects in candidates if subjects), ())
+        matching = next((keys for keys in candidates if keys), ())
         if not matching:
             for id in networks:
                 network = self.view.networks.get(id)
                 suffix = f".{network.network.spec.name.lower()}" if network is not None else ""
                 if suffix and name.endswith(suffix):
                     matching = matching or self._owners_of(id, name.removesuffix(suffix))
-        chosen = [subject for subject in matching if subject[1] == "service"] or matching
-        holders = [self._holder(subject) for subject in chosen]
+        chosen = [key for key in matching if key[1] == "service"] or matching
+        holders = [self._holder(key) for key in chosen]
         return [owner for owner in holders if owner is not None]
 
     def has(self, networks: Iterable[str], name: str) -> bool:
         """Return whether ``name`` exists, exactly as it is written, on one of these networks."""
         return any(self._owners_of(id, name) for id in networks)
 
-    def of(self, subject: Subject) -> tuple[str, ...]:
+    def of(self, key: ChangeKey) -> tuple[str, ...]:
         """Return the names that a service or task had at the last :meth:`update`."""
-        return self._of.get(subject, ())
+        return self._of.get(key, ())
 
     def all_of(self, networks: Iterable[str]) -> Iterable[str]:
         """Return all names on these networks, each once."""
         names = (name for id in networks for name in self._index.get(id, {}))
         return dict.fromkeys(name for name in names if not name.endswith(REVERSE))
 
-    def _owners_of(self, network_id: str, name: str) -> Iterable[Subject]:
+    def _owners_of(self, network_id: str, name: str) -> Iterable[ChangeKey]:
         return self._index.get(network_id, {}).get(name, ())
 
-    def _holder(self, subject: Subject) -> NameOwner | None:
-        network_id, kind, id = subject
+    def _holder(self, key: ChangeKey) -> NameOwner | None:
+        network_id, kind, id = key
         network = self.view.networks.get(network_id)
         if network is None or kind not in ("service", "member"):
             return None
         owner = network.services.get(id) if kind == "service" else network.members.get(id)
         return NameOwner(network, owner) if owner is not None else None
 
-    def _put(self, subject: Subject, names: tuple[str, ...]) -> None:
-        old = self._of.get(subject, ())
+    def _put(self, key: ChangeKey, names: tuple[str, ...]) -> None:
+        old = self._of.get(key, ())
         if names == old:
             return
-        index = self._index.setdefault(subject[0], {})
+        index = self._index.setdefault(key[0], {})
         for name in old:
-            subjects = index[name]
-            del subjects[subject]
-            if not subjects:
+            keys = index[name]
+            del keys[key]
+            if not keys:
                 del index[name]
         for name in names:
-            index.setdefault(name, {})[subject] = None
+            index.setdefault(name, {})[key] = None
         if names:
-            self._of[subject] = names
+            self._of[key] = names
         else:
-            del self._of[subject]
+            del self._of[key]
         if not index:
-            del self._index[subject[0]]
+            del self._index[key[0]]
 
 
 def _names_of(holder: NameOwner) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from zlib import crc32
 
 import attrs
 
-from pyswarm._core.network.topology import NetworksView, NetworkView, Subject
+from pyswarm._core.network.topology import ChangeKey, NetworksView, NetworkView
 from pyswarm.model.objects import VXLAN_OPTION, Network
 from pyswarm.model.session import NetworkMember
 
@@ -103,7 +103,7 @@ class LoadBalancingRule:
 
 
 Rule: TypeAlias = Tunnels | Peer | Segment | OwnAddress | Neighbour | LoadBalancingRule
-Rules: TypeAlias = Mapping[Subject, tuple[Rule, ...]]
+Rules: TypeAlias = Mapping[ChangeKey, tuple[Rule, ...]]
 
 _ORDER = (Tunnels, Peer, Segment, OwnAddress, Neighbour, LoadBalancingRule)
 """The order in which rules are added. Each kind of rule depends on the kinds before it."""
@@ -115,18 +115,18 @@ _NEED_SEGMENT = (Peer, OwnAddress, Neighbour)
 def overlay_rules(
     view: NetworksView,
     node_id: str,
-    subjects: Iterable[Subject] | None = None,
+    subjects: Iterable[ChangeKey] | None = None,
     *,
     encrypts: bool = True,
-) -> dict[Subject, tuple[Rule, ...]]:
-    """Return the rules for all subjects in ``view``, or only for ``subjects``. A subject is a
-    network, a member of a network, or a service. A subject without rules has an empty tuple.
-    Without ``encrypts`` there are no rules for encrypted networks."""
-    rules: dict[Subject, tuple[Rule, ...]] = {}
-    for subject in view.subjects() if subjects is None else subjects:
-        network = view.networks.get(subject[0])
+) -> dict[ChangeKey, tuple[Rule, ...]]:
+    """Return the rules for every network, member and service in ``view``, or only for those whose
+    keys are in ``subjects``. An object without rules has an empty tuple. Without ``encrypts`` there
+    are no rules for encrypted networks."""
+    rules: dict[ChangeKey, tuple[Rule, ...]] = {}
+    for key in view.change_keys() if subjects is None else subjects:
+        network = view.networks.get(key[0])
         is_here = network is not None and (encrypts or not network.network.is_encrypted)
-        rules[subject] = tuple(_rules(network, node_id, subject)) if network and is_here else ()
+        rules[key] = tuple(_rules(network, node_id, key)) if network and is_here else ()
     return rules
 
 
@@ -134,23 +134,23 @@ def difference(
     there: Rules, wanted: Rules, doubtful: Rules | None = None
 ) -> tuple[list[Rule], list[Rule]]:
     """Return the rules to remove and the rules to add, each list in a valid order, to get from the
-    rules in force (``there``) to ``wanted``. Subjects that ``wanted`` does not name stay as they
+    rules in force (``there``) to ``wanted``. Objects that ``wanted`` does not name stay as they
     are, except that the rules that belong to a new segment are added again: the kernel could not
     accept them before the segment existed.
 
-    ``doubtful`` has the rules of subjects whose last change was applied only in part. It is unknown
+    ``doubtful`` has the rules of objects whose last change was applied only in part. It is unknown
     whether these rules are in force."""
     gone: list[Rule] = []
     new: list[Rule] = []
-    for subject, rules in wanted.items():
-        before = there.get(subject, ())
-        uncertain = (doubtful or {}).get(subject, ())
+    for key, rules in wanted.items():
+        before = there.get(key, ())
+        uncertain = (doubtful or {}).get(key, ())
         gone += [rule for rule in dict.fromkeys((*before, *uncertain)) if rule not in rules]
         new += [rule for rule in rules if rule not in before or uncertain]
     if segments := {rule.network_id for rule in new if isinstance(rule, Segment)}:
         known = set(new)
-        for subject, rules in {**there, **wanted}.items():
-            if subject[0] in segments:
+        for key, rules in {**there, **wanted}.items():
+            if key[0] in segments:
                 new += [
                     rule for rule in rules if isinstance(rule, _NEED_SEGMENT) and rule not in known
                 ]
@@ -190,8 +190,8 @@ def with_prefix(network: Network, address: str) -> str:
     return f"{address}/{parsed.max_prefixlen}"
 
 
-def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
-    network_id, kind, id = subject
+def _rules(view: NetworkView, node_id: str, key: ChangeKey) -> Iterable[Rule]:
+    network_id, kind, id = key
     if not vxlan_id(view.network):
         return
     if kind == "network":

@@ -13,9 +13,9 @@ import attrs
 from pyswarm.model.objects import Network
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 
-Subject = tuple[str, str, str]
-"""The object that a change concerns, as (network id, kind, id). The kind is ``network``, ``member``
-or ``service``."""
+ChangeKey = tuple[str, str, str]
+"""Identifies the object that a change concerns, as (network id, kind, id). The kind is ``network``,
+``member`` or ``service``."""
 
 
 @attrs.define(eq=False)
@@ -105,11 +105,11 @@ class NetworksView:
                     nodes_by_id.setdefault(id, member)
         return nodes_by_id
 
-    def lose(self, lost: frozenset[str]) -> tuple[Subject, ...]:
-        """Set the nodes that are unreachable from this node, and return the subjects that this
-        changes."""
+    def lose(self, lost: frozenset[str]) -> tuple[ChangeKey, ...]:
+        """Set the nodes that are unreachable from this node, and return the keys of the objects
+        that this changes."""
         changed, self._lost = lost ^ self._lost, lost
-        touched: dict[Subject, None] = {}
+        touched: dict[ChangeKey, None] = {}
         for id, network in self.networks.items():
             network.lost = lost
             for member in network.members.values():
@@ -117,11 +117,11 @@ class NetworksView:
                     touched[id, "service", member.service_id] = None
         return tuple(touched)
 
-    def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[Subject, ...]:
-        """Apply the leader's update; return the subjects that changed. With ``full``, networks that
-        the update omits are removed."""
+    def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[ChangeKey, ...]:
+        """Apply the leader's update; return the keys of the objects that changed. With ``full``,
+        networks that the update omits are removed."""
         news = tuple(news)
-        touched: dict[Subject, None] = {}
+        touched: dict[ChangeKey, None] = {}
         if full:
             updated = {update.network_id for update in news}
             for id in [id for id in self.networks if id not in updated]:
@@ -138,16 +138,18 @@ class NetworksView:
                 touched.update({(update.network_id, kind, id): None for kind, id in changed})
         return tuple(touched)
 
-    def subjects(self) -> Iterable[Subject]:
-        """Yield every network, member and service."""
+    def change_keys(self) -> Iterable[ChangeKey]:
+        """Yield the key of every network, member and service."""
         for id, network_view in self.networks.items():
             yield id, "network", id
             yield from [(id, "member", member) for member in network_view.members]
             yield from [(id, "service", service) for service in network_view.services]
 
-    def _forget(self, network_id: str) -> list[Subject]:
+    subjects = change_keys  # the name in earlier releases
+
+    def _forget(self, network_id: str) -> list[ChangeKey]:
         if network_id not in self.networks:
             return []
-        subjects = [subject for subject in self.subjects() if subject[0] == network_id]
+        keys = [key for key in self.change_keys() if key[0] == network_id]
         del self.networks[network_id]
-        return subjects
+        return keys

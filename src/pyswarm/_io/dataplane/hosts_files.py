@@ -36,7 +36,7 @@ from pyswarm._core.agent.context import own_addresses
 from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._core.network.hosts import HostsTable
 from pyswarm._core.network.loopback import loopback_of
-from pyswarm._core.network.topology import Subject
+from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm._io.dataplane.port_discovery import PortWatcher
 from pyswarm._io.ioutil.clock import virtual_clock
@@ -198,11 +198,11 @@ class HostsFiles:
                 if not self._clients[id]:
                     del self._clients[id]
 
-    def invalidate(self, subjects: Iterable[Subject]) -> None:
-        """Mark the current names of these subjects as changed in the hosts tables."""
-        for subject in subjects:
-            for client in self._clients.get(subject[0], ()):
-                self._tables[client].invalidate(subject, self._names.of(subject))
+    def invalidate(self, keys: Iterable[ChangeKey]) -> None:
+        """Mark the current names of these objects as changed in the hosts tables."""
+        for key in keys:
+            for client in self._clients.get(key[0], ()):
+                self._tables[client].invalidate(key, self._names.of(key))
                 self._stale.add(client)
 
     async def write(self) -> None:
@@ -253,8 +253,8 @@ class TaskNames:
         self._nursery: trio.Nursery | None = None
         self._changed = RepeatingEvent()
 
-    def update(self, touched: Iterable[Subject]) -> None:
-        """Update the names after the subjects ``touched`` have changed in the view."""
+    def update(self, touched: Iterable[ChangeKey]) -> None:
+        """Update the names after the objects in ``touched`` have changed in the view."""
         touched = tuple(touched)
         self._hosts.invalidate(touched)  # the names that go away
         self.names.update(touched)

@@ -144,10 +144,10 @@ def test_a_hosts_table_agrees_with_dns_after_every_change(
             NetworkNews("back", services=BACK.services),
             rng.choice([BACK, FRONT, NetworkNews("front", is_gone=True)]),
         ]
-        for subject in view.learn([rng.choice(changes)]):
-            before = names.of(subject)
-            names.update([subject])
-            table.invalidate(subject, before + names.of(subject))
+        for key in view.learn([rng.choice(changes)]):
+            before = names.of(key)
+            names.update([key])
+            table.invalidate(key, before + names.of(key))
         expected = [
             f"{record.value}\t{asked}"
             for name in names.all_of(client.networks)

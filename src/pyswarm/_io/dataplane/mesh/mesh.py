@@ -28,7 +28,7 @@ from pyswarm._core.agent import Agent, Executor
 from pyswarm._core.agent.abilities import ReachesTasks
 from pyswarm._core.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm._core.network.loopback_rules import LoopbackListener, LoopbackRules
-from pyswarm._core.network.topology import Subject
+from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connect_address, free_port
 from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.proxy import PORT_TAKEN_HINT, REBIND_S, Found, Proxy, occupies
@@ -206,8 +206,8 @@ class Mesh:
                     self._report_taken(port, NEEDS_UNIX, WINDOWS_HINT)
                 self._post(self._apply_rule, port, forward, self._expects_task(forward.service_id))
 
-    def follow(self, touched: Iterable[Subject]) -> None:
-        """Apply the changes of these subjects in the networks of this node's tasks."""
+    def follow(self, touched: Iterable[ChangeKey]) -> None:
+        """Apply the changes of these objects in the networks of this node's tasks."""
         if self.is_on and HAS_LOOPBACK_NETWORK:
             zone = ROUTER_ZONE if self._networks.space is not None else ""
             for listener, rule in self._loopback_rules.update(self._agent.node_id, touched, zone):

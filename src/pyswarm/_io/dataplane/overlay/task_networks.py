@@ -26,7 +26,7 @@ from pyswarm._core.agent.executor import Attachment
 from pyswarm._core.network import NetworksView, difference, overlay_rules
 from pyswarm._core.network.overlay import Rule, Segment, mac_of, with_prefix
 from pyswarm._core.network.reachability import ReachabilityTracker
-from pyswarm._core.network.topology import Subject
+from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.overlay import filters, keys, namespaces
 from pyswarm._io.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm._io.ioutil import fork
@@ -102,14 +102,14 @@ class TaskNetworks:
         configured_pools(os.environ)  # an invalid setting stops the node at its start
         self.is_on: bool = False
         self._view = view
-        self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
+        self.rules: dict[ChangeKey, tuple[Rule, ...]] = {}  # the rules in force
         self._leaving: frozenset[str] = frozenset()
         """The networks that are being removed; a task that needs such a network waits until it has
         been created again."""
         self._refusal = ""  # why the kernel refused the latest rules; "" once it has accepted them
         self._agent = agent
         self._observe = observe
-        self._touched: dict[Subject, None] = {}
+        self._touched: dict[ChangeKey, None] = {}
         self._is_following = False  # whether `_follow` runs; nothing else empties `_touched`
         self._changed = RepeatingEvent()
         self._applied = trio.Event()
@@ -122,8 +122,8 @@ class TaskNetworks:
         self._key = ""  # the private key, if this kernel has WireGuard
         self._attached: dict[str, _TaskAttachment] = {}
         self._attaching = trio.Lock()
-        self.followers: tuple[Callable[[Sequence[Subject]], None], ...] = ()
-        """Called with the subjects that have changed in the view."""
+        self.followers: tuple[Callable[[Sequence[ChangeKey]], None], ...] = ()
+        """Called with the keys of the objects that have changed in the view."""
 
     @property
     def view(self) -> NetworksView:
@@ -268,8 +268,8 @@ class TaskNetworks:
 
     # -- helpers
 
-    def _touch(self, touched: Sequence[Subject]) -> None:
-        """Schedule new rules for subjects that changed in the view, and notify the followers."""
+    def _touch(self, touched: Sequence[ChangeKey]) -> None:
+        """Schedule new rules for objects that changed in the view, and notify the followers."""
         if self._is_following:
             self._touched.update(dict.fromkeys(touched))
         self._changed.set()
@@ -289,8 +289,8 @@ class TaskNetworks:
         self._thread.stop()
 
     async def _follow(self) -> None:
-        unconfirmed: dict[Subject, tuple[Rule, ...]] = {}
-        self._is_following, self._touched = True, dict.fromkeys(self.view.subjects())
+        unconfirmed: dict[ChangeKey, tuple[Rule, ...]] = {}
+        self._is_following, self._touched = True, dict.fromkeys(self.view.change_keys())
         while True:
             await self._changed.wait()
             touched, self._touched = self._touched, {}
@@ -323,8 +323,8 @@ class TaskNetworks:
                     continue
             unconfirmed.clear()
             self.rules.update(wanted)
-            for subject in [subject for subject, rules in wanted.items() if not rules]:
-                del self.rules[subject]
+            for key in [key for key, rules in wanted.items() if not rules]:
+                del self.rules[key]
             self._leaving, self._refusal = frozenset(), ""
             self._notify_waiters()
 
