@@ -117,7 +117,7 @@ class Connection:
         self.node_info: list[Any] | None = None
         """The node as the server last described it; None outside a swarm."""
         self.peer_format: int = FORMAT
-        self.leaderless_pulses: int = 0
+        self.leaderless_heartbeats: int = 0
         """How many times in a row the server has reported that it has no leader."""
         self.managers: list[str] = []
         """The addresses of the managers, as a server last reported them."""
@@ -342,7 +342,7 @@ class Connection:
         self._queues.clear()
         if self.node_info is not None:  # the node is no longer known to be the leader
             self.node_info = [*self.node_info[:3], False, *self.node_info[4:]]
-        self.leaderless_pulses = 0
+        self.leaderless_heartbeats = 0
         self._streams.clear()
         if not self._repeats_calls:
             self.fail_calls()
@@ -386,8 +386,8 @@ class Connection:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
             self.node_info = _with_clock_offset(content[2], self._clock)
-        if op == Op.PULSE:
-            self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
+        if op == Op.HEARTBEAT:
+            self.leaderless_heartbeats = 0 if content[0] else self.leaderless_heartbeats + 1
             if len(content) > 1:  # earlier releases do not send them
                 self.managers = content[1]
         elif op == Op.END:

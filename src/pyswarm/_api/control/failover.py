@@ -29,7 +29,7 @@ from pyswarm._api.control.authentication import (
     parse_secret,
 )
 from pyswarm._api.control.client import Connection
-from pyswarm._api.control.frames import ANSWER_BYTES_MAX, PULSE_S, BadFrame, Frames
+from pyswarm._api.control.frames import ANSWER_BYTES_MAX, HEARTBEAT_S, BadFrame, Frames
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.addresses import (
     DEFAULT_PORT,
@@ -65,12 +65,12 @@ FIRST_CONNECTION_S = 5.0
 until the first lookup ends is not counted."""
 
 FAILOVER_S = 20.0  # how long calls wait for another replica: the timeout of a request
-SEARCH_AFTER_S = 2 * PULSE_S  # the client looks for another replica after a silence this long
-RELAYED_SEARCH_AFTER_S = 3 * PULSE_S  # a task waits longer, while its node replaces its connection
+SEARCH_AFTER_S = 2 * HEARTBEAT_S  # after this much silence, the client tries another replica
+RELAYED_SEARCH_AFTER_S = 3 * HEARTBEAT_S  # a task waits longer, while its node reconnects
 RECONNECT_S = 2.0  # the timeout for a second connection to a silent replica, which may be frozen
 # After a silence this long, it closes the connection even if there is no other.
 DISCONNECT_AFTER_S = 10.0
-LEADERLESS_PULSES = 2  # an ordinary election is over before the second pulse
+LEADERLESS_HEARTBEATS = 2  # an ordinary election is over before the second heartbeat
 
 ELECTION_S = 10.0
 """How long the errors of a replica without a leader stay deferred, counted from the first sign of
@@ -112,7 +112,7 @@ class Replica:
 class Failover(ABC):
     """Moves a connection between replicas as they fail. A subclass says how they are reached."""
 
-    _idle_pulse_s: ClassVar[float] = PULSE_S
+    _idle_heartbeat_s: ClassVar[float] = HEARTBEAT_S
     _is_relayed: ClassVar[bool] = False
 
     def __init__(self, *, is_limited: bool) -> None:
@@ -198,7 +198,7 @@ class Failover(ABC):
 
         def silence() -> float:
             """Return for how long the replica has been silent, without its pauses while idle."""
-            expected_at = replica.frames.received_at + self._idle_pulse_s - PULSE_S
+            expected_at = replica.frames.received_at + self._idle_heartbeat_s - HEARTBEAT_S
             since = min(expected_at, replica.frames.unanswered_at)
             if replica.channel is not None:
                 since = max(since, replica.channel.partial_record_at)
@@ -208,12 +208,12 @@ class Failover(ABC):
             return silence() > (RELAYED_SEARCH_AFTER_S if self._is_relayed else SEARCH_AFTER_S)
 
         def is_failing() -> bool:
-            is_cut_off = connection.leaderless_pulses >= LEADERLESS_PULSES
+            is_cut_off = connection.leaderless_heartbeats >= LEADERLESS_HEARTBEATS
             return is_cut_off or connection.has_deferred_errors or is_silent()
 
         healthy_at = trio.current_time()
         while True:
-            await trio.sleep(PULSE_S / 2)
+            await trio.sleep(HEARTBEAT_S / 2)
             if not is_failing():
                 healthy_at = trio.current_time()
                 continue
@@ -228,7 +228,7 @@ class Failover(ABC):
                 connection.deliver_deferred_errors()
             # If this process was paused, it must read the pending frames before it concludes that
             # the replica is silent.
-            await trio.sleep(PULSE_S / 2)
+            await trio.sleep(HEARTBEAT_S / 2)
             if silence() > DISCONNECT_AFTER_S:
                 return
 

@@ -15,7 +15,7 @@ limits. Then the client makes numbered calls, and the daemon answers them::
 A client that repeats unanswered calls after it has connected again adds its id to its handshake.
 The id and a call's number then identify the call on every connection.
 
-On a swarm's port, the server also sends ``[PULSE, 0, has_leader, managers]`` every second. If a
+On a swarm's port, the server also sends ``[HEARTBEAT, 0, has_leader, managers]`` every second. If a
 call fails because the server has no leader, the server appends ``True`` to the ``FAIL`` frame,
 which tells the client that another server may succeed. ``[END, 0, error]`` is the last frame to a
 client whose credential has ended. On any socket, ``[DONE, 0, None, None, about]`` tells an idle
@@ -61,10 +61,10 @@ ANSWER_BYTES_MAX = 1024 * 1024 * 1024
 
 FRAME_S = 30.0  # how long it may take to receive a frame that has begun, or to send one
 HANDSHAKE_S = 10.0  # how long the other end may take for its handshake
-PULSE_S = 1.0
-IDLE_PULSE_S = 5.0
-"""The pause between pulses to a task that has sent nothing since the last one, as long as there is
-a leader. A swarm may have thousands of such tasks."""
+HEARTBEAT_S = 1.0
+IDLE_HEARTBEAT_S = 5.0
+"""The interval between heartbeats to a task that has sent nothing since the last one, as long as
+there is a leader. A swarm may have thousands of such tasks."""
 CHUNK_BYTES = 64 * 1024
 
 
@@ -83,7 +83,7 @@ class Op(IntEnum):
     CLOSE = 5
     DONE = 6
     FAIL = 7
-    PULSE = 8
+    HEARTBEAT = 8
     END = 9
     ITEMS = 10
 
@@ -117,7 +117,9 @@ class Frames:
         self._first_sent_at = inf  # when the first frame since then was sent
         self._sending_at = inf  # when the frame that is being sent began
         self.paced_answers: trio.Lock = trio.Lock()
-        """The queue of a limited caller's answers. Pulses and the answers to renewals go past."""
+        """Held while an answer to a rate-limited caller is sent and charged to its limit.
+        Heartbeats and the answers to lease calls are sent without this lock, so that throttling
+        does not make the connection look dead or let a lease expire."""
         self._buffer = bytearray()
         self.buffered: BufferedStream | None = (
             stream if isinstance(stream, BufferedStream) else None

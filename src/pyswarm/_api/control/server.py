@@ -20,10 +20,10 @@ from pyswarm._api.control.codec import Wire, peer_format
 from pyswarm._api.control.frames import (
     HANDSHAKE_S,
     HEAD,
-    IDLE_PULSE_S,
+    HEARTBEAT_S,
+    IDLE_HEARTBEAT_S,
     ITEMS_FORMAT,
     MAGIC,
-    PULSE_S,
     REQUEST_BYTES_MAX,
     VERSION,
     BadFrame,
@@ -233,7 +233,7 @@ class _ClientSession:
     def send_away(self) -> None:
         """End the connection without further answers, as a crash would."""
         assert self._manager is not None
-        self._end_with([Op.PULSE, 0, False, self._manager.manager_addresses()])
+        self._end_with([Op.HEARTBEAT, 0, False, self._manager.manager_addresses()])
 
     def _deny(self) -> None:
         assert self._guard is not None
@@ -275,7 +275,7 @@ class _ClientSession:
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._send_pulses, self._manager)
+            nursery.start_soon(self._send_heartbeats, self._manager)
             try:
                 await self._frames.dispatch(partial(self._handle_frame, nursery))
             finally:
@@ -283,24 +283,24 @@ class _ClientSession:
                 for stream in self._streams.values():
                     await stream.aclose()
 
-    async def _send_pulses(self, manager: ServingManager | None) -> None:
+    async def _send_heartbeats(self, manager: ServingManager | None) -> None:
         """Report jumps of the swarm's time, and on a swarm's port also the manager's state."""
         is_task = self._guard is not None and self._guard.access.caller.via == VIA_TASK
         sent_at, last = -inf, None
         while True:
-            await trio.sleep(PULSE_S)
+            await trio.sleep(HEARTBEAT_S)
             if self._wire.peer_format >= TIME_FORMAT and self._has_time_jumped():
                 await self._send([Op.DONE, 0, None, None])  # `_send` adds the description
             if manager is None:
                 continue
             now, has_leader = trio.current_time(), manager.has_leader()
             addresses = [] if is_task else manager.manager_addresses()  # a task asks its node
-            pulse = [Op.PULSE, 0, has_leader, addresses]
-            is_idle = self._frames.received_at < sent_at > now - IDLE_PULSE_S + PULSE_S / 2
-            is_busy = self._items_sent_at > now - PULSE_S / 2  # items are a sign of life too
-            if pulse != last or not has_leader or not (is_busy or (is_task and is_idle)):
-                sent_at, last = now, pulse
-                await self._send(pulse)
+            heartbeat = [Op.HEARTBEAT, 0, has_leader, addresses]
+            is_idle = self._frames.received_at < sent_at > now - IDLE_HEARTBEAT_S + HEARTBEAT_S / 2
+            is_busy = self._items_sent_at > now - HEARTBEAT_S / 2  # items are a sign of life too
+            if heartbeat != last or not has_leader or not (is_busy or (is_task and is_idle)):
+                sent_at, last = now, heartbeat
+                await self._send(heartbeat)
 
     def _handle_frame(self, nursery: trio.Nursery, frame: list[Any], size: int) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):

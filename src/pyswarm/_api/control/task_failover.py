@@ -15,7 +15,7 @@ import trio
 
 from pyswarm._api.control.authentication import DESCRIPTION_BYTES_MAX, Description
 from pyswarm._api.control.failover import Address, Failover, Replica
-from pyswarm._api.control.frames import IDLE_PULSE_S, BadFrame, Frames
+from pyswarm._api.control.frames import IDLE_HEARTBEAT_S, BadFrame, Frames
 from pyswarm._api.control.meeting import SOCKET
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.task_identity import ByteStream, NodeLink, TaskCredential, in_process
@@ -61,7 +61,7 @@ def _has_socket(directory: Path) -> bool:
 class TaskFailover(Failover):
     """Finds the managers through the task's node."""
 
-    _idle_pulse_s: ClassVar[float] = IDLE_PULSE_S
+    _idle_heartbeat_s: ClassVar[float] = IDLE_HEARTBEAT_S
     _is_relayed: ClassVar[bool] = True
 
     def __init__(self, credential: TaskCredential) -> None:

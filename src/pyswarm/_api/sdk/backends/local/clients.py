@@ -28,7 +28,7 @@ from pyswarm._api.control.authentication import (
     read_claim,
     refuse,
 )
-from pyswarm._api.control.frames import PULSE_S, REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
+from pyswarm._api.control.frames import HEARTBEAT_S, REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
 from pyswarm._api.control.freshness import CONFIRM_EVERY_S, Freshness
 from pyswarm._api.control.guard import CONNECTIONS, Guard, GuardedFrames
 from pyswarm._api.control.server import ControlServer
@@ -100,7 +100,7 @@ class ClientServer:
     async def _review(self) -> None:
         """End the connections that this node may no longer serve."""
         while True:
-            due_at = trio.current_time() + (CONFIRM_EVERY_S if self._guards else PULSE_S)
+            due_at = trio.current_time() + (CONFIRM_EVERY_S if self._guards else HEARTBEAT_S)
             if any(self._limited.values()) and not await self._freshness.renew():
                 for scope in chain(*self._limited.values()):
                     scope.cancel()
