@@ -22,6 +22,7 @@ import contextlib
 import select
 import socket
 import ssl
+import sys
 from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Protocol, runtime_checkable
@@ -306,7 +307,7 @@ class TcpTransport:
         ends."""
         fd = channel.sock.fileno()
         self._incoming[fd] = channel, take
-        if self._readable is not None:
+        if sys.platform != "win32" and self._readable is not None:
             self._readable.register(fd, select.POLLIN)
         try:
             await channel.pass_on(take)

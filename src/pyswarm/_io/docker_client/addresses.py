@@ -26,6 +26,7 @@ import trio
 from pyswarm._base.exports import exported_by
 from pyswarm._io.docker_client.ssh import dial_ssh, ssh_command
 from pyswarm._io.ioutil.paths import absolute_path, absolute_socket_path, is_socket
+from pyswarm._io.ioutil.platforms import IS_WINDOWS, require_unix
 from pyswarm._io.ioutil.resolver import connect_any, resolve
 from pyswarm._io.ioutil.unix_sockets import connect_unix, socket_address
 from pyswarm.errors import InvalidArgument, Unavailable
@@ -222,7 +223,8 @@ def _with_tls(text: str, env: Mapping[str, str]) -> EngineAddress:
 
 
 def _config_directory(env: Mapping[str, str]) -> Path:
-    return Path(env.get("DOCKER_CONFIG") or Path(env.get("HOME", "/")) / ".docker")
+    home = env.get("USERPROFILE" if IS_WINDOWS else "HOME", "/")
+    return Path(env.get("DOCKER_CONFIG") or Path(home) / ".docker")
 
 
 def _context_in_use(env: Mapping[str, str]) -> str:
@@ -258,6 +260,7 @@ def _read_json(path: Path) -> dict[str, object]:
 
 
 def _default_socket_paths(env: Mapping[str, str]) -> Iterator[Path]:
+    require_unix("reaching a container engine without a tcp:// or ssh:// address")
     yield Path("/var/run/docker.sock")
     yield Path("/run/podman/podman.sock")
     # Without a login session (cron, su) XDG_RUNTIME_DIR is not set.

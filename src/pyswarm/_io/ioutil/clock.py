@@ -83,7 +83,9 @@ def loop_entropy(size: int) -> bytes:
 
 def boot_time() -> float:
     """Return monotonic seconds that include the time in which the system was suspended."""
-    return monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
+    if sys.platform == "win32" or _BOOT_CLOCK is None:
+        return monotonic()
+    return time.clock_gettime(_BOOT_CLOCK)
 
 
 def lease_clock() -> Callable[[], float]:

@@ -17,6 +17,7 @@ import trio
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import SOCKET_PATH_BYTES_MAX
+from pyswarm._io.ioutil.platforms import require_unix
 
 _ALIAS_LENGTH = 20  # a directory with a shorter path gains nothing from an alias
 
@@ -24,6 +25,7 @@ _ALIAS_LENGTH = 20  # a directory with a shorter path gains nothing from an alia
 @contextmanager
 def socket_address(path: str | os.PathLike[str]) -> Iterator[str]:
     """Return an address for the socket at ``path``, valid during the block. Raises ``OSError``."""
+    require_unix("a Unix socket")
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or len(directory) <= _ALIAS_LENGTH:
         yield os.fspath(path)

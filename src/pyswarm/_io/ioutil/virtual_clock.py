@@ -385,7 +385,7 @@ def _orderly_timeouts(clock: VirtualClock) -> Iterator[None]:
     """
     is_main = threading.current_thread() is threading.main_thread()
     handler = signal.getsignal(signal.SIGALRM) if is_main and hasattr(signal, "SIGALRM") else None
-    if not callable(handler):
+    if sys.platform == "win32" or not callable(handler):
         yield
         return
     timeouts: list[BaseException] = []

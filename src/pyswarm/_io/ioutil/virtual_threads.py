@@ -194,7 +194,8 @@ class VirtualThread:
         _fail(error)
         # The test may hang after all, since a thread cannot always be interrupted.
         logging.getLogger("pyswarm").error("%s", error)
-        if _INTERRUPT is not None and self.thread is threading.main_thread():
+        is_main = self.thread is threading.main_thread()
+        if sys.platform != "win32" and _INTERRUPT is not None and is_main:
             signal.pthread_kill(cast("int", self.thread.ident), _INTERRUPT)
 
 
@@ -229,7 +230,7 @@ class _Watch:
         return None
 
     def _cpu_time(self) -> float | None:
-        if not hasattr(time, "pthread_getcpuclockid"):
+        if sys.platform == "win32" or not hasattr(time, "pthread_getcpuclockid"):
             return None
         return time.clock_gettime(time.pthread_getcpuclockid(self._thread.ident or 0))
 
