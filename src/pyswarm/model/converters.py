@@ -11,6 +11,7 @@ converter adds a tag (:mod:`pyswarm.model.type_tags`).
 
 from __future__ import annotations
 
+import builtins
 import dataclasses
 import json
 import operator
@@ -129,7 +130,11 @@ def _unwrapped(hint: Any) -> Any:
     if type(origin).__name__ == "TypeAliasType":
         names = getattr(sys.modules.get(origin.__module__), "__dict__", {})
         bound = dict(zip(origin.__type_params__, get_args(hint), strict=False))
-        return _unwrapped(substitute(evaluate(origin.__value__, names), bound))
+        try:
+            aliased = origin.__value__
+        except NameError:  # it has a name that only type checkers import
+            return Any
+        return _unwrapped(substitute(evaluate(aliased, names), bound))
     if get_origin(hint) in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired):
         return _unwrapped(get_args(hint)[0])
     if isinstance(hint, type):
@@ -274,7 +279,16 @@ class _Enum(_Choice):
 # -- collections
 
 _COLLECTIONS = (list, tuple, set, frozenset, deque)
-_MAPPINGS = (dict, defaultdict, OrderedDict, Counter, FrozenDict, types.MappingProxyType)
+_MAPPINGS: tuple[type, ...] = (
+    dict,
+    defaultdict,
+    OrderedDict,
+    Counter,
+    FrozenDict,
+    types.MappingProxyType,
+)
+if sys.version_info >= (3, 15):
+    _MAPPINGS += (builtins.frozendict,)
 _ABSTRACT: dict[Any, type] = {
     abc.Iterable: list,
     abc.Collection: list,

@@ -51,6 +51,8 @@ MISSED_COUNT_MAX = 100
 """The maximum number of missed runs that are counted at once, to bound the work after a long
 outage."""
 
+# Managers of earlier releases would never run a schedule with such a range.
+_RANGE_HINT = "; a range cannot wrap around, so write 22-2 as 22-23,0-2 and SAT-SUN as SAT-7"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -111,7 +113,8 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
         if not _is_readable(" ".join(alone)):
             raise InvalidArgument(
                 f"schedule {cron!r}: {text!r} is not {'an' if name == 'hour' else 'a'} {name}",
-                hint=f"expected * or {range_}, also as in 1,2 or 1-5 or */2",
+                hint=f"expected * or {range_}, also as in 1,2 or 1-5 or */2"
+                + (_RANGE_HINT if "-" in text else ""),
             )
     if not _is_readable(schedule.cron) or schedule.after(0.0) is None:
         raise InvalidArgument(f"schedule {cron!r}: there is no such day")

@@ -18,25 +18,38 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from pyswarm.testing.seeds import (
-    FIXTURE_SWARMS,
-    creating_swarms,
-    pytest_addoption,
-    pytest_configure,
-    pytest_generate_tests,
-    pytest_make_collect_report_with_seeds,
-    pytest_pyfunc_call,
-    pytest_pyfunc_call_in_chosen_loop,
-    pytest_runtest_call,
-    pytest_runtest_makereport,
-    swarm_seed,
-)
-from pyswarm.testing.unproved_reports import (
-    pytest_fixture_setup,
-    pytest_make_collect_report,
-    pytest_runtest_makereport_if_unproved,
-    pytest_runtest_protocol,
-)
+from pyswarm._base.signatures import read_signature
+
+# pytest loads this module in every project, so an old version must fail only the tests that use it.
+if hasattr(pytest, "StashKey") and "wrapper" in read_signature(pytest.hookimpl).parameters:
+    from pyswarm.testing.seeds import (
+        FIXTURE_SWARMS,
+        creating_swarms,
+        pytest_addoption,
+        pytest_configure,
+        pytest_generate_tests,
+        pytest_make_collect_report_with_seeds,
+        pytest_pyfunc_call,
+        pytest_pyfunc_call_in_chosen_loop,
+        pytest_runtest_call,
+        pytest_runtest_makereport,
+        swarm_seed,
+    )
+    from pyswarm.testing.unproved_reports import (
+        pytest_fixture_setup,
+        pytest_make_collect_report,
+        pytest_runtest_makereport_if_unproved,
+        pytest_runtest_protocol,
+    )
+else:
+
+    def pytest_runtest_setup(item: pytest.Item) -> None:
+        """Fail a test that relies on the hooks which this version of pytest cannot load."""
+        fixtures = set(getattr(item, "fixturenames", ()))
+        if item.get_closest_marker("swarm_faults") or fixtures & {"placement", "blocking_swarm"}:
+            message = "pyswarm's plug-in needs pytest 7 and pluggy 1.2 or later; upgrade them"
+            pytest.fail(message, pytrace=False)
+
 
 __all__ = [
     "placement",

@@ -8,6 +8,7 @@ module in every pytest run, which is why it is not part of :mod:`pyswarm.testing
 from __future__ import annotations
 
 import inspect
+import sys
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -46,7 +47,7 @@ class Unproved(NamedTuple):
     def filter(self) -> _Filter | None:
         """Return the current warning filter that names this warning by its class. A filter for all
         warnings says nothing about whether an unproved test should pass."""
-        for rule in warnings.filters:
+        for rule in _current_filters():
             _, texts, category, modules, _ = rule
             if (
                 category is UnprovedWarning
@@ -61,11 +62,20 @@ class Unproved(NamedTuple):
         return rule[0] if (rule := self.filter()) else ""
 
 
+def _current_filters() -> list[_Filter]:
+    if getattr(sys.flags, "context_aware_warnings", False):  # the default of free-threaded builds
+        from pyswarm._io.ioutil import internals  # slow to import
+
+        if internals.is_available(internals.WARNING_FILTERS):
+            return internals.context_warning_filters()
+    return list(warnings.filters)
+
+
 @contextmanager
 def record_unproved() -> Iterator[list[Unproved]]:
     """Collect the unproved results of a block, except those that the block itself has accepted with
     a filter. Earlier filters do not count, since other tests may share the block's results."""
-    _recorders.append((results := list[Unproved](), list(warnings.filters)))
+    _recorders.append((results := list[Unproved](), _current_filters()))
     try:
         yield results
     finally:

@@ -178,3 +178,44 @@ def test_a_timeout_that_arrives_with_the_turn_of_a_blocking_test_is_raised(timeo
         with pytest.raises(pytest.fail.Exception, match="Timeout"):
             swarm._loop.call(alarm)
         swarm.advance(1)
+
+
+REWRITING = """
+def test_rewriting():
+    from pyswarm.model import specs
+    from pyswarm.testing import executors
+
+    assert "@pytest_ar" in vars(executors) and "@pytest_ar" not in vars(specs)
+"""
+OLD_PLUGGY = """
+import pytest
+
+pytest.hookimpl = lambda function=None, hookwrapper=False: function
+"""
+MIXED_TESTS = """
+import pytest
+
+def test_unrelated(): pass
+
+def test_fixture(assert_placed): pass
+
+@pytest.mark.swarm_faults
+def test_marked(): pass
+"""
+
+
+@pytest.mark.long
+def test_only_assertions_about_the_users_code_are_rewritten(tmp_path):
+    (tmp_path / "early.py").write_text("import pytest; pytest.register_assert_rewrite('pyswarm')")
+    (tmp_path / "test_it.py").write_text(REWRITING)
+    outcomes, text = run_pytest(tmp_path, "--assert=rewrite", "-p", "early")
+    assert outcomes == [("test_rewriting", "PASSED")], text
+
+
+@pytest.mark.long
+def test_an_old_pluggy_fails_only_the_tests_that_need_the_plugin(tmp_path):
+    (tmp_path / "early.py").write_text(OLD_PLUGGY)
+    (tmp_path / "test_it.py").write_text(MIXED_TESTS)
+    outcomes, text = run_pytest(tmp_path, "-p", "early")
+    assert [outcome for _, outcome in outcomes] == ["PASSED", "ERROR", "ERROR"], text
+    assert "pluggy 1.2 or later" in text

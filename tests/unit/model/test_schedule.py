@@ -80,3 +80,14 @@ def test_refusals_say_what_was_expected(options: dict[str, object], expected: st
     with pytest.raises(InvalidArgument, match=expected) as refused:
         check_settings(service_spec("report", image="report", **options))
     assert len(str(refused.value)) < 400
+
+
+@pytest.mark.parametrize(
+    ("cron", "wrapping", "valid"),
+    [("0 {} * * *", "22-2", "22-23,0-2"), ("0 0 * * {}", "SAT-SUN", "SAT-7")],
+)
+def test_the_hint_for_a_wrapping_range_gives_a_valid_form(cron, wrapping, valid):
+    with pytest.raises(InvalidArgument) as caught:
+        parse_schedule(cron.format(wrapping))
+    assert f"{wrapping} as {valid}" in caught.value.hint
+    assert parse_schedule(cron.format(valid)).after(0) is not None

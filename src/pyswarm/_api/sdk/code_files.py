@@ -20,6 +20,7 @@ from pathlib import Path, PurePosixPath
 from types import ModuleType
 from typing import NamedTuple
 from zipfile import BadZipFile, ZipFile
+from zipimport import zipimporter
 
 import attrs
 
@@ -199,6 +200,11 @@ def _estimated_bytes(files: dict[str, _File]) -> int:
 
 def _roots(item: object) -> list[tuple[str, str]]:
     """Return the paths of a module or path, each with its name in the archive."""
+    if isinstance(loader := getattr(item, "__loader__", None), zipimporter):
+        raise InvalidArgument(
+            f"code cannot contain a module that was imported from the archive {loader.archive}",
+            hint="extract the archive, and pass the path of the extracted package",
+        )
     if isinstance(item, ModuleType) and (roots := module_roots(item)):
         return roots
     if not isinstance(item, str | os.PathLike) or item == "" or "\0" in os.fsdecode(item):

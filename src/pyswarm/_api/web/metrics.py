@@ -35,6 +35,7 @@ from pyswarm._api.sdk.status import Status
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
+from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 
 if TYPE_CHECKING:
@@ -78,8 +79,14 @@ class StatusCollector(Collector):
         return [Metric(family.name, family.documentation, family.type) for family in families]
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the current metrics."""
-        yield from metrics_of(self._get_status(), self._read())
+        """Yield the current metrics. A node that has stopped or does not answer is only reported
+        as not ready, because an exception would fail the application's whole scrape."""
+        try:
+            status, contents = self._get_status(), self._read()
+        except (Unavailable, DeadlineExceeded):
+            yield _readiness(is_ready=False)
+            return
+        yield from metrics_of(status, contents)
         if controllers := [controller.metrics for controller in [*self._controllers]]:
             yield from _controller_metrics(controllers)
 
@@ -189,7 +196,7 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
         problems.add_metric(labels, count)
     yield problems
     yield _gauge("pyswarm_objects_stuck", "Objects that fail, hang or await a finalizer.", stuck)
-    yield _gauge("pyswarm_node_ready", "Whether this manager can serve requests.", health.is_ready)
+    yield _readiness(is_ready=health.is_ready)
     yield _gauge(
         "pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", health.is_healthy
     )
@@ -296,6 +303,10 @@ def _controller_metrics(controllers: Sequence[ControllerMetrics]) -> Iterator[Me
     for kind, metrics in by_kind.items():
         durations.add_metric((kind,), _buckets(metrics.durations), metrics.durations.seconds)
     yield durations
+
+
+def _readiness(*, is_ready: bool) -> Metric:
+    return _gauge("pyswarm_node_ready", "Whether this manager can serve requests.", is_ready)
 
 
 def _gauge(name: str, text: str, value: float, labels: Mapping[str, str] | None = None) -> Metric:

@@ -12,7 +12,10 @@ import tarfile
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from importlib.util import module_from_spec
 from pathlib import Path
+from zipfile import ZipFile
+from zipimport import zipimporter
 
 import attrs
 import pytest
@@ -105,10 +108,14 @@ async def test_invalid_code_is_refused_before_anything_is_stored(tmp_path, shop)
         os.truncate(tmp_path / "big/data/2026" / name, 2**30)
     (shop / "link").symlink_to(tmp_path / "a")
     os.mkfifo(tmp_path / "pipe")
+    with ZipFile(tmp_path / "app.pyz", "w") as archive:
+        archive.writestr("zipped.py", "")
+    zipped = module_from_spec(zipimporter(archive.filename).find_spec("zipped"))
     async with swarm() as (_, cluster):
         for code, message in [
             (str(shop), "must be a list"),
             (None, "must be a list"),
+            ([zipped], r"from the archive .*app\.pyz"),
             *(([item], "must be a module with a file") for item in (sys, 3, "", "a\0", len)),
             ([tmp_path / "missing"], "missing: No such file"),
             ([tmp_path / "hidden"], "has no files"),

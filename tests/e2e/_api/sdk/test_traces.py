@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from pyswarm import Cluster
+from pyswarm import Cluster, NotFound, __version__
 from pyswarm.testing import LocalSwarm
 
 
@@ -36,6 +37,7 @@ async def test_service_creation_is_traced_until_its_tasks_run() -> None:
     assert task.parent.span_id == request.context.span_id
     assert [event.name for event in task.events][-1] == "running"
     assert task.attributes["swarm.node"] == cluster.node_id
+    assert task.attributes["swarm.service"] == "web"
 
 
 async def test_the_renewals_of_a_lease_add_no_spans(monkeypatch) -> None:
@@ -48,3 +50,19 @@ async def test_the_renewals_of_a_lease_add_no_spans(monkeypatch) -> None:
                 await trio.sleep(6)
     requests = [span.name for span in exporter.get_finished_spans() if "Lock" in span.name]
     assert requests == ["swarm AcquireLock", "swarm ReleaseLock"]
+
+
+async def test_spans_name_the_removed_object_the_error_and_the_version(monkeypatch) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        config = await swarm.managers[0].configs.create("old", b"x")
+        with provider.get_tracer("program").start_as_current_span("clean up"):
+            await config.remove()
+            with pytest.raises(NotFound):
+                await config.remove()
+    removed, failed, _ = exporter.get_finished_spans()
+    assert removed.attributes == {"swarm.id": config.id}
+    assert failed.attributes == {"error.type": "NotFound"}
+    assert removed.instrumentation_scope.version == __version__

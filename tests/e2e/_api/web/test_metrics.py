@@ -12,9 +12,9 @@ from urllib.request import urlopen
 
 import pytest
 import trio
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, Gauge
 
-from pyswarm import Cluster
+from pyswarm import Cluster, blocking
 from support.swarms import free_ports
 
 # The names, types and labels that Docker 20.10 serves at its `metrics-addr`, except for
@@ -115,3 +115,25 @@ async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
         finally:
             process.kill()
             await process.wait()
+
+
+def assert_only_not_ready(collector):
+    registry = CollectorRegistry()
+    registry.register(collector)
+    Gauge("orders", "A metric of the application.", registry=registry).set(3)
+    samples = {one.name: one.value for family in registry.collect() for one in family.samples}
+    assert samples == {"pyswarm_node_ready": 0, "orders": 3}
+
+
+@pytest.mark.parametrize("own_process", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_stopped_node_does_not_fail_the_scrape(own_process):
+    with blocking.Cluster.init(own_process=own_process) as cluster:
+        collector = cluster.collector()
+    assert_only_not_ready(collector)
+
+
+async def test_a_stopped_node_reports_no_stale_metrics_while_its_loop_runs():
+    async with Cluster.init() as cluster:
+        collector = cluster.collector()
+    assert_only_not_ready(collector)
+    await trio.to_thread.run_sync(assert_only_not_ready, collector)

@@ -13,8 +13,10 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
 
+import attrs
 import trio
 
+from pyswarm._base.version import __version__
 from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.loops import Loop
@@ -41,10 +43,15 @@ async def request(
         return await send()
     from opentelemetry import trace
 
-    tracer = trace.get_tracer("pyswarm")
+    tracer = trace.get_tracer("pyswarm", __version__)
     with tracer.start_as_current_span(f"swarm {type(body).__name__}") as span:
-        value = await send()
-        span.set_attribute("swarm.id", getattr(value, "id", ""))
+        try:
+            value = await send()
+        except Exception as error:
+            span.set_attribute("error.type", type(error).__name__)
+            raise
+        if object_id := getattr(value, "id", "") or _target_id(body):
+            span.set_attribute("swarm.id", object_id)
         at = getattr(value, "updated_at", 0.0)
         if at:
             turn = tracer.start_span("turn and commit", start_time=_nanoseconds(at))
@@ -54,6 +61,12 @@ async def request(
             start_span = partial(tracer.start_span, context=trace.set_span_in_context(span))
             loop.spawn(_follow_tasks, node, value, start_span, on_done=nothing)
     return value
+
+
+def _target_id(body: Any) -> str:
+    """Return the ID that a request such as a removal names in its first field, or ""."""
+    name = next(iter(attrs.fields_dict(type(body))), "")
+    return str(getattr(body, name) or "") if name == "id" or name.endswith("_id") else ""
 
 
 def _nanoseconds(seconds: float) -> int:
@@ -72,6 +85,7 @@ async def _follow_tasks(
         if is_new and len(spans) < TASKS_MAX:
             name = f"task {service.spec.name}.{task.slot or task.node_id}"
             spans[task.id] = start_span(name, start_time=_nanoseconds(task.created_at))
+            spans[task.id].set_attributes({"swarm.id": task.id, "swarm.service": service.spec.name})
         span = spans.get(task.id)
         if span is None:
             return
@@ -80,6 +94,7 @@ async def _follow_tasks(
         if task.state >= TaskState.RUNNING:
             if task.err:
                 span.set_status(StatusCode.ERROR, task.err)
+                span.set_attribute("error.type", str(task.state))
             spans.pop(task.id).end(_nanoseconds(at))
 
     # An error means that the node stops, or that the history is gone.
