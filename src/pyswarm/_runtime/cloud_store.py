@@ -75,7 +75,7 @@ class CloudStore:
         if settings.scheme == "s3":
             _warn_if_moved(policy.location, settings, profile)
             for reason in ignored_aws_settings(settings, profile):
-                log_event("backup", "backup.setting_ignored", "warning", {"reason": reason})
+                log_event("backup", "backup.setting-ignored", "warning", {"reason": reason})
 
     def _client(self, limit_s: float) -> Any:
         """Return a client that closes a silent connection soon after ``limit_s``. A blocking call

@@ -35,13 +35,16 @@ from pyswarm._api.sdk.status import Status
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
-from pyswarm.errors import DeadlineExceeded, Unavailable
+from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+_NODE_HEALTHY = "pyswarm_node_healthy", "Whether this node has a session and no fault."
+_NODE_READY = "pyswarm_node_ready", "Whether this manager can serve requests."
 
 
 @attrs.define(eq=False, repr=False)
@@ -80,11 +83,12 @@ class StatusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics. A node that has stopped or does not answer is only reported
-        as not ready, because an exception would fail the application's whole scrape."""
+        as down, because an exception would fail the application's whole scrape."""
         try:
             status, contents = self._get_status(), self._read()
-        except (Unavailable, DeadlineExceeded):
-            yield _readiness(is_ready=False)
+        except (Cancelled, DeadlineExceeded, Unavailable):
+            yield _gauge(*_NODE_HEALTHY, 0)
+            yield _gauge(*_NODE_READY, 0)
             return
         yield from metrics_of(status, contents)
         if controllers := [controller.metrics for controller in [*self._controllers]]:
@@ -152,9 +156,7 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
         "pyswarm_loop_lag_seconds", "How late the event loop woke this node recently.", status.lag_s
     )
     is_healthy = status.has_session and not status.problem
-    yield _gauge(
-        "pyswarm_node_healthy", "Whether this node has a session and no fault.", is_healthy
-    )
+    yield _gauge(*_NODE_HEALTHY, is_healthy)
     text = "Time until a certificate of this node expires."
     left = GaugeMetricFamily("pyswarm_certificate_left_seconds", text, labels=("certificate",))
     for kind, seconds in status.certificates_left_s.items():
@@ -196,7 +198,7 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
         problems.add_metric(labels, count)
     yield problems
     yield _gauge("pyswarm_objects_stuck", "Objects that fail, hang or await a finalizer.", stuck)
-    yield _readiness(is_ready=health.is_ready)
+    yield _gauge(*_NODE_READY, health.is_ready)
     yield _gauge(
         "pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", health.is_healthy
     )
@@ -303,10 +305,6 @@ def _controller_metrics(controllers: Sequence[ControllerMetrics]) -> Iterator[Me
     for kind, metrics in by_kind.items():
         durations.add_metric((kind,), _buckets(metrics.durations), metrics.durations.seconds)
     yield durations
-
-
-def _readiness(*, is_ready: bool) -> Metric:
-    return _gauge("pyswarm_node_ready", "Whether this manager can serve requests.", is_ready)
 
 
 def _gauge(name: str, text: str, value: float, labels: Mapping[str, str] | None = None) -> Metric:

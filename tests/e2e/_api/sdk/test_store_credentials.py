@@ -309,7 +309,7 @@ def test_an_ignored_setting_is_a_warning(arrange, roles, no_boto3, caplog, name,
     arrange({name: value}, {})
     CloudStore(BackupPolicy("s3://bucket/app"))
     (record,) = caplog.records
-    assert record.event == "backup.setting_ignored" and reason in record.fields["reason"]
+    assert record.event == "backup.setting-ignored" and reason in record.fields["reason"]
 
 
 def endpoint_warnings(caplog, **options):

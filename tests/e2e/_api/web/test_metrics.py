@@ -117,23 +117,24 @@ async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
             await process.wait()
 
 
-def assert_only_not_ready(collector):
+def assert_reported_as_down(collector):
     registry = CollectorRegistry()
     registry.register(collector)
     Gauge("orders", "A metric of the application.", registry=registry).set(3)
     samples = {one.name: one.value for family in registry.collect() for one in family.samples}
-    assert samples == {"pyswarm_node_ready": 0, "orders": 3}
+    assert samples["pyswarm_node_ready"] == samples["pyswarm_node_healthy"] == 0
+    assert samples["orders"] == 3
 
 
 @pytest.mark.parametrize("own_process", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_stopped_node_does_not_fail_the_scrape(own_process):
     with blocking.Cluster.init(own_process=own_process) as cluster:
         collector = cluster.collector()
-    assert_only_not_ready(collector)
+    assert_reported_as_down(collector)
 
 
-async def test_a_stopped_node_reports_no_stale_metrics_while_its_loop_runs():
+async def test_a_stopped_node_is_reported_as_down_while_its_loop_runs():
     async with Cluster.init() as cluster:
         collector = cluster.collector()
-    assert_only_not_ready(collector)
-    await trio.to_thread.run_sync(assert_only_not_ready, collector)
+    assert_reported_as_down(collector)
+    await trio.to_thread.run_sync(assert_reported_as_down, collector)
