@@ -21,6 +21,7 @@ import click
 
 from pyswarm._api.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
 from pyswarm._io.ioutil.addresses import is_swarm_url
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.cli.output import logs_as_warnings
 from pyswarm.cli.waiting import WaitNotices, lacks_leader
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
@@ -113,13 +114,16 @@ def _is_state_dir(address: str) -> bool:
     """Return whether an address names a state directory, which may not exist yet."""
     if address == "docker" or "://" in address:
         return False
-    if "/" not in address:  # an unrelated directory must not hide a docker context of its name
+    if not os.path.dirname(
+        address
+    ):  # an unrelated directory must not hide a docker context of its name
         return any(os.path.exists(os.path.join(address, name)) for name in (LOCK, SOCKET))
     return os.path.isdir(address) or address == str(default_state_dir())
 
 
 def _socket_of(state_dir: str) -> Path:
     """Return the control socket of a state directory. Raises ``Unavailable`` if there is none."""
+    require_unix("reaching a daemon through its state directory")
     path = control_socket(Path(state_dir))
     if not path.is_socket():
         is_default = state_dir == str(default_state_dir())

@@ -18,6 +18,7 @@ import click
 
 from pyswarm import __version__
 from pyswarm._io.ioutil.addresses import is_swarm_url
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
 from pyswarm.cli.completion import completion
@@ -150,6 +151,7 @@ def show_help(names: tuple[str, ...]) -> None:
 @pyswarm.command()
 def demo() -> None:
     """Demonstrate a swarm of five nodes in this process."""
+    require_unix("`pyswarm demo`")
     from pyswarm.cli import demo as demonstration
 
     demonstration.run()
@@ -256,6 +258,7 @@ def daemon(**options: Any) -> None:
     The daemon resumes from its state directory. A new one waits for `pyswarm swarm init` or
     `pyswarm swarm join`. Its tasks are processes, or containers with --engine.
     """
+    require_unix("`pyswarm daemon`")
     if options["state_dir"] is None:
         if TYPED_ADDRESS in click.get_current_context().meta:
             raise click.UsageError("a daemon takes --state-dir DIR, not --on")
@@ -332,6 +335,7 @@ def backup(source: str, target: Path, stale: bool) -> None:
     control socket; URL is the pyswarm:// address of an application's replicas. No unlock key is
     needed. To back up another manager that is embedded in a program, call `cluster.backup(path)`.
     """
+    require_unix("`pyswarm backup`")
     if is_swarm_url(source):
         with connected(source) as cluster:
             waiting_for("the backup", needs_leader=not stale)

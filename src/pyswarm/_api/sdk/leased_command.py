@@ -26,6 +26,7 @@ from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.interpreter import find_interpreter, host_environment
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.open_files import restore_limit
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.programs import source
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.commands import command_words
@@ -43,6 +44,7 @@ POLL_S = 0.05
 
 def checked_command(command: Sequence[str | os.PathLike[str]]) -> tuple[str, ...]:
     """Return the program and its arguments as strings. Raises ``InvalidArgument``."""
+    require_unix("running a command under a lock")
     with suppress(TypeError):
         arguments = tuple(map(os.fsdecode, command_words(command)))
         if arguments and arguments[0] and not any("\0" in argument for argument in arguments):
