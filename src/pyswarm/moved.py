@@ -391,6 +391,8 @@ NAMES = {
     "runtime.front.status": "_api.sdk.swarm.status",
     "runtime.open_disk": "_runtime.node_disk.open_disk",
     "runtime.overlay.carries_networks": "_io.dataplane.overlay.has_overlay_networking",
+    "runtime.overlay.obstacle": "_io.dataplane.overlay.no_kernel_overlay_reason",
+    "runtime.rootless.obstacle": "_io.dataplane.rootless.host_network_reason",
     "runtime.run_node": "_runtime.node.run_node",
     "runtime.run_raft": "raftnode.run_raft",
     "runtime.storage.nodedisk.Remembered": "_runtime.node_disk.RecoveredState",

@@ -61,12 +61,12 @@ def two_replicas_cannot_reach_each_other(replicas: Replicas) -> None:
 @planted(two_replicas_cannot_reach_each_other, finds="one swarm")
 def founds_without_the_silent_peers(patch: Patch) -> None:
     """Enough replicas without state found a swarm, although other peers do not answer."""
-    obstacle = Formation._obstacle
+    bootstrap_error = Formation._bootstrap_error
 
     def careless(self: Formation, survey: Any, is_first: bool | None) -> Any:
-        return obstacle(self, states_of(survey), is_first)
+        return bootstrap_error(self, states_of(survey), is_first)
 
-    patch.setattr(Formation, "_obstacle", careless)
+    patch.setattr(Formation, "_bootstrap_error", careless)
 
 
 @scenario
@@ -98,11 +98,11 @@ def two_replicas_do_not_know_each_other(replicas: Replicas) -> None:
 @planted(two_replicas_do_not_know_each_other, finds="one swarm")
 def ignores_the_peers_of_peers(patch: Patch) -> None:
     """A replica founds a swarm although its peers know a replica that it does not."""
-    obstacle = Formation._obstacle
+    bootstrap_error = Formation._bootstrap_error
 
     def credulous(self: Formation, survey: Any, is_first: bool | None) -> Any:
         states = states_of(survey).items()
         agreeing = {addr: attrs.evolve(one, peers=self.own.peers) for addr, one in states}
-        return obstacle(self, {**survey, **agreeing}, is_first)
+        return bootstrap_error(self, {**survey, **agreeing}, is_first)
 
-    patch.setattr(Formation, "_obstacle", credulous)
+    patch.setattr(Formation, "_bootstrap_error", credulous)

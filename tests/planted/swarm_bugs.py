@@ -354,7 +354,7 @@ def a_service_outgrows_its_subnet(swarm: Swarm) -> None:
 @planted(a_service_outgrows_its_subnet, finds="silent wait")
 def gives_no_reason_for_a_full_subnet(patch: Patch) -> None:
     """A task waits for an address, and nobody can say why."""
-    patch.setattr(Allocator, "obstacle", lambda *_: None)
+    patch.setattr(Allocator, "allocation_error", lambda *_: None)
 
 
 @scenario("large")

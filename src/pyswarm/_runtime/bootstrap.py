@@ -40,7 +40,7 @@ from pyswarm._core.node.plugins import (
 from pyswarm._core.node.record import RECORD, NodeRecord
 from pyswarm._io.dataplane.overlay import has_overlay_networking
 from pyswarm._io.dataplane.overlay.keys import key_pair, lacks_wireguard
-from pyswarm._io.dataplane.rootless import obstacle
+from pyswarm._io.dataplane.rootless import host_network_reason
 from pyswarm._io.ioutil.addresses import (
     advertise_address,
     data_path_address,
@@ -316,8 +316,8 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
     description = executor.describe()
     builtin_labels = {}
     if isinstance(settings.network, TlsNetwork):
-        overlay_obstacle = obstacle(executor)
-        builtin_labels = {NO_OVERLAY_LABEL: overlay_obstacle} if overlay_obstacle else {}
+        no_overlay_reason = host_network_reason(executor)
+        builtin_labels = {NO_OVERLAY_LABEL: no_overlay_reason} if no_overlay_reason else {}
         if has_overlay_networking(executor):
             builtin_labels[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():

@@ -155,7 +155,7 @@ def is_final(kind: Head, owner: str, reader: Reader) -> SansIOCoroutine[bool]:
         return True
 
 
-def obstacle(verdict: Verdict, kind: Head, activity: Activity, head: Record) -> SwarmError:
+def verdict_error(verdict: Verdict, kind: Head, activity: Activity, head: Record) -> SwarmError:
     """Return the error for a verdict other than ``WRITE``."""
     if verdict is Verdict.YIELD:
         return Superseded(_SUPERSEDED_BECAUSE.get(kind, "an earlier leader was superseded"))

@@ -392,7 +392,7 @@ class Writer:
         if is_finally_superseded(manager.store, manager.replica):
             verdict = Verdict.YIELD
         if verdict is not Verdict.WRITE:
-            error = ownership.obstacle(verdict, kind, activity, head)
+            error = ownership.verdict_error(verdict, kind, activity, head)
             if verdict is Verdict.HOLD:
                 self._tell(Supersede("the backup is a copy from a restore", is_by_copy=True))
             elif verdict is Verdict.YIELD:

@@ -63,7 +63,7 @@ def _placement_explainer(
 
 def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:
     """Explain which address or port a task waits for before it can be scheduled."""
-    error = allocator.obstacle(view, task)
+    error = allocator.allocation_error(view, task)
     reason = ": ".join(filter(None, (error.message, error.hint))) if error is not None else ""
     return Explanation(task.id, "", reason or describe_problem(task), {}, ())
 

@@ -248,7 +248,7 @@ class Formation:
             return Join(tuple(managers), first.manager_token or first.token)
         if all(peer.run == self.own.run for peer in states.values()):
             _check_accepted(survey)
-        if (reason := self._obstacle(survey, is_first)) is not None:
+        if (reason := self._bootstrap_error(survey, is_first)) is not None:
             return Wait(reason)
         self._runs_to_confirm = runs
         if self._is_confirmed(previous):
@@ -281,7 +281,7 @@ class Formation:
     def _is_confirmed(self, previous: dict[str, str]) -> bool:
         return self._runs_to_confirm == previous
 
-    def _obstacle(self, survey: Survey, is_first: bool | None) -> SwarmError | None:
+    def _bootstrap_error(self, survey: Survey, is_first: bool | None) -> SwarmError | None:
         """Return the reason why this replica must not found a swarm, or None."""
         if is_first is not None:
             absent = _unanswered_peers(survey, "unreachable")

@@ -243,7 +243,7 @@ class Preview:
         for task in filter(is_unplaced, tasks):
             if task.state is TaskState.NEW:
                 if task.service_id not in reasons:
-                    error = Allocator(self.store, self.now).obstacle(self.store, task)
+                    error = Allocator(self.store, self.now).allocation_error(self.store, task)
                     reasons[task.service_id] = error.message if error else "no address yet"
                 task = replace(task, state=TaskState.PENDING, err=reasons[task.service_id])
             pending.append(task)

@@ -195,4 +195,7 @@ def _may_get_address(view: Reader, task: Task, leaving: _LeavingTasks) -> bool:
     if any(awaits_subnets(network) and not network.ipam_error for network in view.networks()):
         return True  # an IPAM driver is about to answer
     leaving_tasks = [other for other in view.tasks() if other.networks and leaving(other)]
-    return bool(leaving_tasks) and Allocator(view, 0.0).obstacle(view, task, leaving_tasks) is None
+    return (
+        bool(leaving_tasks)
+        and Allocator(view, 0.0).allocation_error(view, task, leaving_tasks) is None
+    )

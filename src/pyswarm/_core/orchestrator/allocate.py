@@ -137,7 +137,9 @@ class Allocator:
         if dirty["task"] or self._tasks:
             self._allocate_tasks(tx)
 
-    def obstacle(self, view: Reader, task: Task, gone: Iterable[Task] = ()) -> SwarmError | None:
+    def allocation_error(
+        self, view: Reader, task: Task, gone: Iterable[Task] = ()
+    ) -> SwarmError | None:
         """Return the error that prevents a NEW task from getting its addresses or ports, or None.
         The tasks in ``gone`` are assumed to have released their addresses.
 

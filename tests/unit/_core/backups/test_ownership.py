@@ -15,7 +15,7 @@ from pyswarm._core.backups.ownership import (
     classify,
     decide,
     has_later_writes,
-    obstacle,
+    verdict_error,
 )
 from pyswarm._core.node.formation import PeerState
 from pyswarm._core.node.history import Mark, Position
@@ -71,7 +71,7 @@ def test_every_verdict_keeps_the_rules(is_superseded):
         assert (verdict is Verdict.YIELD) == must_yield, (kind, activity)
         assert (verdict is Verdict.HOLD) == (kind is Head.UNUSED_COPY), (kind, activity)
         if not may_write:
-            error = obstacle(verdict, kind, activity, head)
+            error = verdict_error(verdict, kind, activity, head)
             assert isinstance(error, Superseded) == must_yield
             assert must_yield or error.hint
             # Only a wait that ends by itself is not reported at once.

@@ -24,8 +24,10 @@ def subnets(*texts):
     return IPAMOptions(configs=tuple(map(IPAMConfig, texts)))
 
 
-def obstacle(swarm, id, gone=()):
-    return Allocator(swarm.store, swarm.now).obstacle(swarm.store, swarm.tasks(id)[-1], gone)
+def allocation_error(swarm, id, gone=()):
+    return Allocator(swarm.store, swarm.now).allocation_error(
+        swarm.store, swarm.tasks(id)[-1], gone
+    )
 
 
 def used(swarm):
@@ -49,7 +51,7 @@ def test_a_service_frees_exactly_the_ports_that_it_gives_up(change, expected):
     swarm = ReconcilerHarness(1)
     web = swarm.create(spec(ports=["80:80", "81:81"], replicas=0))
     waiting = [swarm.create(spec(f"s{port}", ports=[f"{port}:1"])) for port in (80, 81)]
-    assert isinstance(obstacle(swarm, waiting[0]), PortInUse)
+    assert isinstance(allocation_error(swarm, waiting[0]), PortInUse)
     swarm.remove(web) if change is None else swarm.update(web, spec(replicas=0, **change))
     assert [ports_of(swarm, id) for id in waiting] == expected
     used(swarm)
@@ -69,9 +71,9 @@ def test_a_target_that_is_published_twice_keeps_both_of_its_chosen_ports():
 def test_a_task_waits_for_its_network(mode, driver):
     swarm = ReconcilerHarness(1, ingress=False)
     web = swarm.create(spec(networks=["net-late"], endpoint_mode=mode))
-    assert isinstance(obstacle(swarm, web), NotFound)
+    assert isinstance(allocation_error(swarm, web), NotFound)
     swarm.network("late", driver=driver)
-    assert swarm.live(web, TaskState.ASSIGNED) and obstacle(swarm, web) is None
+    assert swarm.live(web, TaskState.ASSIGNED) and allocation_error(swarm, web) is None
 
 
 def test_nodes_and_published_services_follow_the_ingress_network():
@@ -79,9 +81,9 @@ def test_nodes_and_published_services_follow_the_ingress_network():
     swarm.turn(lambda tx: tx.delete("network", "ingress", WHY))
     assert not swarm.store.node("n2").attachments and used(swarm) == {}
     web = swarm.create(spec(ports=[80]))
-    assert "ingress network is missing" in str(obstacle(swarm, web))
+    assert "ingress network is missing" in str(allocation_error(swarm, web))
     swarm.network("new", ingress=True)
-    assert used(swarm) == {"net-new": 4} and obstacle(swarm, web) is None
+    assert used(swarm) == {"net-new": 4} and allocation_error(swarm, web) is None
     swarm.forget_node("n2")
     assert used(swarm) == {"net-new": 3}
 
@@ -91,7 +93,7 @@ def test_a_network_without_a_subnet_gets_the_next_free_one():
     swarm.network("first")
     swarm.turn(lambda tx: tx.create(Network("late", NetworkSpec("late")), WHY))
     web = swarm.create(spec(networks=["late"]))
-    assert "no subnet" in str(obstacle(swarm, web))
+    assert "no subnet" in str(allocation_error(swarm, web))
     swarm.turn(lambda tx: tx.delete("network", "net-first", WHY))
     assert swarm.live(web, TaskState.ASSIGNED)[0].networks[0].addresses == ("10.0.0.3/24",)
 
@@ -100,7 +102,7 @@ def test_a_network_with_a_custom_driver_gets_only_what_that_grants():
     swarm = ReconcilerHarness(1, ingress=False)
     network = swarm.network("custom", ipam=IPAMOptions(driver="corp"))
     web = swarm.create(spec(networks=[network.id]))
-    assert "corp" in str(obstacle(swarm, web))
+    assert "corp" in str(allocation_error(swarm, web))
     granted = (IPAMConfig("172.20.0.0/24"),)
     swarm.turn(lambda tx: tx.update(Leases.rebuild(tx).allocate(tx, network, granted), WHY))
     assert swarm.tasks(web)[0].networks[0].addresses == ("172.20.0.3/24",)
@@ -122,8 +124,8 @@ def test_nothing_is_leased_while_one_network_is_full(mode):
     first = swarm.create(spec("first", networks=["net-tiny"], endpoint_mode="dnsrr"))
     web = swarm.create(spec(networks=["net-large", "net-tiny"], endpoint_mode=mode))
     assert used(swarm) == {"net-large": 0, "net-tiny": 1}
-    assert isinstance(obstacle(swarm, web), AddressesExhausted)
-    assert (obstacle(swarm, web, swarm.tasks(first)) is None) == (mode == "dnsrr")
+    assert isinstance(allocation_error(swarm, web), AddressesExhausted)
+    assert (allocation_error(swarm, web, swarm.tasks(first)) is None) == (mode == "dnsrr")
     swarm.remove(first)
     assert used(swarm) == {"net-large": 1, "net-tiny": 1}
 

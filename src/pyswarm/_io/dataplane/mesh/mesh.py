@@ -39,7 +39,7 @@ from pyswarm._io.dataplane.mesh.tunnels import TunnelPool
 from pyswarm._io.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm._io.dataplane.overlay.task_networks import Observe
 from pyswarm._io.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
-from pyswarm._io.dataplane.rootless import NodeNetworks, obstacle
+from pyswarm._io.dataplane.rootless import NodeNetworks, host_network_reason
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm._io.ioutil.addresses import is_local_address, source_host, split
 from pyswarm._io.ioutil.channel import Channel
@@ -391,7 +391,7 @@ class Mesh:
             yield
             return
         self._executor = executor
-        self.shares_host = self.is_standalone or bool(obstacle(executor))
+        self.shares_host = self.is_standalone or bool(host_network_reason(executor))
         if not isinstance(executor, ReachesTasks):
             self._hosts = ()
         self._token = trio.lowlevel.current_trio_token()

@@ -11,5 +11,5 @@ from pyswarm._io.dataplane.overlay.task_networks import (
     TaskNetworks as TaskNetworks,
     has_overlay_networking as has_overlay_networking,
     missing as missing,
-    obstacle as obstacle,
+    no_kernel_overlay_reason as no_kernel_overlay_reason,
 )

@@ -67,8 +67,8 @@ def missing() -> str:
     return ""
 
 
-def obstacle(executor: object) -> str:
-    """Return why the tasks of this executor get no network namespaces on this host, or ""."""
+def no_kernel_overlay_reason(executor: object) -> str:
+    """Return why the tasks of this executor cannot use the kernel's overlay networks, or ""."""
     if os.environ.get(HOST_NETWORK):
         return f"{HOST_NETWORK} is set"
     if not isinstance(executor, JoinsNetworks):
@@ -78,7 +78,7 @@ def obstacle(executor: object) -> str:
 
 def has_overlay_networking(executor: object) -> bool:
     """Return whether the tasks of this executor get network namespaces on this host."""
-    return not obstacle(executor)
+    return not no_kernel_overlay_reason(executor)
 
 
 @attrs.define(eq=False)

@@ -7,5 +7,5 @@ for root. They are in a user namespace (``userns``), which a separate process ke
 
 from pyswarm._io.dataplane.rootless.node_networks import (
     NodeNetworks as NodeNetworks,
-    obstacle as obstacle,
+    host_network_reason as host_network_reason,
 )

@@ -29,9 +29,9 @@ from pyswarm.model.objects import NetworkAttachment
 ROUTER_ZONE = "%router"  # appended to an address of the router namespace (see ``userns``)
 
 
-def obstacle(executor: object) -> str:
+def host_network_reason(executor: object) -> str:
     """Return why the tasks of this executor share their host's network, or "" if they do not."""
-    reason = overlay.obstacle(executor)
+    reason = overlay.no_kernel_overlay_reason(executor)
     if not reason or can_make_namespaces() or os.environ.get(HOST_NETWORK):
         return reason
     can_enter = isinstance(executor, EntersUserNamespaces) and executor.enters_user_namespaces
@@ -69,7 +69,8 @@ class NodeNetworks(overlay.TaskNetworks):
     async def running(self, executor: object) -> AsyncIterator[None]:
         """Provide networks for the tasks of ``executor`` for the duration of the block."""
         self._forwards_host_ports = isinstance(executor, EntersUserNamespaces)
-        if not overlay.obstacle(executor) or obstacle(executor):
+        # A user namespace is the fallback for a node that cannot use the kernel's overlay networks.
+        if overlay.has_overlay_networking(executor) or host_network_reason(executor):
             async with super().running(executor):
                 yield
             return
