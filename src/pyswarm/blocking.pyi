@@ -1024,6 +1024,21 @@ class Cluster(Block[Cluster]):
         when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
         and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
         if the cluster is closed meanwhile, and ``DeadlineExceeded``.
+
+        The keywords in ``options`` are: image, registry_auth, command, function, args, env,
+        workdir, dir, user, groups, hostname, labels, container_labels, mounts, secrets,
+        env_secrets, configs, code, grants, networks, ports, endpoint_mode, stop_signal,
+        stop_grace_period, healthcheck, ready, tty, open_stdin, read_only, init, hosts, cap_add,
+        cap_drop, sysctls, dns, ulimits, privileges, oom_score_adj, isolation, mode, replicas,
+        max_concurrent, constraints, preferences, max_replicas_per_node, platforms, cpu, memory,
+        reserve_cpu, reserve_memory, generic, limit_cpu, limit_memory, limit_pids, log_driver,
+        log_options, restart, restart_condition, restart_delay, restart_max_attempts,
+        restart_window, update, update_parallelism, update_delay, update_failure_action,
+        update_monitor, update_max_failure_ratio, update_order, rollback, rollback_parallelism,
+        rollback_delay, rollback_failure_action, rollback_monitor, rollback_max_failure_ratio,
+        rollback_order, force_update, pause_after, schedule, timezone, overlap, priority, gang,
+        sticky, tolerations, affinities, max_replicas_per, max_unavailable. See
+        docs/reference/service-keywords.md.
         """
     def object_kinds(self, *, stale: bool = False) -> builtins.list[str]:
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
@@ -1403,7 +1418,7 @@ class Daemon(HostMethods, Block[Daemon]):
         """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
 
 class NetworkHandle(Handle[Network]):
-    """One network. Networks cannot be changed, only removed."""
+    """A network that connects the tasks of services. It cannot be changed, only removed."""
     warnings: tuple[str, ...]
     spec: NetworkSpec
     version: int
@@ -1577,7 +1592,7 @@ class HeldObject(ObjectHandle[S]):
         """
 
 class SecretHandle(Handle[Secret]):
-    """One secret, without its payload."""
+    """A secret's name and labels. Only the tasks that use it can read its payload."""
     spec: SecretSpec
     version: int
     created_at: float
@@ -1591,7 +1606,7 @@ class SecretHandle(Handle[Secret]):
         """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
 
 class ConfigHandle(Handle[Config]):
-    """One config."""
+    """A file that tasks can receive. Unlike a secret, it can be read back, with :meth:`data`."""
     spec: ConfigSpec
     version: int
     created_at: float
@@ -1927,7 +1942,7 @@ class Stacks(Collection[StackHandle]):
         """Return all stacks, sorted by name, including those that the docker CLI deployed."""
 
 class TaskHandle(Handle[Task]):
-    """One task. ``name`` is ``service.slot.id``."""
+    """One attempt to run a replica, with its state and logs. ``name`` is ``service.slot.id``."""
     spec: TaskSpec
     version: int
     created_at: float

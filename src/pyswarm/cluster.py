@@ -51,7 +51,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
 
     def __init__(self, member: Backend | None = None) -> None:
-        if member is None:
+        if member is None or isinstance(member, str):
             raise TypeError(
                 "Cluster() creates nothing: use Cluster.init(), join(), open(), form() or connect()"
             )
@@ -542,6 +542,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def _holds(self) -> sdk.holds.Holds:
         return sdk.holds.Holds(self)
 
+    @checks_keywords
     def transaction(self) -> Startable[pyswarm.ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
 
@@ -680,6 +681,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         block = pyswarm.Partitions(self, name, count, function, seconds)._taking_part()
         return limited_block(self._backend, "Partitions", block, ends_with_lease=True)
 
+    @checks_keywords
     def controller(
         self,
         cls: type[T],
@@ -847,6 +849,21 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
         and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
         if the cluster is closed meanwhile, and ``DeadlineExceeded``.
+
+        The keywords in ``options`` are: image, registry_auth, command, function, args, env,
+        workdir, dir, user, groups, hostname, labels, container_labels, mounts, secrets,
+        env_secrets, configs, code, grants, networks, ports, endpoint_mode, stop_signal,
+        stop_grace_period, healthcheck, ready, tty, open_stdin, read_only, init, hosts, cap_add,
+        cap_drop, sysctls, dns, ulimits, privileges, oom_score_adj, isolation, mode, replicas,
+        max_concurrent, constraints, preferences, max_replicas_per_node, platforms, cpu, memory,
+        reserve_cpu, reserve_memory, generic, limit_cpu, limit_memory, limit_pids, log_driver,
+        log_options, restart, restart_condition, restart_delay, restart_max_attempts,
+        restart_window, update, update_parallelism, update_delay, update_failure_action,
+        update_monitor, update_max_failure_ratio, update_order, rollback, rollback_parallelism,
+        rollback_delay, rollback_failure_action, rollback_monitor, rollback_max_failure_ratio,
+        rollback_order, force_update, pause_after, schedule, timezone, overlap, priority, gang,
+        sticky, tolerations, affinities, max_replicas_per, max_unavailable. See
+        docs/reference/service-keywords.md.
         """
         timeout = optional_timeout(timeout)
         job = sdk.jobs.Job(command, options, timeout, retries)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from importlib import import_module
 
+from pyswarm._base.hints import add_hint, attribute_hint
 from pyswarm.moved import released_names
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
@@ -91,7 +92,11 @@ def on_first_use(module: str, names_by_module: Mapping[str, str]) -> Callable[[s
 
     def lookup(name: str) -> object:
         if (home := homes.get(name)) is None:
-            return released_names(module)(name)
+            try:
+                return released_names(module)(name)
+            except AttributeError as error:
+                add_hint(error, attribute_hint([module], name))
+                raise
         try:
             source = import_module(home)
         # An AttributeError from __getattr__ would look as if `name` did not exist.

@@ -9,17 +9,20 @@ from __future__ import annotations
 
 import inspect
 import re
+import textwrap
 from collections.abc import Callable, Collection, Mapping
 from functools import cache, wraps
 from types import FunctionType
 from typing import TypeVar, cast
 
+from pyswarm._base.hints import keyword_hint
 from pyswarm._base.spelling import closest_match
 from pyswarm.errors import UnknownKeyword
 
 F = TypeVar("F", bound=Callable[..., object])
 
-LISTED_MAX = 16  # a longer list of keywords in a hint is harder to search than the reference
+LISTED_MAX = 48  # only services have more keywords, and a page of the manual describes those
+SERVICE_KEYWORDS_PAGE = "docs/reference/service-keywords.md"
 
 
 def checks_keywords(function: F) -> F:
@@ -31,6 +34,25 @@ def checks_keywords(function: F) -> F:
         return function(*args, **keywords)
 
     return cast("F", checked)
+
+
+def lists_keywords(function: F) -> F:
+    """Append the keywords behind ``**options: Unpack[…]`` to the docstring, for ``help()``.
+
+    This skips a class such as ``pyswarm.NodeOptions``, whose module must be imported only on first
+    use. A function with such an annotation has to name the class or its keywords itself.
+    """
+    original = cast("FunctionType", inspect.unwrap(function))
+    if function.__doc__ and original.__code__.co_flags & inspect.CO_VARKEYWORDS:
+        for parameter, annotation in original.__annotations__.items():
+            is_lazy = "." in str(annotation)
+            if not is_lazy and (names := _unpacked_keywords(original, annotation)):
+                text = f"The keywords in ``{parameter}`` are: {', '.join(names)}."
+                if len(names) > LISTED_MAX:
+                    text += f" See {SERVICE_KEYWORDS_PAGE}."
+                text = textwrap.fill(text, width=92, break_on_hyphens=False)
+                function.__doc__ = f"{inspect.getdoc(function)}\n\n{text}"
+    return function
 
 
 def check_keywords(
@@ -51,10 +73,12 @@ def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> U
     """Return the error for a call of ``function`` with a ``keyword`` that it does not accept."""
     message = f"{function}() got an unexpected keyword argument {keyword!r}"
     containing = [name for name in accepted if keyword in name.split("_")]
-    if nearest := closest_match(keyword, accepted) or containing:
+    if counterpart := keyword_hint(function, keyword, accepted):
+        message += f". {counterpart}."
+    elif nearest := closest_match(keyword, accepted) or containing:
         message += f". Did you mean {nearest[0]!r}?"
     if len(accepted) > LISTED_MAX:
-        hint = "The API reference lists its keywords."
+        hint = f"help() lists its keywords, and {SERVICE_KEYWORDS_PAGE} describes them."
     else:
         hint = f"It accepts {', '.join(accepted) or 'no keywords'}."
     return UnknownKeyword(message, hint=hint, details={"keyword": keyword})
@@ -67,16 +91,22 @@ def _accepted_keywords(function: Callable[..., object]) -> dict[str, None] | Non
     names: list[str] = []
     for parameter in inspect.signature(function).parameters.values():
         if parameter.kind is parameter.VAR_KEYWORD:
-            # Resolve only this annotation: the function's other annotations may name classes that
-            # are not imported.
-            match = re.fullmatch(r"Unpack\[([\w.]+)\]", str(parameter.annotation))
-            if match is None:
+            if (unpacked := _unpacked_keywords(function, parameter.annotation)) is None:
                 return None
-            first, *rest = match[1].split(".")
-            options = function.__globals__[first]
-            for name in rest:
-                options = getattr(options, name)
-            names += options.__annotations__
+            names += unpacked
         elif parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
             names.append(parameter.name)
     return dict.fromkeys(name for name in names if name not in ("self", "cls"))
+
+
+def _unpacked_keywords(function: FunctionType, annotation: object) -> list[str] | None:
+    """Return the keywords of an annotation ``Unpack[…]``, or None for any other annotation."""
+    # Resolve only this annotation: the function's others may name classes that are not imported.
+    match = re.fullmatch(r"Unpack\[([\w.]+)\]", str(annotation))
+    if match is None:
+        return None
+    first, *rest = match[1].split(".")
+    options = function.__globals__[first]
+    for name in rest:
+        options = getattr(options, name)
+    return list(options.__annotations__)

@@ -137,6 +137,9 @@ class Explanations(tuple[Explanation, ...]):
             or "no task is wanted"
         )
 
+    def _repr_html_(self) -> str:
+        return "".join(explanation._repr_html_() for explanation in self) or str(self)
+
 
 def show_behind(services: Sequence[str]) -> str:
     """Return a line that names the services behind which a task waits; "" if there are none."""

@@ -24,7 +24,7 @@ from contextlib import (
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias, Unpack
 
 import attrs
 import trio
@@ -595,6 +595,17 @@ class LocalSwarm(ApiObject, Closeable):
 
     def _host_for_blocking_code(self) -> HostedBlock[LocalSwarm]:
         return HostedBlock(self) if self._world is None else VirtualBlock(self)
+
+    if not TYPE_CHECKING:  # type checkers should report this mistake themselves
+
+        def __enter__(self) -> NoReturn:
+            raise TypeError(
+                "a LocalSwarm is asynchronous: use `async with LocalSwarm() as swarm:`, or "
+                "`with pyswarm.blocking.Block(LocalSwarm()) as swarm:` in blocking code"
+            )
+
+        def __exit__(self, *_: object) -> None:
+            """Do nothing. This exists so that ``with`` reaches the error in :meth:`__enter__`."""
 
     async def __aenter__(self) -> LocalSwarm:
         self._block: AbstractAsyncContextManager[LocalSwarm]

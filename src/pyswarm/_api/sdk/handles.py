@@ -9,16 +9,29 @@ from __future__ import annotations
 
 import builtins
 import inspect
+import sys
+import warnings
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Generic,
+    NoReturn,
+    Protocol,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
 from pyswarm._api.sdk.operations import REQUIRED, ApiObject, reads, takes_default
 from pyswarm._api.sdk.options import ListFilters
 from pyswarm._base.exports import exported_by
+from pyswarm._base.hints import add_hint
 from pyswarm._base.notebook import table
-from pyswarm.errors import OutOfSequence, SwarmError
+from pyswarm.errors import OutOfSequence, SwarmError, shown
 from pyswarm.model import StoreObject
 from pyswarm.model.serializable import Json
 
@@ -53,15 +66,43 @@ def is_final(error: SwarmError) -> bool:
     return "admission" in error.details or "other_kind" in error.details
 
 
+_ASSIGNED_BY_PYSWARM = frozenset({"value", "warnings"})
+_PATCHING_MODULES = ("unittest.mock", "mock.mock", "_pytest.monkeypatch")
+
+
+def assign_with_warning(handle: object, name: str, value: object) -> None:
+    """The ``__setattr__`` of handles, which warns that an assignment does not change the swarm.
+    Tests may still replace methods, and patch any attribute."""
+    if name.startswith("_") or (name in _ASSIGNED_BY_PYSWARM and isinstance(handle, Handle)):
+        object.__setattr__(handle, name, value)
+        return
+    cls = type(handle)
+    method = "`update()`" if hasattr(cls, "update") else "the handle's methods"
+    if name == "replicas" and hasattr(cls, "scale"):
+        method = "`scale(count)`"
+    advice = f"Use {method} to make changes"
+    is_patch = sys._getframe(1).f_globals.get("__name__") in _PATCHING_MODULES
+    member = getattr(cls, name, None)
+    if not (is_patch or callable(member) or isinstance(member, property)):
+        message = f"assigning to {cls.__name__}.{name} does not change the swarm. {advice}."
+        warnings.warn(message, RuntimeWarning, stacklevel=2)
+    try:
+        object.__setattr__(handle, name, value)
+    except AttributeError as error:  # a property
+        add_hint(error, advice)
+        raise
+
+
 @exported_by("pyswarm")
 class Handle(ApiObject, Generic[T]):
     """One object of the swarm. ``value`` is the object as this handle last read it."""
 
     kind: ClassVar[str]
+    value: T
 
     def __init__(self, member: Backend, value: T) -> None:
-        self._backend = member
-        self.value: T = value
+        attributes = self.__dict__  # `__setattr__` would slow down long lists
+        attributes["_backend"], attributes["value"] = member, value
 
     @property
     def _state(self) -> T:
@@ -83,11 +124,12 @@ class Handle(ApiObject, Generic[T]):
         return {"id": self.id, "name": self.name, **self.value.to_dict()}
 
     if not TYPE_CHECKING:  # type checkers read the annotations of each subclass instead
+        __setattr__ = assign_with_warning
 
         def __getattr__(self, name: str) -> object:
             if not name.startswith("_") and name != "value" and hasattr(self.value, name):
                 return getattr(self.value, name)
-            return object.__getattribute__(self, name)  # raises the usual error
+            return self._missing_attribute(name)
 
         def __dir__(self) -> list[str]:
             forwarded = (name for name in dir(self.value) if not name.startswith("_"))
@@ -128,7 +170,11 @@ class Handle(ApiObject, Generic[T]):
         return hash((self.kind, self.id))
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name} {self.id}>"
+        words = [self.name] if self.name.endswith(self.id) else [self.name, self.id]
+        for column, cell in list(self._cells().items())[1:]:  # the first column is the name
+            if column != "id" and cell != "":
+                words.append(f"{column}={shown(cell) if type(cell) is str else cell}")
+        return f"<{type(self).__name__} {' '.join(words)}>"
 
     def _repr_html_(self) -> str:
         return Handles([self])._repr_html_()
@@ -138,10 +184,15 @@ class Handle(ApiObject, Generic[T]):
         return {"name": self.name, "id": self.id}
 
 
+class _Row(Protocol):
+    def _cells(self) -> dict[str, object]: ...
+
+
 H = TypeVar("H", bound="Handle[Any]")
+R = TypeVar("R", bound=_Row)
 
 
-class Handles(list[H]):
+class Handles(list[R]):
     """A list of handles, which a notebook shows as a table."""
 
     def _repr_html_(self) -> str:
@@ -154,6 +205,15 @@ class Collection(ApiObject, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
 
     handle: ClassVar[type[Handle[Any]]]
+
+    if not TYPE_CHECKING:  # type checkers should report these mistakes themselves
+
+        def __getitem__(self, key: object) -> NoReturn:
+            """Raise ``TypeError`` with advice. ``in`` and ``for`` also end up here."""
+            raise TypeError(
+                f"{type(self).__name__} does not support indexing, `in` or iteration. "
+                "Use `get(name)`, `get(name, default=None)` or `list()`."
+            )
 
     def _wrap(self, value: Any) -> H:
         return self.handle(self._backend, value)  # type: ignore[return-value]

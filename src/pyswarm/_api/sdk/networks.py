@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 @exported_by("pyswarm")
 class NetworkHandle(Handle[Network], target="network"):
-    """One network. Networks cannot be changed, only removed."""
+    """A network that connects the tasks of services. It cannot be changed, only removed."""
 
     kind = "network"
     warnings: tuple[str, ...] = ()
@@ -51,6 +51,9 @@ class NetworkHandle(Handle[Network], target="network"):
     ipam_error: str
     is_encrypted: bool
     owner: str
+
+    def _cells(self) -> dict[str, object]:
+        return {**super()._cells(), "subnets": ", ".join(self.subnets)}
 
     @property
     def subnets(self) -> tuple[str, ...]:

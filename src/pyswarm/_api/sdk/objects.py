@@ -11,7 +11,7 @@ import builtins
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime, timedelta
-from typing import Any, Generic, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 import trio
 
@@ -19,7 +19,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
 from pyswarm._api.sdk.callbacks import arguments_for
 from pyswarm._api.sdk.deadlines import limited_block
-from pyswarm._api.sdk.handles import is_final, retry_on_conflict
+from pyswarm._api.sdk.handles import Handles, assign_with_warning, is_final, retry_on_conflict
 from pyswarm._api.sdk.holds import Claim, Holds
 from pyswarm._api.sdk.locks import RETRY_S
 from pyswarm._api.sdk.object_arguments import (
@@ -81,15 +81,21 @@ from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.object_names import KEYS_FORMAT, shown_name
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json, to_json
+from pyswarm.model.strings import printable
 
 S = TypeVar("S")
 D = TypeVar("D")
+
+
+SPEC_SHOWN_MAX = 200  # characters of a spec in a repr, so that a list of handles stays readable
 
 
 @exported_by("pyswarm")
 class ObjectHandle(ApiObject, Generic[S]):
     """One object of an application's own kind, as this handle last read it."""
 
+    _codec: ObjectCodec[S]
+    _resource: Resource
     # The stop signal of the controller call that received this handle.
     _stop: StopSignal | None = None
     # The form that this handle last encoded. The codec can replace it without reading it.
@@ -98,9 +104,12 @@ class ObjectHandle(ApiObject, Generic[S]):
     _decoded: tuple[S, tuple[bytes, int]] | None = None
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
-        self._backend = member
-        self._codec = codec
-        self._resource = resource
+        attributes = self.__dict__  # `__setattr__` would slow down long lists
+        attributes["_backend"], attributes["_codec"] = member, codec
+        attributes["_resource"] = resource
+
+    if not TYPE_CHECKING:  # type checkers would accept assignments to misspelt names
+        __setattr__ = assign_with_warning
 
     @property
     def id(self) -> str:
@@ -125,7 +134,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         decoded, stored = self._decoded, self._resource.spec
         source = stored.payload, stored.class_version
         if decoded is None or decoded[1] != source:
-            self._decoded = decoded = self._stored_spec(), source
+            self.__dict__["_decoded"] = decoded = self._stored_spec(), source
         return decoded[0]
 
     def _stored_spec(self) -> S:
@@ -399,7 +408,29 @@ class ObjectHandle(ApiObject, Generic[S]):
         return hash(self.id)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.kind} {shown_name(self.name)} {self.id}>"
+        cells = self._cells()
+        state = "".join(f" {key}={cells[key]}" for key in ("action", "version") if key in cells)
+        state += " failed" * bool(self.error) + " pending_delete" * self.pending_delete
+        name = shown_name(self.name)
+        return f"<{type(self).__name__} {self.kind} {name}{state} spec={cells['spec']}>"
+
+    def _repr_html_(self) -> str:
+        return Handles([self])._repr_html_()
+
+    def _cells(self) -> dict[str, object]:
+        try:
+            spec = printable(repr(self._stored_spec()))  # the class knows which fields to hide
+        except Exception as error:  # its message may quote such a field
+            spec = f"<{type(error).__name__}>"
+        if len(spec) > SPEC_SHOWN_MAX:
+            spec = spec[:SPEC_SHOWN_MAX] + "…"
+        return {"name": self.name, "spec": spec, "version": self.version, "error": self.error}
+
+    def _attribute_hint(self, name: str) -> str:
+        with suppress(SwarmError):  # the stored data may not fit the class
+            if hasattr(self._stored_spec(), name):
+                return f"Use `spec.{name}`"
+        return super()._attribute_hint(name)
 
 
 @exported_by("pyswarm")
@@ -412,6 +443,9 @@ class ObjectChange(ObjectHandle[S]):
     """Whether earlier changes may be missing, because the swarm no longer had them. The watch has
     then resynchronized: it reports the net change of each object that differed, with this flag.
     If none differed, the next change has the flag."""
+
+    def _cells(self) -> dict[str, object]:
+        return {"action": self.action, **super()._cells()}
 
 
 @exported_by("pyswarm")
@@ -736,7 +770,7 @@ class Objects(ApiObject, Generic[S]):
         Each page is a separate read, so use :meth:`cache` for a consistent view.
         """
         where = self._filter(label, prefix=prefix, limit=limit, after=after)
-        return [*map(self._wrap, await self._requests._select(self.kind, where, stale))]
+        return Handles(map(self._wrap, await self._requests._select(self.kind, where, stale)))
 
     @local_stream
     def watch(
@@ -837,8 +871,8 @@ class _ChangeSource(Generic[S]):
                 ("remove", update[1]) if is_excluded else update
             ):
                 change = ObjectChange(backend, self._objects._codec, resource)
-                change.action = action
-                change.after_gap = self._is_resyncing or self._has_unreported_gap
+                after_gap = self._is_resyncing or self._has_unreported_gap
+                vars(change).update(action=action, after_gap=after_gap)
                 self._has_unreported_gap = False
                 self._changes.append(change)
         return updates is not None

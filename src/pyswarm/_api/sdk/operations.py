@@ -31,10 +31,12 @@ from pyswarm._api.sdk.backends.protocols import (
 from pyswarm._api.sdk.backends.support import Unsupported
 from pyswarm._api.sdk.deadlines import run_limited
 from pyswarm._base.exports import defining_module
-from pyswarm._base.keywords import check_keywords
+from pyswarm._base.hints import HINTS, add_hint, attribute_hint
+from pyswarm._base.keywords import check_keywords, checks_keywords, lists_keywords
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.outcomes import TrackedWrites
-from pyswarm.errors import NotFound, PermissionDenied
+from pyswarm._io.ioutil.tracebacks import shorten_traceback
+from pyswarm.errors import NotFound, PermissionDenied, SwarmError
 
 F = TypeVar("F", bound=Callable[..., Any])
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -80,6 +82,27 @@ class ApiObject:
         if target:
             assert target not in TARGETS, f"two classes are called {target!r} on the socket"
             cls._target, TARGETS[target] = target, cls
+        if not cls.__module__.startswith("pyswarm."):
+            return
+        for member in vars(cls).values():
+            if inspect.isfunction(function := getattr(member, "__func__", member)):
+                lists_keywords(function)
+        # Only classes with hints get `__getattr__`, since it slows down every attribute a little.
+        # Type checkers must not see it, or they would accept every misspelt name.
+        if cls.__name__ in HINTS and not hasattr(cls, "__getattr__"):
+            cast("Any", cls).__getattr__ = cls._missing_attribute
+
+    def _missing_attribute(self, name: str) -> object:
+        """Raise the usual error for an attribute that was not found, with a hint if possible."""
+        try:
+            return object.__getattribute__(self, name)
+        except AttributeError as error:
+            if not name.startswith("_") and not hasattr(type(self), name):
+                add_hint(error, self._attribute_hint(name))
+            raise
+
+    def _attribute_hint(self, name: str) -> str:
+        return attribute_hint((cls.__name__ for cls in type(self).__mro__), name)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}>"
@@ -198,7 +221,8 @@ def streams(function: F, /) -> F:
 
 def local_stream(function: F, /) -> F:
     """Declare a method whose ``Stream`` has its source in the caller's process."""
-    return cast("F", _declared(_with_limited_start(function), Operation(function, "local")))
+    method = _with_limited_start(checks_keywords(function))
+    return cast("F", _declared(method, Operation(function, "local")))
 
 
 def _with_limited_start(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -266,14 +290,18 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
 
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
-        _check(self, operation, kwargs)
-        timeout = kwargs.get("timeout") if has_timeout else None
-        if not is_public or (timeout is None and self._backend.timeout is None):
-            return await dispatch(self, args, kwargs)
-        failure = f"{type(self).__name__}.{operation.name}() did not finish"
-        call = functools.partial(dispatch, self, args, kwargs)
-        may_write = is_write or operation.may_write
-        return await run_limited(self._backend, failure, call, timeout, is_write=may_write)
+        try:
+            _check(self, operation, kwargs)
+            timeout = kwargs.get("timeout") if has_timeout else None
+            if not is_public or (timeout is None and self._backend.timeout is None):
+                return await dispatch(self, args, kwargs)
+            failure = f"{type(self).__name__}.{operation.name}() did not finish"
+            call = functools.partial(dispatch, self, args, kwargs)
+            may_write = is_write or operation.may_write
+            return await run_limited(self._backend, failure, call, timeout, is_write=may_write)
+        except SwarmError as error:
+            shorten_traceback(error)
+            raise
 
     async def dispatch(self: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         backend = self._backend

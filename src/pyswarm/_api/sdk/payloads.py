@@ -38,7 +38,7 @@ from pyswarm.model.strings import trimmed
 
 @exported_by("pyswarm")
 class SecretHandle(Handle[Secret], target="secret"):
-    """One secret, without its payload."""
+    """A secret's name and labels. Only the tasks that use it can read its payload."""
 
     kind = "secret"
 
@@ -67,7 +67,7 @@ class SecretHandle(Handle[Secret], target="secret"):
 
 @exported_by("pyswarm")
 class ConfigHandle(Handle[Config], target="config"):
-    """One config."""
+    """A file that tasks can receive. Unlike a secret, it can be read back, with :meth:`data`."""
 
     kind = "config"
 

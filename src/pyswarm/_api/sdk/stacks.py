@@ -144,8 +144,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         """The stack's name."""
         return self.value.name
 
-    def __repr__(self) -> str:
-        return f"<StackHandle {self.name}>"
+    def _cells(self) -> dict[str, object]:
+        return {"stack": self.name, "services": len(self.value.services)}
 
     def _current(self, store: Any) -> core.DeployedStack:
         return deployed_stack(store, self.id)

@@ -9,6 +9,7 @@ import attrs
 from pyswarm._api.sdk.raft_status import LogStatus
 from pyswarm._base.durations import Histogram
 from pyswarm._base.exports import exported_by
+from pyswarm._base.notebook import table
 from pyswarm.model import Role
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.value import since
@@ -35,7 +36,7 @@ class ManagerState(Serializable):
 
 
 @exported_by("pyswarm")
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class Status(Serializable):
     """One node's view of itself and its swarm. Fields that a worker cannot know are empty."""
 
@@ -112,3 +113,20 @@ class Status(Serializable):
     certificates_left_s: Mapping[str, float] = attrs.field(factory=dict, metadata=since(8))
     """The seconds until this node's certificates expire: that of the ``node``, the ``root``, and
     the first ``intermediate`` that ends before the root, if any. It is empty without TLS."""
+
+    def _summary(self) -> dict[str, object]:
+        summary: dict[str, object] = {"hostname": self.hostname, "role": str(self.role)}
+        summary |= {"is_leader": self.is_leader, "leader_id": self.leader_id}
+        if self.role is Role.MANAGER:
+            summary["nodes"] = {state: count for state, count in self.nodes.items() if count}
+            summary["services"] = self.services
+            summary["tasks"] = {state: count for state, count in self.tasks.items() if count}
+        problems = {"reason": self.reason, "problem": self.problem}
+        return summary | {name: text for name, text in problems.items() if text}
+
+    def __repr__(self) -> str:
+        fields = " ".join(f"{name}={value!r}" for name, value in self._summary().items())
+        return f"<Status {fields}; to_dict() has all fields>"
+
+    def _repr_html_(self) -> str:
+        return table(("field", "value"), self._summary().items())

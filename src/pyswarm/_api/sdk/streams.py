@@ -21,7 +21,8 @@ import trio
 
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.loops import STOPPED, ReadAhead, TrioLoop
-from pyswarm.errors import Cancelled, FailedPrecondition
+from pyswarm._io.ioutil.tracebacks import shorten_traceback
+from pyswarm.errors import Cancelled, FailedPrecondition, SwarmError
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -105,6 +106,9 @@ class Stream(Generic[T]):
                     await ahead.wait()
             except Cancelled as error:
                 self._end_with_node(error)
+            except SwarmError as error:
+                shorten_traceback(error)
+                raise
             except asyncio.CancelledError:
                 if self._is_iterated and not self._is_managed:
                     self._abandon()
@@ -283,7 +287,11 @@ class Stream(Generic[T]):
     async def __aenter__(self) -> Self:
         self._is_managed = True
         if self._opens_on_entry:
-            await self._loop.run(self._fetch, True)
+            try:
+                await self._loop.run(self._fetch, True)
+            except SwarmError as error:
+                shorten_traceback(error)
+                raise
         return self
 
     def _enter_blocking(self) -> None:
@@ -294,9 +302,12 @@ class Stream(Generic[T]):
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
+    @property
+    def _phase(self) -> str:
+        return "closed" if self._is_closed else "open" if self._is_opened else "new"
+
     def __repr__(self) -> str:
-        state = "closed" if self._is_closed else "open" if self._is_opened else "new"
-        return f"<Stream {state}: read it with `async for`>"
+        return f"<Stream {self._phase}: read it with `async for`>"
 
     def __del__(self) -> None:
         self.close()

@@ -20,8 +20,9 @@ from pyswarm._api.sdk.operations import ApiObject, operation_of
 from pyswarm._io.ioutil import startable
 from pyswarm._io.ioutil.loops import STOPPED, TrioLoop
 from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Started
+from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm._io.ioutil.user_calls import resolve
-from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
+from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted, SwarmError
 
 T = TypeVar("T")
 
@@ -31,9 +32,12 @@ MODULE = "pyswarm.blocking"
 class SyncProxy:
     """A proxy of an object with async methods, whose own methods block."""
 
+    _loop: TrioLoop
+    _wrapped: Any
+
     def __init__(self, portal: TrioLoop, target: Any) -> None:
-        self._loop = portal
-        self._wrapped = target
+        attributes = self.__dict__  # the `__setattr__` of handles would slow down long lists
+        attributes["_loop"], attributes["_wrapped"] = portal, target
 
     if not TYPE_CHECKING:  # type checkers read the generated classes, and report other names
 
@@ -150,17 +154,27 @@ class Stream(Generic[T]):
             return cast("T", to_blocking(self._loop, self._stream._next_blocking()))
         except StopAsyncIteration:
             raise StopIteration from None
+        except SwarmError as error:
+            shorten_traceback(error)
+            raise
 
     def close(self) -> None:
         """Stop reading, and release what the stream holds."""
         self._stream.close()
 
     def __enter__(self) -> Self:
-        self._stream._enter_blocking()
+        try:
+            self._stream._enter_blocking()
+        except SwarmError as error:
+            shorten_traceback(error)
+            raise
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def __repr__(self) -> str:
+        return f"<Stream {self._stream._phase}: read it with `for`>"
 
 
 class _IteratorSource:
@@ -273,9 +287,12 @@ class Block(Startable[T]):
     new thread."""
 
     def __init__(self, block: AbstractAsyncContextManager[Any] | None = None) -> None:
-        if block is None:
+        if not isinstance(block, AbstractAsyncContextManager):
             name = type(self).__name__
-            raise TypeError(f"{name}() creates nothing: use one of its class methods")
+            advice = "pass an asynchronous context manager, such as a LocalSwarm"
+            if hasattr(type(self), "connect"):
+                advice = f"use one of its class methods, such as {name}.connect(url)"
+            raise TypeError(f"{name}() creates nothing: {advice}")
         super().__init__(None, block)
 
 
@@ -297,6 +314,8 @@ def blocking_class(cls: type) -> type[SyncProxy]:
             namespace["__iter__"] = _method(name, member)
         elif name in ("__getitem__", "__call__"):
             namespace[name] = _method(name, member)
+        elif name == "__setattr__":
+            namespace[name] = member
         elif name.startswith("_") or name in ("start", "aclose"):
             continue
         elif isinstance(member, classmethod):
@@ -311,7 +330,11 @@ def blocking_class(cls: type) -> type[SyncProxy]:
 def _method(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function, updated=())
     def method(self: SyncProxy, /, *args: Any, **kwargs: Any) -> Any:
-        return self._call(name, *args, **kwargs)
+        try:
+            return self._call(name, *args, **kwargs)
+        except SwarmError as error:
+            shorten_traceback(error)
+            raise
 
     return method
 

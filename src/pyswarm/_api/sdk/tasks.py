@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 @exported_by("pyswarm")
 class TaskHandle(Handle[Task], target="task"):
-    """One task. ``name`` is ``service.slot.id``."""
+    """One attempt to run a replica, with its state and logs. ``name`` is ``service.slot.id``."""
 
     kind = "task"
 

@@ -15,6 +15,7 @@ from datetime import UTC, datetime
 from typing import Any, Protocol
 
 from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.tracebacks import callback_traceback
 from pyswarm.model.strings import printable, printable_document
 
 logger: logging.Logger = logging.getLogger("pyswarm.node")
@@ -22,6 +23,9 @@ logger: logging.Logger = logging.getLogger("pyswarm.node")
 error_listeners: list[Callable[[str, BaseException], bool]] = []
 """How a ``LocalSwarm`` learns of failed assertions, whatever the level of the logger. The latest
 listener is asked first, in any thread, and returns whether the node is its own."""
+
+# The tracebacks of these events begin at the application's function.
+_CALLBACK_EVENTS = ("callback.", "controller.", "singleton.", "autoscale")
 
 _LEVELS = {
     "debug": logging.DEBUG,
@@ -141,12 +145,15 @@ def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> N
     if logger.isEnabledFor(number):
         plain = {key: value for key, value in fields.items() if key != "exc"}
         text = " ".join(f"{key}={_field_text(key, value)}" for key, value in plain.items())
+        exc_info: Any = error
+        if isinstance(error, BaseException) and event.startswith(_CALLBACK_EVENTS):
+            exc_info = type(error), error, callback_traceback(error)
         logger.log(
             number,
             "%s node=%s %s",
             event,
             printable(node),
             printable(text),
-            exc_info=fields.get("exc"),
+            exc_info=exc_info,
             extra={"event": event, "node": node, "fields": plain},
         )

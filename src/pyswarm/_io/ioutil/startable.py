@@ -35,6 +35,7 @@ from pyswarm._io.ioutil.loops import (
     current_loop,
     is_unattended,
 )
+from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
 
 T_co = TypeVar("T_co", covariant=True)
@@ -103,6 +104,7 @@ class HostedBlock(Generic[T_co]):
             return await self.loop.run(self._enter)
         except BaseException as error:
             await self.aexit(error)
+            shorten_traceback(error)
             raise
 
     def enter(self) -> T_co:
@@ -111,6 +113,7 @@ class HostedBlock(Generic[T_co]):
             return self.loop.call(self._enter)
         except BaseException as error:
             self.exit(error)
+            shorten_traceback(error)
             raise
 
     async def aexit(self, cause: BaseException | None = None) -> bool:
@@ -186,6 +189,7 @@ class HostedBlock(Generic[T_co]):
             return False  # nurseries may have wrapped it, but the caller expects the original
         if prevailing_error(cause, failure) is cause:
             return False
+        shorten_traceback(failure)
         raise failure
 
     def _note_closed(self) -> None:
@@ -415,7 +419,11 @@ class Startable(AbstractAsyncContextManager[T_co]):
         wants_thread = self._own_thread or not isinstance(caller_loop, TrioLoop)
         if self._loop is caller_loop or (self._loop is None and not wants_thread):
             self._claim()
-            return await self._block.__aenter__()
+            try:
+                return await self._block.__aenter__()
+            except SwarmError as error:
+                shorten_traceback(error)
+                raise
         hosted = self._host(caller_loop)
         if not self._cancels_body:
             return await hosted.aenter()
@@ -452,6 +460,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
                 is_own = isinstance(error, Exception) and not isinstance(error, SwarmError)
                 if is_own and is_cancellation(failure) and not is_exit(failure):
                     return False
+                shorten_traceback(failure)
                 raise
         interrupter, self._interrupter = self._interrupter, None
         _open_blocks.pop(self._hosted, None)

@@ -38,7 +38,7 @@ def test_blocking_api_mirrors_the_async_api() -> None:
         assert cluster.services.list() == [web]
         assert cluster.services.get(web.id) == web
         assert len({web, cluster.services.get("web")}) == 1
-        assert repr(web) == f"<ServiceHandle web {web.id}>"
+        assert repr(web) == f"<ServiceHandle web {web.id} tasks=1 image='sleeper'>"
         assert "scale" in dir(web)
         cluster.node.label(disk="ssd")
         assert cluster.nodes.get("self").labels == {"disk": "ssd"}
