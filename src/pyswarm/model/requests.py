@@ -187,13 +187,19 @@ class CreateConfig:
 
 @value
 class UpdateConfig_:
-    """Like :class:`UpdateSecret`, for a config. The underscore distinguishes it from
-    ``UpdateConfig``, the settings of rolling updates."""
+    """Change a config's labels or name, as :class:`UpdateSecret` does for a secret.
+
+    This request is unrelated to ``UpdateConfig``, which holds the settings of rolling updates.
+    """
 
     id: str
     version: int
     labels: Labels = no_labels
     name: str = attrs.field(default="", metadata=since(2))
+
+
+# The name that pyswarm's own code uses. The class keeps its name, which is its tag on the wire.
+UpdateConfigMetadata = UpdateConfig_
 
 
 @value

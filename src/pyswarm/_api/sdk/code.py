@@ -100,7 +100,7 @@ class CodeParts(ApiObject, target="code"):
                 labels[RENEWED] = "1" if labels.get(RENEWED) == "0" else "0"
                 try:
                     with suppress(OutOfSequence):  # another client has just renewed it
-                        renewal = core.requests.UpdateConfig_(part.id, part.version, labels)
+                        renewal = core.requests.UpdateConfigMetadata(part.id, part.version, labels)
                         await backend.request(renewal)
                 except NotFound:
                     missing.append(part.spec.name)

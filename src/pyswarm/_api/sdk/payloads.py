@@ -30,7 +30,7 @@ from pyswarm.model.requests import (
     CreateSecret,
     RemoveConfig,
     RemoveSecret,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateSecret,
 )
 from pyswarm.model.strings import trimmed
@@ -93,7 +93,7 @@ class ConfigHandle(Handle[Config], target="config"):
         """Replace the labels, which are all that can change. A stack's config stays in its
         stack."""
         await self._change(
-            lambda config: UpdateConfig_(
+            lambda config: UpdateConfigMetadata(
                 config.id, config.version, with_user_labels(config.spec.labels, labels)
             )
         )

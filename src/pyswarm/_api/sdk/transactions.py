@@ -57,7 +57,7 @@ _REMOVE: dict[str, Any] = {
 }
 _PAYLOADS: dict[str, Any] = {
     "secret": (SecretSpec, Secrets, requests.CreateSecret, requests.UpdateSecret),
-    "config": (ConfigSpec, Configs, requests.CreateConfig, requests.UpdateConfig_),
+    "config": (ConfigSpec, Configs, requests.CreateConfig, requests.UpdateConfigMetadata),
 }
 
 

@@ -52,7 +52,7 @@ from pyswarm.model.requests import (
     CreateSecret,
     RemoveConfig,
     RemoveSecret,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateSecret,
 )
 
@@ -74,7 +74,9 @@ class PayloadForm(NamedTuple):
 
 FORMS: Mapping[Kind, PayloadForm] = {
     "secret": PayloadForm(SECRET_SPEC, secret_spec_of, CreateSecret, UpdateSecret, RemoveSecret),
-    "config": PayloadForm(CONFIG_SPEC, config_spec_of, CreateConfig, UpdateConfig_, RemoveConfig),
+    "config": PayloadForm(
+        CONFIG_SPEC, config_spec_of, CreateConfig, UpdateConfigMetadata, RemoveConfig
+    ),
 }
 
 

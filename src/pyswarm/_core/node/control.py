@@ -117,7 +117,7 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.UpdateSecret: payloads.update_payload,
     requests.RemoveSecret: payloads.remove_payload,
     requests.CreateConfig: payloads.create_payload,
-    requests.UpdateConfig_: payloads.update_payload,
+    requests.UpdateConfigMetadata: payloads.update_payload,
     requests.RemoveConfig: payloads.remove_payload,
     requests.CreateVolume: volumes.create_volume,
     requests.UpdateVolume: volumes.update_volume,
@@ -200,7 +200,7 @@ _FIND_UPDATED: dict[type, Callable[[Transaction, Any], Any]] = {
     requests.UpdateResource: lambda tx, body: tx.get("resource", body.id),
     requests.UpdateSwarm: lambda tx, _: tx.swarm,
     requests.UpdateSecret: lambda tx, body: tx.secret(body.id),
-    requests.UpdateConfig_: lambda tx, body: tx.config(body.id),
+    requests.UpdateConfigMetadata: lambda tx, body: tx.config(body.id),
 }
 """For each request that replaces a spec or its labels, the function that finds the object."""
 

@@ -24,7 +24,7 @@ from pyswarm.model.requests import (
     CreateSecret,
     RemoveConfig,
     RemoveSecret,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateSecret,
 )
 from pyswarm.secretstore import (
@@ -74,7 +74,7 @@ def create_payload(
 
 
 def update_payload(
-    tx: Transaction, request: UpdateSecret | UpdateConfig_, context: Context
+    tx: Transaction, request: UpdateSecret | UpdateConfigMetadata, context: Context
 ) -> Secret | Config:
     """Update the labels of a secret or config, or swap names between two versions of it."""
     kind: Kind = "secret" if isinstance(request, UpdateSecret) else "config"

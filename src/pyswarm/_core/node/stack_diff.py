@@ -30,7 +30,7 @@ from pyswarm.model.requests import (
     RemoveService,
     Step,
     Together,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateSecret,
     UpdateService,
 )
@@ -159,7 +159,7 @@ def _change(
     fields: Iterable[Difference] = ()
     if isinstance(step, UpdateService) and step.spec is not None:
         fields = _spec_differences(store, old.spec, step.spec)
-    elif isinstance(step, UpdateSecret | UpdateConfig_):
+    elif isinstance(step, UpdateSecret | UpdateConfigMetadata):
         fields = differences(old.spec.labels, step.labels, "labels")
     elif isinstance(step, CreateSecret | CreateConfig):
         return StackChange(kind, name, action, version_of=step.version_of)

@@ -57,7 +57,7 @@ from pyswarm.model.requests import (
     RemoveSecret,
     RemoveService,
     Step,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateSecret,
     UpdateService,
 )
@@ -308,7 +308,7 @@ def _payload_steps(
         return
     present = view.by_name(kind, chosen.name)
     if present.spec.labels != spec.labels and stack_name(present) in ("", stack):
-        update: Any = UpdateSecret if kind == "secret" else UpdateConfig_
+        update: Any = UpdateSecret if kind == "secret" else UpdateConfigMetadata
         yield update(present.id, present.version, spec.labels)
 
 

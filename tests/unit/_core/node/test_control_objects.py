@@ -60,7 +60,7 @@ from pyswarm.model.requests import (
     RemoveSecret,
     RemoveService,
     RemoveVolume,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateResource,
     UpdateSecret,
     UpdateVolume,
@@ -268,7 +268,7 @@ CREATE: dict[str, Any] = {
     "secret": lambda name, payload: CreateSecret(SecretSpec(name=name), payload),
     "config": lambda name, payload: CreateConfig(ConfigSpec(name=name), payload),
 }
-UPDATE: dict[str, Any] = {"secret": UpdateSecret, "config": UpdateConfig_}
+UPDATE: dict[str, Any] = {"secret": UpdateSecret, "config": UpdateConfigMetadata}
 REMOVE: dict[str, Any] = {"secret": RemoveSecret, "config": RemoveConfig}
 LIMIT = {"secret": 512_000, "config": 512_000}  # configs are limited like secrets here
 BAD_NAME = (

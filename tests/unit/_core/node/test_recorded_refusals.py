@@ -46,7 +46,7 @@ from pyswarm.model.requests import (
     CreateService,
     RemoveConfig,
     RemoveSecret,
-    UpdateConfig_,
+    UpdateConfigMetadata,
     UpdateSecret,
     UpdateService,
 )
@@ -148,7 +148,7 @@ def payload(kind: str, name: str, length: int = 3) -> Callable[[ControlHarness],
 def relabel(kind: str, off: int = 0, **changes: Any) -> Callable[[ControlHarness], Any]:
     def body(harness: ControlHarness) -> Any:
         held = by_name(harness, kind, "es1" if kind == "secret" else "ec1")
-        request = UpdateSecret if kind == "secret" else UpdateConfig_
+        request = UpdateSecret if kind == "secret" else UpdateConfigMetadata
         return request(held.id, held.version + off, labels={"x": "z"}, **changes)
 
     return body

@@ -258,7 +258,9 @@ def comparison_call(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
     return _update_call("secret", secret.id, secret.version, spec)
 
 
-def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
+def _update_labels(
+    request: requests.UpdateSecret | requests.UpdateConfigMetadata, mirror: Mirror
+) -> Call:
     kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
     document = _current_json(mirror, kind, request.id, request.version)
     current_labels = document["Spec"].get("Labels") or {}
@@ -353,7 +355,7 @@ _CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
     requests.CreateSecret: _create_payload,
     requests.CreateConfig: _create_payload,
     requests.UpdateSecret: _update_labels,
-    requests.UpdateConfig_: _update_labels,
+    requests.UpdateConfigMetadata: _update_labels,
     requests.RemoveSecret: partial(_remove, "secret", "id"),
     requests.RemoveConfig: partial(_remove, "config", "id"),
     requests.UpdateNode: _update_node,
