@@ -7,7 +7,6 @@ own folder for relative paths.
 
 from __future__ import annotations
 
-import posixpath
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -23,7 +22,7 @@ from pyswarm.compose.dotenv import parse_dotenv
 from pyswarm.compose.entry import Diagnostics, Entry
 from pyswarm.compose.envfiles import EnvFile, read_variables
 from pyswarm.compose.keys import IgnoredKey, Key, Keys, RejectedKey, merge_values
-from pyswarm.compose.mounts import BaseDirectories, VolumeUse
+from pyswarm.compose.mounts import BaseDirectories, VolumeUse, parent_directory
 from pyswarm.compose.resources import undefined_error
 from pyswarm.compose.services import HAS_MISTAKES, SERVICE, ObjectUse
 from pyswarm.compose.values import name, one_or_more, text
@@ -259,7 +258,7 @@ class ProjectFiles:
         if "file" in parent.raw:
             path = self.base.path(parent.raw["file"])
             other = ProjectFiles(
-                BaseDirectories(posixpath.dirname(path), self.base.home), self.notes, self._read
+                BaseDirectories(parent_directory(path), self.base.home), self.notes, self._read
             )
             root, raw = other._parse(path, parent.entry)
             if raw is None:
@@ -276,7 +275,7 @@ class ProjectFiles:
         """Add the objects of another project, which has its own base directory and its own
         variables."""
         paths = [self.base.path(path) for path in include.paths]
-        folder = self.base.path(include.folder) if include.folder else posixpath.dirname(paths[0])
+        folder = self.base.path(include.folder) if include.folder else parent_directory(paths[0])
         base, within = (
             BaseDirectories(folder, self.base.home),
             _extend_chain(self._within, file, include.entry),

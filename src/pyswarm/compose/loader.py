@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from os import PathLike, fsdecode
 from typing import Any, get_args
@@ -13,7 +12,7 @@ from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.compose import local, resources
 from pyswarm.compose.entry import Diagnostics, Entry, Severity
 from pyswarm.compose.files import FILE, ProjectFiles, Read
-from pyswarm.compose.mounts import BaseDirectories
+from pyswarm.compose.mounts import BaseDirectories, parent_directory
 from pyswarm.compose.normalize import normalize, without_dropped_keys
 from pyswarm.compose.order import start_dependencies
 from pyswarm.compose.resources import SharedResource
@@ -154,7 +153,8 @@ def _read(
     env = local.variables(env)
     if read is None:
         read, folder = local.read_file, folder or local.folder_of(files[0])
-    base = BaseDirectories(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
+    home = env.get("HOME", env.get("USERPROFILE", ""))  # Windows sets only the latter
+    base = BaseDirectories(folder or parent_directory(files[0]), home)
     project = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
     for file in files:
         project.add(file)

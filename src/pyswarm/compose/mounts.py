@@ -93,6 +93,16 @@ LONG_SYNTAX: Keys = {
 }
 
 
+def _with_slashes(path: str) -> str:
+    """Return an absolute Windows path in the form that both Windows and ``posixpath`` accept."""
+    return path.replace("\\", "/") if path.startswith("\\\\") or _drive.match(path) else path
+
+
+def parent_directory(path: str) -> str:
+    """Return the directory of a file, which may have a Windows path."""
+    return posixpath.dirname(_with_slashes(path))
+
+
 @attrs.frozen
 class BaseDirectories:
     """The directories that paths of a stack are relative to."""
@@ -108,7 +118,7 @@ class BaseDirectories:
             path = self.home + path[1:]
         if path.startswith(("/", "\\\\")) or _drive.match(path):
             return path
-        return posixpath.normpath(posixpath.join(self.folder, path))
+        return posixpath.normpath(_with_slashes(posixpath.join(self.folder, path)))
 
 
 @attrs.frozen
