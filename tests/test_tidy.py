@@ -248,6 +248,7 @@ def test_public_names_are_the_same_for_type_checkers() -> None:
     homes = pyswarm._NAMES_BY_MODULE
     table = {f"{module}.{name}" for module in homes for name in homes[module].split()}
     typed -= {"pyswarm.moved", "pyswarm._base.exports.on_first_use"}
+    typed -= {"pyswarm._base.exports.keep_imports_eager"}
     assert {target for target in typed if target.startswith("pyswarm.")} == table
 
 

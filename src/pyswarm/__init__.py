@@ -10,7 +10,7 @@ program loads only the parts that it needs.
 from __future__ import annotations
 
 from pyswarm import moved
-from pyswarm._base.exports import on_first_use
+from pyswarm._base.exports import keep_imports_eager, on_first_use
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
@@ -342,6 +342,7 @@ _NAMES_BY_MODULE = {
     "pyswarm._core.store.change": "Change",
     "pyswarm.testing": "LocalSwarm",
 }
+keep_imports_eager()
 moved.install()
 
 __all__ = sorted([*" ".join(_NAMES_BY_MODULE.values()).split(), "__version__"])

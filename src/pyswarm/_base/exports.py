@@ -8,6 +8,7 @@ imported on first use, has the decorator :func:`exported_by`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from functools import cache
 from importlib import import_module
@@ -78,6 +79,23 @@ def _reference(annotation: str, module: str) -> ForwardRef:
     from typing import ForwardRef
 
     return ForwardRef(annotation, is_argument=False, module=module, is_class=True)
+
+
+def keep_imports_eager() -> None:
+    """Exempt pyswarm's own import statements from ``-X lazy_imports=all``.
+
+    Some of them register messages, and a deferred submodule such as ``scheduler.plan`` would
+    replace the function of the same name. An earlier filter still decides for all other modules.
+    """
+    if sys.version_info >= (3, 15) and sys.get_lazy_imports() == "all":
+        earlier = sys.get_lazy_imports_filter()
+
+        def is_lazy(importer: str | None, name: str, names: tuple[str, ...] | None) -> bool:
+            if (importer or "").partition(".")[0] == "pyswarm":
+                return False
+            return earlier is None or earlier(importer, name, names)
+
+        sys.set_lazy_imports_filter(is_lazy)
 
 
 def on_first_use(module: str, names_by_module: Mapping[str, str]) -> Callable[[str], object]:
