@@ -460,7 +460,7 @@ class TransactionRequests(SyncProxy):
 
 class Cluster(Block[Cluster]):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
-    def with_timeout(self, timeout: float | str | None) -> Cluster:
+    def with_timeout(self, timeout: float | str | timedelta | None) -> Cluster:
         """Return a view of this cluster in which each call ends within ``timeout``, in seconds or
         such as ``"10s"``, or raises ``DeadlineExceeded``. None returns a view without a limit.
 
@@ -586,7 +586,7 @@ class Cluster(Block[Cluster]):
         elastic: bool | None = None,
         bootstrap_expect: int | None = None,
         wait_for_leader: bool = True,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
         subnet_size: int = 24,
         unlock_key: str | None = None,
@@ -676,7 +676,7 @@ class Cluster(Block[Cluster]):
         only its own problems. A node in another process that does not answer within seconds is
         ``unresponsive``. See docs/reference/health.md.
         """
-    def wait_ready(self, *, timeout: float | str | None = None) -> None:
+    def wait_ready(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
     def wait_stopped(self) -> str:
         """Wait until the node stops because it has left or was removed, and return the reason."""
@@ -720,7 +720,7 @@ class Cluster(Block[Cluster]):
         self,
         *,
         wait: bool = True,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         cert: Pem | None = None,
         key: Pem | None = None,
         cross_signed: Pem | None = None,
@@ -812,8 +812,8 @@ class Cluster(Block[Cluster]):
         *,
         min: int = 1,
         max: int,
-        cooldown: float | str = 60.0,
-        every: float | str = 15.0,
+        cooldown: float | str | timedelta = 60.0,
+        every: float | str | timedelta = 15.0,
     ) -> Startable[Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
@@ -832,8 +832,8 @@ class Cluster(Block[Cluster]):
         self,
         name: str,
         *,
-        ttl: float | str = 10.0,
-        timeout: float | str | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
         limit: int = 1,
     ) -> Startable[Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
@@ -853,8 +853,8 @@ class Cluster(Block[Cluster]):
         name: str,
         function: Callable[[Lease], object] | None = None,
         *,
-        ttl: float | str = 10.0,
-        command: Sequence[str | PathLike[str]] | None = None,
+        ttl: float | str | timedelta = 10.0,
+        command: str | Sequence[str | PathLike[str]] | None = None,
     ) -> Startable[Singleton]:
         """Run ``await function(lease)`` in one of the processes that have entered this block.
 
@@ -879,7 +879,7 @@ class Cluster(Block[Cluster]):
         count: int,
         function: Callable[[int, Lease], object],
         *,
-        ttl: float | str = 10.0,
+        ttl: float | str | timedelta = 10.0,
     ) -> Startable[Partitions]:
         """Spread the partitions 0 to ``count - 1`` over the processes that have entered this block,
         and run ``await function(partition, lease)`` for each one that this process owns.
@@ -900,8 +900,8 @@ class Cluster(Block[Cluster]):
         finalize: Callable[[ObjectHandle[T_], Cluster], object] | None = None,
         kind: str | None = None,
         concurrency: int = 16,
-        ttl: float | str = 10.0,
-        timeout: float | str | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
         watches: Watches | None = None,
     ) -> Startable[Controller]:
         """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
@@ -954,7 +954,7 @@ class Cluster(Block[Cluster]):
         *,
         max_moves: int | None = None,
         dry_run: bool = False,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
     ) -> Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
@@ -1011,10 +1011,10 @@ class Cluster(Block[Cluster]):
         """
     def run(
         self,
-        command: Sequence[str | PathLike[str]],
+        command: str | Sequence[str | PathLike[str]],
         /,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         retries: int = 0,
         **options: Unpack[ServiceOptions],
     ) -> CompletedRun:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
@@ -63,7 +64,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         # The running controllers, whose metrics the collector reports.
         self._controllers: list[pyswarm.Controller] = []
 
-    def with_timeout(self, timeout: float | str | None) -> Cluster:
+    def with_timeout(self, timeout: float | str | timedelta | None) -> Cluster:
         """Return a view of this cluster in which each call ends within ``timeout``, in seconds or
         such as ``"10s"``, or raises ``DeadlineExceeded``. None returns a view without a limit.
 
@@ -240,7 +241,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         elastic: bool | None = None,
         bootstrap_expect: int | None = None,
         wait_for_leader: bool = True,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
         unlock_key: str | None = None,
@@ -361,7 +362,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await sdk.health_checks.stored_health(self._store_backend)
 
     @reads(on_workers=True)
-    async def wait_ready(self, *, timeout: float | str | None = None) -> None:
+    async def wait_ready(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
         timeout = optional_timeout(timeout)
         await self._store_backend.wait_ready(timeout)
@@ -435,7 +436,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self,
         *,
         wait: bool = True,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         cert: sdk.authority.Pem | None = None,
         key: sdk.authority.Pem | None = None,
         cross_signed: sdk.authority.Pem | None = None,
@@ -583,8 +584,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         min: int = 1,
         max: int,
-        cooldown: float | str = 60.0,
-        every: float | str = 15.0,
+        cooldown: float | str | timedelta = 60.0,
+        every: float | str | timedelta = 15.0,
     ) -> Startable[pyswarm.Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
@@ -607,8 +608,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self,
         name: str,
         *,
-        ttl: float | str = 10.0,
-        timeout: float | str | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
         limit: int = 1,
     ) -> Startable[pyswarm.Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
@@ -631,8 +632,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         name: str,
         function: Callable[[pyswarm.Lease], object] | None = None,
         *,
-        ttl: float | str = 10.0,
-        command: Sequence[str | os.PathLike[str]] | None = None,
+        ttl: float | str | timedelta = 10.0,
+        command: str | Sequence[str | os.PathLike[str]] | None = None,
     ) -> Startable[pyswarm.Singleton]:
         """Run ``await function(lease)`` in one of the processes that have entered this block.
 
@@ -663,7 +664,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         count: int,
         function: Callable[[int, pyswarm.Lease], object],
         *,
-        ttl: float | str = 10.0,
+        ttl: float | str | timedelta = 10.0,
     ) -> Startable[pyswarm.Partitions]:
         """Spread the partitions 0 to ``count - 1`` over the processes that have entered this block,
         and run ``await function(partition, lease)`` for each one that this process owns.
@@ -690,8 +691,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         finalize: Callable[[pyswarm.ObjectHandle[T], Cluster], object] | None = None,
         kind: str | None = None,
         concurrency: int = 16,
-        ttl: float | str = 10.0,
-        timeout: float | str | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
         watches: sdk.controller_watches.Watches | None = None,
     ) -> Startable[pyswarm.Controller]:
         """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
@@ -762,7 +763,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         max_moves: int | None = None,
         dry_run: bool = False,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
     ) -> pyswarm.Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
@@ -836,10 +837,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @local(may_write=True)
     async def run(
         self,
-        command: Sequence[str | os.PathLike[str]],
+        command: str | Sequence[str | os.PathLike[str]],
         /,
         *,
-        timeout: float | str | None = None,
+        timeout: float | str | timedelta | None = None,
         retries: int = 0,
         **options: Unpack[pyswarm.ServiceOptions],
     ) -> pyswarm.CompletedRun:

@@ -80,7 +80,7 @@ def _address_hints() -> Iterator[None]:
         )
         raise
     except InvalidArgument as error:
-        if error.hint == "specify the address to advertise":
+        if error.details.get("missing") == "advertise_addr":
             error.hint = "add --advertise-addr ADDRESS; 127.0.0.1 will do for a swarm on one host"
         raise
 

@@ -40,9 +40,20 @@ def test_the_commands_that_exist_are_listed() -> None:
     assert [line.split()[0] for line in listed if line.strip()] == [
         *("backup", "backups", "check", "completion", "config", "credential", "daemon", "demo"),
         *("events", "exec"),
-        *("explain", "export", "inspect", "lock", "logs", "ls", "network", "node", "object"),
+        *(
+            "explain",
+            "export",
+            "help",
+            "inspect",
+            "lock",
+            "logs",
+            "ls",
+            "network",
+            "node",
+            "object",
+        ),
         *("objects", "plan", "ps", "rebalance", "restore", "run", "secret", "service", "simulate"),
-        *("stack", "status", "swarm", "volume", "whatif"),
+        *("stack", "status", "swarm", "version", "volume", "whatif"),
     ]
     assert "shell completion" in out
 

@@ -201,7 +201,11 @@ def data_path_address(text: str) -> str:
 
 def _only_address(candidates: list[tuple[str, str]]) -> str:
     if not candidates:
-        raise InvalidArgument(NO_ADDRESS, hint="specify the address to advertise")
+        raise InvalidArgument(
+            NO_ADDRESS,
+            hint="specify the address to advertise",
+            details={"missing": "advertise_addr"},
+        )
     if len(candidates) == 1:
         return candidates[0][1]
     (interface, first), (other, second) = candidates[:2]
@@ -214,7 +218,7 @@ def _only_address(candidates: list[tuple[str, str]]) -> str:
         "could not choose an IP address to advertise since this system has multiple addresses "
         f"{where}",
         hint="specify the address to advertise",
-        details={"candidates": [address for _, address in candidates]},
+        details={"missing": "advertise_addr", "candidates": [address for _, address in candidates]},
     )
 
 

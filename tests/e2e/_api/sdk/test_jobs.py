@@ -56,7 +56,13 @@ def test_run_returns_the_exit_code_and_output(cluster) -> None:
 
 @pytest.mark.parametrize(
     ("command", "options"),
-    [([], {}), ("true", {}), (["true"], {"replicas": 2}), (["true"], {"retries": -1})],
+    [
+        ([], {}),
+        (" ", {}),
+        ("true | wc", {}),
+        (["true"], {"replicas": 2}),
+        (["true"], {"retries": -1}),
+    ],
 )
 def test_run_refuses_invalid_arguments(cluster, command, options) -> None:
     with pytest.raises(InvalidArgument):
