@@ -38,7 +38,8 @@ def test_at_least_90_of_103_habitual_calls_work_or_lead_and_none_misleads() -> N
                 result = f"{error} {error.hint}"
             except (AttributeError, TypeError) as error:
                 result = str(error) if ". " in str(error) or ": " in str(error) else "no lead"
-            if expected not in result or "Did you mean" in result:
+            is_expected = result == expected if expected == "works" else expected in result
+            if not is_expected or "Did you mean" in result:
                 wrong.append((call, result))
     assert wrong == []
     assert len(calls) == 103 and sum(expected != "no lead" for _, expected in calls) >= 90
