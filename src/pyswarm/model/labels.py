@@ -89,7 +89,12 @@ def required_labels(wanted: Mapping[str, object]) -> Labels:
                 f"the label {shown(key)} in a filter needs a single value, not {shown(value)}",
                 hint='write label={"team": "shop"} or label="team in (shop,mail)"',
             )
-    return FrozenDict((str(key), str(value)) for key, value in wanted.items())
+    return FrozenDict((_as_text(key), _as_text(value)) for key, value in wanted.items())
+
+
+def _as_text(value: object) -> str:
+    """Return a value as text. A ``(str, Enum)`` member gives its value, as it does in a label."""
+    return str.__str__(value) if isinstance(value, str) else str(value)
 
 
 def label_matcher(wanted: LabelFilter) -> Callable[[Labels], bool]:

@@ -22,7 +22,7 @@ PEM = serialization.Encoding.PEM
 @pytest.mark.parametrize(
     ("argument", "call"),
     [
-        ("expiry_s", lambda: ca.check_expiry("1h")),
+        ("expiry_s", lambda: ca.check_expiry(b"1h")),
         ("not_before", lambda: ca.renewal_time(None, NOW, Rng(1))),
         ("not_after", lambda: ca.renewal_time(NOW, None, Rng(1))),
         ("rng", lambda: ca.renewal_time(NOW, NOW, 1)),
@@ -32,7 +32,7 @@ PEM = serialization.Encoding.PEM
         ("node_id", lambda: ROOT.sign(CSR, Identity(1, "worker", "swarm"), NOW)),
         ("swarm_id", lambda: ROOT.sign(CSR, Identity("node1", "worker", b"swarm"), NOW)),
         ("now", lambda: ROOT.sign(CSR, WORKER, None)),
-        ("expiry_s", lambda: ROOT.sign(CSR, WORKER, NOW, "1h")),
+        ("expiry_s", lambda: ROOT.sign(CSR, WORKER, NOW, b"1h")),
         ("now", lambda: ROOT.verify(AUTHORITY.leaf(), None)),
         ("to", lambda: ROOT.rotate(NOW, to=AUTHORITY.pem)),
         ("now", lambda: ROOT.rotate(None, to=ROOT)),

@@ -161,3 +161,9 @@ def test_an_unlock_key_and_a_join_token_may_have_a_byte_order_mark():
     key, token = UnlockKey.generate(), f"SWMTKN-1-{'1' * 50}-{'2' * 25}"
     assert UnlockKey.parse(f"\ufeff{key.text}\r\n") == key
     assert JoinToken.parse(f"\ufeff{token}\r\n") == JoinToken.parse(token)
+
+
+def test_an_enum_in_a_label_filter_finds_the_label_that_it_set():
+    with blocking.Cluster.init() as cluster:
+        web = cluster.services.create("web", command="a", replicas=0, labels={"log": Level.DEBUG})
+        assert cluster.services.list(label={"log": Level.DEBUG}) == [web]
