@@ -12,6 +12,7 @@ import inspect
 import sys
 import warnings
 from collections.abc import Awaitable, Callable, Mapping
+from types import FrameType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -67,7 +68,12 @@ def is_final(error: SwarmError) -> bool:
 
 
 _ASSIGNED_BY_PYSWARM = frozenset({"value", "warnings"})
-_PATCHING_MODULES = ("unittest.mock", "mock.mock", "_pytest.monkeypatch")
+
+
+def _is_patching(caller: FrameType) -> bool:
+    """Return whether the caller is ``mock.patch`` or a method of ``pytest.MonkeyPatch``."""
+    is_mock = caller.f_globals.get("__name__") in ("unittest.mock", "mock.mock")
+    return is_mock or caller.f_code.co_qualname.startswith("MonkeyPatch.")
 
 
 def assign_with_warning(handle: object, name: str, value: object) -> None:
@@ -81,9 +87,8 @@ def assign_with_warning(handle: object, name: str, value: object) -> None:
     if name == "replicas" and hasattr(cls, "scale"):
         method = "`scale(count)`"
     advice = f"Use {method} to make changes"
-    is_patch = sys._getframe(1).f_globals.get("__name__") in _PATCHING_MODULES
     member = getattr(cls, name, None)
-    if not (is_patch or callable(member) or isinstance(member, property)):
+    if not (_is_patching(sys._getframe(1)) or callable(member) or isinstance(member, property)):
         message = f"assigning to {cls.__name__}.{name} does not change the swarm. {advice}."
         warnings.warn(message, RuntimeWarning, stacklevel=2)
     try:
