@@ -4,17 +4,10 @@
     group/community.docker.docker:
       docker_host: "{{ address }}"
   tasks:
-    - community.docker.docker_host_info:
-      register: host
-    # The module reports a change whenever it is given a key, which no engine shows again.
-    - vars:
-        is_new: "{{ host.host_info.Swarm.LocalNodeState == 'inactive' }}"
-      community.docker.docker_swarm:
+    - community.docker.docker_swarm:
         listen_addr: 127.0.0.1:2377
         advertise_addr: 127.0.0.1
         task_history_retention_limit: 3
-        signing_ca_cert: "{{ root_cert if is_new else omit }}"
-        signing_ca_key: "{{ root_key if is_new else omit }}"
     - community.docker.docker_network:
         name: back
         driver: overlay
@@ -38,10 +31,8 @@
         image: "{{ image }}"
         command: sleep 1000
         mode: global
-        networks: [host]
-      # The module compares the node's ID for `host` with the swarm's, which differ on dockerd too.
-      # The test compares this service's spec and container instead.
-      changed_when: false
+        endpoint_mode: dnsrr
+        user: guest
     - community.docker.docker_container:
         name: tool
         image: "{{ image }}"
