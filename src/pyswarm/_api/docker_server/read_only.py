@@ -73,7 +73,8 @@ def read_only(respond: Respond) -> Respond:
         matches = [redact for pattern, redact in _PATTERNS if pattern.fullmatch(path)]
         if not is_read or not matches:
             return failure(403, REFUSAL)
-        response, redact = await respond(method, target, {}, b""), matches[0]
+        accept = {name: text for name, text in headers.items() if name == "accept"}
+        response, redact = await respond(method, target, accept, b""), matches[0]
         if redact is None:
             return response
         assert isinstance(response, Response)

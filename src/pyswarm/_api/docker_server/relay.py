@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
+from functools import partial
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
@@ -27,6 +29,7 @@ from pyswarm._api.docker_server.combined.routes import CombinedRoutes, Exchange,
 from pyswarm._api.docker_server.engine_events import engine_events
 from pyswarm._api.docker_server.translation import VersionTranslator
 from pyswarm._core.docker_api.errors import answer_to, failure
+from pyswarm._core.docker_api.events import record_prefix
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.versions import MAX_VERSION, MIN_VERSION, format_version
@@ -43,6 +46,8 @@ MERGED_RESOURCES = ("_ping", "version", "info", "events")
 
 HOP_BY_HOP = (b"connection", b"keep-alive")
 QUEUED_EVENTS_MAX = 1000  # events that wait for a slow client
+KEPT_BODY_BYTES = 4096  # enough for the options that start an exec instance
+_SUCCESS = re.compile(rb"HTTP/1\.[01] (101|2)")
 _Put = Callable[[bytes], Awaitable[None]]
 
 
@@ -97,6 +102,7 @@ class EngineRelay:
                 if isinstance(target, Response):
                     await _send_response(stream, target)
                     return
+                discards_input = await self.translator.discards_input(target)
                 target = await self.translator.target(target)
                 if name := self._started_container(request.method, target):
                     await starting.enter_async_context(self._combined.standalone.starting(name))
@@ -105,14 +111,16 @@ class EngineRelay:
                 self.translator.forget()
                 await _send_response(stream, _error_response(error))
                 return
-            request = h11.Request(method=request.method, target=target, headers=request.headers)
+            adapted = h11.Request(method=request.method, target=target, headers=request.headers)
+            body = bytearray()
+            forward = partial(_forward_request, body=body, discards_input=discards_input)
             async with engine, trio.open_nursery() as nursery:
-                nursery.start_soon(
-                    _forward_request, request, client, stream, engine, nursery.cancel_scope
-                )
+                nursery.start_soon(forward, adapted, client, stream, engine, nursery.cancel_scope)
                 try:
                     data = await self._receive_first_bytes(engine)
                     await starting.aclose()  # the container has its networks before the answer
+                    if request.method == b"POST" and _SUCCESS.match(data):
+                        await self.translator.complete(request.target.decode(), bytes(body))
                     while data:
                         await stream.send_all(data)
                         data = bytes(await engine.receive_some(CHUNK_BYTES))
@@ -173,7 +181,7 @@ class EngineRelay:
                 return swarm_answer if parts != ["events"] else self._events(swarm_answer, target)
             if (method, parts, swarm_answer.status) == ("GET", ["info"], 200):
                 return json_response(await self._info(json.loads(swarm_answer.body)))
-            if (method, parts) == ("GET", ["version"]):
+            if (method, parts, swarm_answer.status) == ("GET", ["version"], 200):
                 return json_response(_with_own_versions(await self._client.ask("GET", "/version")))
             return swarm_answer
         except SwarmError as error:
@@ -216,10 +224,11 @@ class EngineRelay:
             query = parse_qs(urlsplit(target).query, keep_blank_values=True)
             first_values = {name: values[0] for name, values in query.items() if values[0]}
             events = engine_events(self._client, first_values)
+            prefix = record_prefix(swarm_answer.head.content_type)
             async with aclosing(events):
                 async for event in events:
                     if (rewritten := await self._combined.views.event(event)) is not None:
-                        await put(json.dumps(rewritten).encode() + b"\n")
+                        await put(prefix + json.dumps(rewritten).encode() + b"\n")
 
         return Streaming(attrs.evolve(swarm_answer.head, encode=bytes), _merged(swarm, engine))
 
@@ -261,9 +270,13 @@ async def _forward_request(
     stream: Stream,
     engine: trio.abc.HalfCloseableStream,
     scope: trio.CancelScope,
+    *,
+    body: bytearray,
+    discards_input: bool,
 ) -> None:
     """Pass the client's request to the engine as it arrives; cancel ``scope`` when the client has
-    gone."""
+    gone. The start of the request's body is copied to ``body``. With ``discards_input``, the engine
+    gets nothing that the client sends after an upgrade."""
     engine_http = h11.Connection(h11.CLIENT)
     upgrades = any(name == b"upgrade" for name, _ in request.headers)
     headers = request.headers.raw_items()
@@ -280,13 +293,15 @@ async def _forward_request(
                 continue
             if not isinstance(event, (h11.Data, h11.EndOfMessage)):
                 break
+            if isinstance(event, h11.Data):
+                body += event.data[: KEPT_BODY_BYTES - len(body)]
             await engine.send_all(engine_http.send(event) or b"")
             if isinstance(event, h11.EndOfMessage):
                 break
-        if upgrades and (buffered := client.trailing_data[0]):
+        if upgrades and not discards_input and (buffered := client.trailing_data[0]):
             await engine.send_all(buffered)
         while data := await stream.receive_some(CHUNK_BYTES):
-            if upgrades:
+            if upgrades and not discards_input:
                 await engine.send_all(data)
         if upgrades:
             await engine.send_eof()

@@ -27,6 +27,10 @@ FIELD_FILTERS = {"type": "Type", "event": "Action", "scope": "scope"}
 NAME_FILTERS = (*KINDS, "container", "image", "plugin", "volume", "daemon")
 """Filters by the name or id of the object that an event is about."""
 
+JSON, JSON_SEQUENCE = "application/json", "application/json-seq"
+MEDIA_TYPES = (JSON, "application/x-ndjson", JSON_SEQUENCE)
+MEDIA_TYPES_SINCE = (1, 52)
+
 
 def events(request: HttpRequest) -> Conversation:
     """Stream the events from ``since`` until ``until``."""
@@ -41,7 +45,23 @@ def events(request: HttpRequest) -> Conversation:
         since = 0.0
     wanted = filters_of(request, None)
     yield from ()
-    return Streamed(FollowCommits(KINDS, since, until), partial(encode, wanted))
+    media_type = _media_type(request) if request.version >= MEDIA_TYPES_SINCE else JSON
+    encoder = partial(encode, wanted, prefix=record_prefix(media_type))
+    return Streamed(FollowCommits(KINDS, since, until), encoder, content_type=media_type)
+
+
+def _media_type(request: HttpRequest) -> str:
+    """Return the format that the ``Accept`` header prefers, or plain JSON."""
+    weights = {}
+    for entry in request.headers.get("accept", "").lower().split(","):
+        weight = re.search(r";\s*q=(\d(?:\.\d*)?)", entry)
+        weights[entry.partition(";")[0].strip()] = float(weight[1]) if weight else 1.0
+    return max(MEDIA_TYPES, key=lambda name: weights.get(name, 0.0))
+
+
+def record_prefix(media_type: str) -> bytes:
+    """Return the bytes before each event: a record separator in a JSON sequence (RFC 7464)."""
+    return b"\x1e" if media_type == JSON_SEQUENCE else b""
 
 
 _TIME = re.compile(r"(\d{1,15})(?:\.(\d{1,9}))?")
@@ -59,10 +79,10 @@ def _time_of(request: HttpRequest, name: str) -> float | None:
     return float(text)
 
 
-def encode(wanted: Filters, commit: Commit) -> bytes:
+def encode(wanted: Filters, commit: Commit, prefix: bytes = b"") -> bytes:
     """Encode the events of one commit that match the filters, one per line."""
     all_events = (event_of(commit, change) for change in commit.changes)
-    return b"".join(document(event) for event in all_events if matches(event, wanted))
+    return b"".join(prefix + document(event) for event in all_events if matches(event, wanted))
 
 
 def event_of(commit: Commit, change: Change) -> dict[str, Any]:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import socket
+import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from http.client import HTTPResponse
 
 import pytest
 import trio
@@ -10,6 +15,7 @@ import trio
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal, NoSuchObject
 from support.containers import Daemon
+from support.docker_cli import PATIENCE_S
 from support.engines import IMAGE, NAMES, engine
 
 pytestmark = pytest.mark.release
@@ -26,6 +32,31 @@ def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
 def ask(daemon: Daemon, method: str, path: str, query=None, body=None, *, version=None):
     client = EngineClient(EngineAddress(daemon.address), newest=version)
     return trio.run(client.ask, method, path, query, body)
+
+
+@contextmanager
+def exchange(daemon: Daemon, line: str, *headers: str, body=None):
+    """Send a request exactly as written, and yield the response with its socket."""
+    data = "" if body is None else json.dumps(body)
+    headers += ("Host: localhost", "Content-Type: application/json", f"Content-Length: {len(data)}")
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.settimeout(PATIENCE_S)
+        sock.connect(daemon.address.removeprefix("unix://"))
+        sock.sendall("\r\n".join([f"{line} HTTP/1.1", *headers, "", data]).encode())
+        with HTTPResponse(sock, method=line.split()[0]) as response:
+            response.begin()
+            yield response, sock
+
+
+@pytest.fixture
+def create(daemon: Daemon):
+    def create(name: str, host=(), **config):
+        body = {"Image": IMAGE, "Cmd": ["cat"], "OpenStdin": True, "StopTimeout": 0, **config}
+        body["HostConfig"] = {"NetworkMode": "none", **dict(host)}
+        return ask(daemon, "POST", "/containers/create", {"name": name}, body)
+
+    yield create
+    daemon.engine.clear()
 
 
 def test_the_oldest_and_the_newest_version_reach_the_engine(daemon: Daemon) -> None:
@@ -122,7 +153,6 @@ def test_old_docker_refuses_platforms_streams_and_a_second_mac_address(old_docke
         ("image's platform", "POST", "/images/create?fromSrc=-&platform=linux/arm64"),
         ("some streams", "GET", "/containers/x/attach/ws?stdout=1"),
         ("some streams", "GET", "/containers/x/attach/ws?stderr=1"),
-        ("some streams", "GET", "/containers/x/attach/ws?stdin=0&stdout=1&stderr=1"),
     ):
         with pytest.raises(EngineRefusal, match=f"{option} requires API version"):
             ask(old_docker, method, target)
@@ -167,3 +197,123 @@ def test_newer_requests_keep_their_meaning(daemon: Daemon) -> None:
     usage = ask(daemon, "GET", "/system/df", {"type": "volume"}, version=(1, 44))
     assert usage["Volumes"] and not usage["Images"]
     assert ask(daemon, "GET", "/images/json", {"shared-size": 1})[0]["SharedSize"] == 0
+
+
+def test_terminals_get_their_console_size(daemon: Daemon, create) -> None:
+    create("tty", {"ConsoleSize": [31, 97]}, Tty=True)
+    for action in ("start", "restart"):
+        daemon(f"{action} tty")
+        assert daemon("exec tty stty -F /dev/pts/0 size") == "31 97"
+    ask(daemon, "POST", "/containers/tty/resize", {"h": 5, "w": 6})
+    daemon("start tty")  # it is already running
+    assert daemon("exec tty stty -F /dev/pts/0 size") == "5 6"
+    command = {"Cmd": ["sh", "-c", "read line; stty size"], "Tty": True, "ConsoleSize": [32, 98]}
+    command |= {"AttachStdin": True, "AttachStdout": True}
+    for options, size in (({}, b"32 98"), ({"ConsoleSize": [33, 99]}, b"33 99")):
+        id = ask(daemon, "POST", "/containers/tty/exec", None, command)["Id"]
+        request = f"POST /v1.52/exec/{id}/start", "Connection: Upgrade", "Upgrade: tcp"
+        with exchange(daemon, *request, body={"Tty": True, **options}) as (response, sock):
+            sock.sendall(b"\n")
+            assert size in response.fp.read()
+    assert daemon(f"run --rm -t --network none {IMAGE} echo short") == "short"
+
+
+def test_a_websocket_writes_to_stdin_only_if_it_asks_for_it(old_docker: Daemon, create) -> None:
+    def attach(name: str, query: str):
+        return exchange(
+            old_docker,
+            f"GET /v1.52/containers/{name}/attach/ws?stream=1&stdout=1&stderr=1{query}",
+            *("Connection: Upgrade", "Upgrade: websocket", "Origin: http://localhost"),
+            *("Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}=="),
+        )
+
+    create("echo")
+    old_docker("start echo")
+    for query, text in (("", b"one\n"), ("&stdin=0", b"two\n"), ("&stdin=1", b"yes\n")):
+        with attach("echo", query) as (response, sock):
+            assert response.status == 101
+            sock.sendall(b"\x81\x84\0\0\0\0" + text)
+    assert old_docker.until("logs echo", lambda text: "yes" in text) == "yes"
+    create("once", StdinOnce=True)
+    with attach("once", "") as (response, _):
+        assert b"StdinOnce requires API version 1.42" in response.read()
+
+
+def test_a_read_only_bind_warns_of_writable_submounts(daemon: Daemon, create, tmp_path) -> None:
+    version = daemon.engine.ask("GET", "/version")["ApiVersion"]
+    if daemon.engine.name == "docker" and version >= "1.44":
+        pytest.skip("this engine makes submounts read-only")
+    mount = {"Type": "bind", "Source": "/dev", "Target": "/d", "ReadOnly": True}
+    for host in ({"Binds": ["/dev:/d:ro"]}, {"Mounts": [mount]}):
+        [warning] = create("", host)["Warnings"]
+        assert "below /dev stay writable" in warning
+    mount["BindOptions"] = {"ReadOnlyNonRecursive": True}
+    host = {"Binds": [f"{tmp_path}:/t:ro", "/dev:/w"], "Mounts": [mount]}
+    assert create("", host)["Warnings"] == []
+
+
+def test_connect_refuses_a_mac_address_unless_it_is_generated(old_docker: Daemon, create) -> None:
+    old_docker("network create lan")
+    create("mac", {"NetworkMode": "lan"})
+    old_docker("start mac")
+    endpoint = ask(old_docker, "GET", "/containers/mac/json")["NetworkSettings"]["Networks"]["lan"]
+    old_docker("network disconnect lan mac")
+    body = {"Container": "mac", "EndpointConfig": {**endpoint, "MacAddress": "02:42:00:00:00:01"}}
+    with pytest.raises(EngineRefusal, match="MacAddress on a second network requires"):
+        ask(old_docker, "POST", "/networks/lan/connect", None, body)
+    ask(old_docker, "POST", "/networks/lan/connect", None, {**body, "EndpointConfig": endpoint})
+    assert endpoint["MacAddress"] in old_docker("exec mac ip link")
+
+
+def test_a_request_without_a_version_is_of_the_newest(old_docker: Daemon) -> None:
+    zone = {"com.docker.network.bridge.firewalld_zone": "public"}
+    for path, body, error in (
+        ("/containers/x/stop?signal=HUP", None, "signal requires API version 1.42"),
+        ("/containers/create", {"HostConfig": {"Umask": 0}}, "Umask requires"),
+        ("/networks/create", {"Name": "n", "Options": zone}, "zone requires an API version after"),
+        ("/networks/create", {"Name": "n", "Options": {"ipvlan_flag": "vepa"}}, "flag requires"),
+    ):
+        with exchange(old_docker, f"POST {path}", body=body) as (response, _):
+            assert error in json.load(response)["message"]
+    old_docker("volume create named")
+    with exchange(old_docker, "POST /volumes/prune") as (response, _):
+        assert "named" not in json.load(response)["VolumesDeleted"]
+    with exchange(old_docker, "GET /system/df?verbose=1") as (response, _):
+        assert "named" in [row["Name"] for row in json.load(response)["VolumeUsage"]["Items"]]
+
+
+def test_options_that_old_docker_rejects_itself(old_docker: Daemon, create) -> None:
+    for kind in ("image", "cluster"):
+        with pytest.raises(EngineRefusal, match="mount type unknown"):
+            create("", {"Mounts": [{"Type": kind, "Source": IMAGE, "Target": "/m"}]})
+    with pytest.raises(EngineRefusal, match="nvalid filter"):
+        ask(old_docker, "GET", "/images/json", {"filters": {"until": ["1h"]}})
+
+
+def test_the_engines_events_can_be_a_json_sequence(daemon: Daemon, create) -> None:
+    line = f"GET /v1.52/events?since={int(time.time()) - 1}"
+    create("")
+    with exchange(daemon, line, "Accept: application/json-seq") as (response, _):
+        assert response.headers["Content-Type"] == "application/json-seq"
+        assert response.readline().startswith(b"\x1e{")
+
+
+def test_clients_can_negotiate_a_version(daemon: Daemon) -> None:
+    for line, status in (
+        ("HEAD /_ping", 200),
+        ("GET /v1.24/_ping", 200),
+        ("GET /v1.99/info", 400),
+        ("GET /v9999.9999/version", 400),
+        ("GET /v1.40/containers/json?limit=-1&all=1&size=0&trunc_cmd=0", 200),
+    ):
+        with exchange(daemon, line) as (response, _):
+            assert (response.status, response.headers["Api-Version"]) == (status, "1.52"), line
+
+
+def test_a_mac_address_beside_an_overlay_network_gets_a_warning(old_docker: Daemon, create) -> None:
+    old_docker("swarm init --listen-addr 127.0.0.1 --advertise-addr 127.0.0.1")
+    old_docker("network create --driver overlay --attachable wide")
+    endpoints = {"EndpointsConfig": {"bridge": {"MacAddress": "02:00:00:00:00:01"}}}
+    created = create("", {"NetworkMode": "wide"}, NetworkingConfig=endpoints)
+    assert created["Warnings"] == ["MacAddress has no effect on bridge before Docker 25"]
+    old_docker("swarm leave --force")

@@ -64,10 +64,13 @@ class Exchange:
         query = {name: tuple(values) for name, values in self.query.items()}
         return filters_of(HttpRequest(self.method, "", MAX_VERSION, query), None)
 
-    def names_version(self, oldest: ApiVersion) -> bool:
-        """Return whether the path begins with this API version or a later one."""
+    def has_version(self, oldest: ApiVersion) -> bool:
+        """Return whether the request is of this API version or a later one. A path without a
+        version is of the newest."""
         version = re.match(r"/v1\.(\d{1,4})/", self.target)
-        return version is not None and (1, int(version[1])) >= oldest
+        if version is None:
+            return self.target.startswith(f"/{self.parts[0]}")
+        return (1, int(version[1])) >= oldest
 
     def json(self) -> dict[str, Any]:
         return _json_object(self.body)
@@ -100,7 +103,7 @@ def _json_object(body: bytes) -> dict[str, Any]:
 
 def _with_ipv4_flag(network: dict[str, Any], call: Exchange) -> dict[str, Any]:
     """Set ``EnableIPv4``, which older engines lack and Podman always shows as false."""
-    if not call.names_version(WITH_IPV4):
+    if not call.has_version(WITH_IPV4):
         return network
     ranges = items(fields(network, "IPAM").get("Config"))
     has_subnet = any("." in str(fields(config).get("Subnet")) for config in ranges)
@@ -201,9 +204,9 @@ class CombinedRoutes:
 
     async def _disk_usage(self, call: Exchange) -> Response:
         """Ask for the lists of older versions, so that totals can leave out the holders."""
-        has_totals = call.names_version(SUMMARIES_SINCE)
+        has_totals = call.has_version(SUMMARIES_SINCE)
         if has_totals:
-            rest = call.target[1:].partition("/")[2]
+            rest = call.target[call.target.index("system") :]
             call = attrs.evolve(call, target=f"/v1.{SUMMARIES_SINCE[1] - 1}/{rest}")
         usage = await self.views.disk_usage(await call.from_engine())
         usage = select_types(usage, call.query.get("type", ()))

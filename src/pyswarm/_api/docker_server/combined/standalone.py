@@ -22,6 +22,7 @@ import trio
 from pyswarm._api.docker_server.combined.records import ContainerRecord, ContainerRecords
 from pyswarm._api.docker_server.combined.wiring import Wiring
 from pyswarm._api.docker_server.engine_events import engine_events
+from pyswarm._api.docker_server.translation import SEVERAL_NETWORKS_SINCE
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.networks import NO_CONNECT, NO_DISCONNECT
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
@@ -90,6 +91,10 @@ class StandaloneContainers:
             if is_overlay:
                 has_overlay = True
                 warnings += _ignored_setting_warnings(name, fields(settings))
+            elif fields(settings).get("MacAddress") and not self.client.is_podman:
+                await self.client.version()
+                if self.client.api < SEVERAL_NETWORKS_SINCE:
+                    warnings.append(f"MacAddress has no effect on {name} before Docker 25")
         if not has_overlay:
             return None
         record.config = {name: config[name] for name in MOVED_CONFIG if config.get(name)}
