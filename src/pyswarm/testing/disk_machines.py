@@ -19,6 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import Generic, TypeAlias, TypeVar
 
 from pyswarm._base.arguments import check_function, check_type
+from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.errors import InvalidArgument, exception_text
 from pyswarm.raftnode import DiskMachine
 from pyswarm.raftnode.copies import TreeReader, write_parts
@@ -52,6 +53,7 @@ def check_disk_machine(
     directory on a disk's own file system. A missing ``fsync`` of a directory is never visible,
     nor are two commits within one call to compiled code, such as SQLite's ``executescript``.
     """
+    require_unix("check_disk_machine")
     check_function("open_machine", open_machine, "directory")
     check_function("read", read, "machine")
     listed = list(commands)
