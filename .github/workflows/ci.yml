@@ -43,3 +43,32 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run ${{ matrix.steps }}
+
+  systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 30
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - name: Keep the line endings of golden files
+        run: git config --global core.autocrlf false
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: python -m pip install -e '.[test]' -c constraints.txt
+      - if: runner.os == 'Windows'
+        run: python -m pytest @.ci/windows-tests.txt
+      - if: runner.os == 'macOS'
+        run: |
+          sudo ifconfig lo0 alias 127.0.0.2
+          sudo ifconfig lo0 alias 127.0.0.3
+          python examples/quickstart.py
+          python -m pytest -n 0 tests/e2e/test_macos.py tests/e2e/docs/test_tutorial.py
