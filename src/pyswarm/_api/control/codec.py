@@ -26,7 +26,6 @@ import msgpack
 from pyswarm._api.control.wire_classes import MODEL, name_of, value_class
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.events import without_secrets
-from pyswarm._api.sdk.handles import Handle, Handles
 from pyswarm._api.sdk.operations import has_state
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Resource, wire as model_wire
@@ -171,8 +170,7 @@ class Wire:
         tag, *content = data
         match tag:
             case "l":
-                items = [self._decode(item, depth + 1) for item in content[0]]
-                return Handles(items) if items and isinstance(items[0], Handle) else items
+                return [self._decode(item, depth + 1) for item in content[0]]
             case "t":
                 items = [self._decode(item, depth + 1) for item in content[0]]
                 has_explanations = bool(items) and name_of(type(items[0])) == "Explanation"

@@ -78,7 +78,7 @@ def _is_patching(caller: FrameType) -> bool:
 
 def assign_with_warning(handle: object, name: str, value: object) -> None:
     """The ``__setattr__`` of handles, which warns that an assignment does not change the swarm.
-    Tests may still replace methods, and patch any attribute."""
+    Tests may still replace methods and patch attributes, and subclasses may assign anything."""
     if name.startswith("_") or (name in _ASSIGNED_BY_PYSWARM and isinstance(handle, Handle)):
         object.__setattr__(handle, name, value)
         return
@@ -88,7 +88,8 @@ def assign_with_warning(handle: object, name: str, value: object) -> None:
         method = "`scale(count)`"
     advice = f"Use {method} to make changes"
     member = getattr(cls, name, None)
-    if not (_is_patching(sys._getframe(1)) or callable(member) or isinstance(member, property)):
+    is_deliberate = cls.__module__.partition(".")[0] != "pyswarm" or _is_patching(sys._getframe(1))
+    if not (is_deliberate or callable(member) or isinstance(member, property)):
         message = f"assigning to {cls.__name__}.{name} does not change the swarm. {advice}."
         warnings.warn(message, RuntimeWarning, stacklevel=2)
     try:

@@ -427,9 +427,12 @@ class ObjectHandle(ApiObject, Generic[S]):
         return {"name": self.name, "spec": spec, "version": self.version, "error": self.error}
 
     def _attribute_hint(self, name: str) -> str:
-        with suppress(SwarmError):  # the stored data may not fit the class
-            if hasattr(self._stored_spec(), name):
-                return f"Use `spec.{name}`"
+        # `hasattr` also gets here, so this must not decode the spec or evaluate its properties.
+        codec = vars(self).get("_codec")  # a test double may have none
+        for cls in codec.cls.__mro__ if codec else ():
+            with suppress(NameError):  # Python 3.14 evaluates annotations only now
+                if name in vars(cls) or name in getattr(cls, "__annotations__", ()):
+                    return f"Use `spec.{name}`"
         return super()._attribute_hint(name)
 
 

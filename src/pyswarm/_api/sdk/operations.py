@@ -95,6 +95,8 @@ class ApiObject:
     def _missing_attribute(self, name: str) -> object:
         """Raise the usual error for an attribute that was not found, with a hint if possible."""
         try:
+            if inherited := getattr(super(), "__getattr__", None):  # an application's mixin
+                return inherited(name)
             return object.__getattribute__(self, name)
         except AttributeError as error:
             if not name.startswith("_") and not hasattr(type(self), name):

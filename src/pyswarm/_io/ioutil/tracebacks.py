@@ -12,7 +12,9 @@ from types import TracebackType
 
 from pyswarm.errors import Internal, SwarmError
 
-_LIBRARIES = sys.stdlib_module_names | {"pyswarm", "trio", "outcome", "attr", "msgpack"}
+# An application's own module may have another standard name, such as `sched` or `profile`.
+_STANDARD_MODULES = {"asyncio", "concurrent", "contextlib", "functools", "threading"}
+_LIBRARIES = _STANDARD_MODULES | {"pyswarm", "trio", "outcome", "attr", "msgpack"}
 
 
 def _is_application(entry: TracebackType) -> bool:

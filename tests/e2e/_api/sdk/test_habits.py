@@ -117,3 +117,46 @@ def test_an_address_in_the_constructor_leads_to_connect(cls) -> None:
 def test_a_plain_with_on_a_local_swarm_names_both_alternatives() -> None:
     with pytest.raises(TypeError, match=r"async with.*blocking\.Block"), LocalSwarm():
         pass
+
+
+@attrs.frozen
+class Share:
+    parts: int
+
+    @property
+    def size(self) -> float:
+        return 1 / self.parts
+
+
+async def test_looking_for_an_attribute_runs_none_of_the_specs_code() -> None:
+    async with LocalSwarm(managers=1, workers=0) as swarm:
+        share = await swarm["node-1"].objects(Share).create("a", Share(0))
+        for name in ("size", "parts"):
+            with pytest.raises(AttributeError, match=f"Use `spec.{name}`"):
+                getattr(share, name)
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("base", [pyswarm.ObjectHandle, pyswarm.ServiceHandle])
+def test_a_subclass_of_a_handle_may_have_attributes_of_its_own(base) -> None:
+    class Fake(base):
+        def __init__(self) -> None:
+            self.value, self.calls = None, []
+
+    assert Fake().calls == []
+    with pytest.raises(AttributeError, match="'cals'"):
+        Fake().cals  # noqa: B018
+
+
+async def test_hints_do_not_hide_the_getattr_of_a_later_base_class() -> None:
+    class Settings:
+        def __getattr__(self, name: str) -> str:
+            if name != "region":
+                raise AttributeError(name)
+            return "north"
+
+    class Application(pyswarm.Cluster, Settings):
+        pass
+
+    async with Application.init(executor=pyswarm.CallableExecutor()) as application:
+        assert application.region == "north" and not hasattr(application, "zone")

@@ -8,7 +8,7 @@ import traceback
 import attrs
 import pytest
 
-from pyswarm import Internal, Services, SwarmError, blocking
+from pyswarm import Internal, NotFound, Services, SwarmError, blocking
 from support.calling_styles import Caller, caller as caller, done, entered, first
 from support.swarms import WAIT_S
 
@@ -113,3 +113,11 @@ def test_a_controllers_log_begins_at_its_function(caller: Caller, caplog) -> Non
     record = next(one for one in caplog.records if "controller.failed" in one.message)
     frames = traceback.extract_tb(record.exc_info[2])
     assert frames[0].name == reconcile.__name__ and len(frames) <= 3
+
+
+def test_an_applications_module_may_be_named_like_a_standard_one() -> None:
+    module = {"__name__": "sched", "NotFound": NotFound}
+    exec("def find(): raise NotFound('gone')\ndef is_due(_): return find()", module)
+    with blocking.Cluster.init() as cluster, pytest.raises(NotFound) as caught:
+        cluster.objects(Counter).create("a", Counter(0)).wait_for(module["is_due"], timeout=WAIT_S)
+    assert [entry.name for entry in caught.traceback][-2:] == ["is_due", "find"]
