@@ -10,12 +10,18 @@ def table(head: Sequence[str], rows: Iterable[Sequence[object]], caption: str = 
     """Return an HTML table."""
     parts = ["<table>"]
     if caption:
-        parts.append(f"<caption>{escape(caption)}</caption>")
+        parts.append(f"<caption>{_text(caption)}</caption>")
     parts += ["<thead>", _row("th", head), "</thead><tbody>"]
     parts += [_row("td", row) for row in rows]
     return "".join([*parts, "</tbody></table>"])
 
 
+def _text(value: object) -> str:
+    """Escape markup, and the invisible characters that could hide or reorder the text."""
+    characters = (c if c.isprintable() or c.isspace() else ascii(c)[1:-1] for c in str(value))
+    return escape("".join(characters))
+
+
 def _row(tag: str, cells: Iterable[object]) -> str:
-    rendered = (f'<{tag} style="text-align:left">{escape(str(cell))}</{tag}>' for cell in cells)
+    rendered = (f'<{tag} style="text-align:left">{_text(cell)}</{tag}>' for cell in cells)
     return f"<tr>{''.join(rendered)}</tr>"

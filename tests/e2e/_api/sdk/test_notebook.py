@@ -22,3 +22,10 @@ async def test_objects_plans_and_explanations_are_tables() -> None:
         assert "takes it" in explanation._repr_html_()
         plan = await cluster.plan(Drain("node-1"))
         assert "no suitable node" in plan._repr_html_()
+
+
+async def test_tables_show_control_characters_as_escapes() -> None:
+    async with Cluster.init() as cluster:
+        (node,) = await cluster.nodes.list()
+        await node.label(note="é\x1b\u202e")
+        assert r"note=é\x1b\u202e" in node._repr_html_()
