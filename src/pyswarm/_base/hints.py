@@ -1,4 +1,4 @@
-"""What pyswarm calls the things that users know from docker-py, Kubernetes, etcd and subprocess.
+"""pyswarm's names for what users know from docker-py, Kubernetes, etcd, Redis and subprocess.
 
 These names are not aliases. They only improve the error for an unknown attribute or keyword.
 """
@@ -24,16 +24,20 @@ HINTS: dict[str, dict[str, str]] = {
         "info": "Use `status()` for this node, or `swarm()` for the swarm's settings",
         "version": "Use `pyswarm.__version__` for this library, or `node.description` for the node",
         "containers pods": "Use `tasks` to inspect them, and `services` or `run()` to start them",
+        "images": "Each node's engine pulls the image that you give to `services.create()`",
+        "check_call check_output Popen": "Use `run(command)`",
         "deployments": "Use `services`",
         "config_maps": "Use `configs`",
-        "kv put get get_prefix delete": "Data is stored as typed objects: use `objects(MyClass)`",
+        "kv put set get get_prefix delete": (
+            "Data is stored as typed objects: use `objects(MyClass)`"
+        ),
         "watch watch_prefix": "Use `objects(MyClass).watch()`, or `events()` for the whole swarm",
         "lease": "Use `lock(name)`, or `objects(MyClass).create(name, spec, ttl=10)` for data",
         "election elect": "Use `singleton(name, function)` or `lock(name)`",
         "members": "Use `nodes.list()`",
         "leader": "Use `is_leader`, or `status()` for the leader's id",
         "apply": "Use `services.apply()`, `objects(MyClass).apply()` or `stacks.deploy()`",
-        "txn": "Use `transaction()`",
+        "txn pipeline": "Use `transaction()`",
         "snapshot": "Use `backup(path)`",
         "close": "Leave the cluster's block, or await `aclose()` if it has none",
     },
@@ -49,11 +53,17 @@ HINTS: dict[str, dict[str, str]] = {
         "wait": "Use `wait_converged()`",
         "status state": "Use `progress()`, `tasks()` or `update_status`",
         "replicas": "Read `spec.mode.replicas`, and change it with `scale(count)`",
+        "labels": "Read `spec.labels`, and change them with `update(labels=...)`",
         "patch": "Use `update()`",
         "restart": "Use `update(force=True)`",
         "stop kill terminate": "Use `scale(0)` or `remove()`",
     },
-    "TaskHandle": {"returncode": "Use `exit_code`", "stdout stderr": "Use `logs()`"},
+    "TaskHandle": {
+        "returncode": "Use `exit_code`",
+        "stdout stderr": "Use `logs()`",
+        "stop kill terminate": "Use `remove()`",
+        "exec exec_run": "Use the command 'pyswarm exec', or `pyswarm.Cluster.run()` for a job",
+    },
     "NodeHandle": {
         "cordon": "Use `update(availability='pause')`",
         "uncordon": "Use `update(availability='active')`",
@@ -64,10 +74,14 @@ HINTS: dict[str, dict[str, str]] = {
     },
     "Objects": {
         "put set replace": "Use `apply(name, spec)`",
+        "setnx put_if_not_exists": "Use `create(name, spec)`, which fails if the name is taken",
+        "setex": "Use `apply(name, spec, expires_at=...)`, which takes a point in time",
+        "expire expireat": "Use `renew(name, expires_at=...)`, which takes a point in time",
+        "exists": "Use `get(name, default=None)`",
         "patch update": "Use `apply(name, spec)`, or `get(name).update(spec)`",
         "delete": "Use `remove(name)`",
         "delete_prefix": "Use `remove_all(prefix=...)`",
-        "get_prefix get_all": "Use `list(prefix=...)`",
+        "get_prefix get_all keys mget scan scan_iter": "Use `list(prefix=...)`",
         "watch_prefix": "Use `watch(prefix=...)`",
     },
     "ObjectHandle": {
@@ -94,6 +108,9 @@ HINTS: dict[str, dict[str, str]] = {
         ),
         "restart_policy": "Use `restart_condition`, or `restart` for the whole policy",
         "update_config strategy": "Use `update`, or single settings such as `update_order`",
+        "max_surge": "Use `update_order='start-first'` with `update_parallelism`",
+        "backoff_limit": "Use `restart_max_attempts`",
+        "stop_timeout": "Use `stop_grace_period`",
         "rollback_config": "Use `rollback`",
         "endpoint_spec publish": "Use `ports` and `endpoint_mode`",
         "volumes volume_mounts": "Use `mounts`",
@@ -116,7 +133,8 @@ HINTS: dict[str, dict[str, str]] = {
     "Cluster.run": {
         "capture_output stdout stderr text check": (
             "The result, a `pyswarm.CompletedRun`, always has the output and the exit code"
-        )
+        ),
+        "input stdin": "A job has no standard input. Pass data in its arguments or a config",
     },
     "Cluster.transaction": {
         "compare success failure": (

@@ -1,4 +1,4 @@
-"""Tells users who type a command or an option of docker or kubectl what it is called here."""
+"""Tells users who type a command or an option of docker, kubectl or etcdctl its name here."""
 
 from __future__ import annotations
 
@@ -15,19 +15,26 @@ LEADS = {
     "apply": _DEPLOY,
     "compose": _DEPLOY,
     "context": "Choose the swarm with --on ADDRESS or $PYSWARM_ON.",
+    "cordon": "Use `pyswarm node update --availability pause NODE`.",
     "delete": "Use `rm`, as in `pyswarm service rm SERVICE`.",
     "describe": "Use `inspect`, as in `pyswarm service inspect --pretty SERVICE`.",
+    "drain": "Use `pyswarm node drain NODE`.",
     "events --since": _PAST_EVENTS,
     "events --until": _PAST_EVENTS,
     "get": "`pyswarm ps` lists tasks, `pyswarm service ls` services, and `pyswarm node ls` nodes.",
+    "member": "`pyswarm node ls` lists the nodes.",
     "restart": _RESTART,
+    "rollout": "Use `pyswarm service update` or `pyswarm service rollback`.",
     "run --rm": "The job is always removed. Write `pyswarm run [--image IMAGE] COMMAND`.",
     "scale": "Use `pyswarm service scale SERVICE=N`.",
+    "service delete": "Use `pyswarm service rm SERVICE`.",
     "service restart": _RESTART,
     "service start": "`pyswarm service scale SERVICE=N` starts tasks.",
     "service stop": "`pyswarm service scale SERVICE=0` stops every task.",
+    "snapshot": "Use `pyswarm backup` or `pyswarm restore`.",
     "system": "`pyswarm status` shows the swarm. Ended tasks are pruned automatically, and "
     "`pyswarm volume ls` lists the volumes.",
+    "uncordon": "Use `pyswarm node update --availability active NODE`.",
 }
 """The advice for each unknown command or option, by its words after ``pyswarm``."""
 
