@@ -253,3 +253,9 @@ def test_request_body_type_is_validated() -> None:
 def test_network_spec_accepts_driver_options_as_a_dict() -> None:
     make: Any = NetworkSpec
     assert make("n", driver_options={"a": "b"}).driver_options == {"a": "b"}
+
+
+def test_dockers_message_for_an_unknown_word_comes_with_the_choices() -> None:
+    with pytest.raises(InvalidArgument) as caught:
+        RestartPolicy("OnFailure")
+    assert "on-failure" in caught.value.hint
