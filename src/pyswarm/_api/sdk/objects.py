@@ -8,6 +8,7 @@ does not fit the class never breaks a list or a watch.
 from __future__ import annotations
 
 import builtins
+import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime, timedelta
@@ -88,6 +89,7 @@ D = TypeVar("D")
 
 
 SPEC_SHOWN_MAX = 200  # characters of a spec in a repr, so that a list of handles stays readable
+_STRING_LITERAL = re.compile(r"""(['"])(?:\\.|[^\\])*?(?:\1|\Z)""", re.DOTALL)
 
 
 @exported_by("pyswarm")
@@ -419,7 +421,8 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     def _cells(self) -> dict[str, object]:
         try:
-            spec = printable(repr(self._stored_spec()))  # the class knows which fields to hide
+            # Programs log handles, and any string may be a password or a URL that contains one.
+            spec = printable(_STRING_LITERAL.sub("'…'", repr(self._stored_spec())))
         except Exception as error:  # its message may quote such a field
             spec = f"<{type(error).__name__}>"
         if len(spec) > SPEC_SHOWN_MAX:

@@ -22,6 +22,13 @@ class Login:
 
 
 @attrs.frozen
+class Pool:
+    size: int
+    key: bytes
+    urls: tuple[str, ...]
+
+
+@attrs.frozen
 class Counter:
     count: int
 
@@ -40,13 +47,15 @@ def test_reprs_and_tables_show_state_without_secrets(caller: Caller) -> None:
         assert "manager" in status._repr_html_()
 
         logins = cluster.objects(Login)
-        ada = await done(logins.create("ada", Login("<b>")))
-        assert repr(ada) == f"<ObjectHandle Login ada version={ada.version} spec=Login(user='<b>')>"
+        ada = await done(logins.create("<b>", Login("hunter2")))
+        assert repr(ada) == f"<ObjectHandle Login <b> version={ada.version} spec=Login(user='…')>"
         html = (await done(logins.list()))._repr_html_()
         assert html == ada._repr_html_() and "&lt;b&gt;" in html and "hunter2" not in html
         assert "action=create" in repr(await first(logins.watch()))
-        assert len(repr(await done(logins.create("long", Login("x" * 9999))))) < 300
-        misfit = await done(cluster.objects(Counter, kind="Login").get("ada"))
+        urls = ("it's hunter2", "'\"hunter2\\", "db://ada:hunter2@host") * 99
+        text = repr(await done(cluster.objects(Pool).create("a", Pool(3, b"hunter2", urls))))
+        assert "size=3" in text and "hunter2" not in text and len(text) < 300
+        misfit = await done(cluster.objects(Counter, kind="Login").get("<b>"))
         assert "<UndecodableObject>" in repr(misfit) and not hasattr(misfit, "count")
 
     caller.run(behaviour)
