@@ -382,10 +382,11 @@ async def serve(
         remote_relay = EngineRelay(
             client, respond, combined, refuses=partial(may_be_from_browser, tls=has_tls)
         )
+        # One relay may create an exec instance that the other starts, with a remembered size.
+        remote_relay.translator = relay.translator
         respond = relay.respond
         is_local_engine = bool(client.address.socket)
         await relay.translator.refresh()
-        await remote_relay.translator.refresh()
     new_server = partial(HttpServer, headers=common_headers, clock=clock)
     guard, reads = partial(refuse_browsers, tls=has_tls), read_only(respond)
     local, remote = new_server(respond, relay=relay), new_server(guard(respond), relay=remote_relay)
