@@ -232,7 +232,9 @@ class Startable(SyncProxy, Generic[T]):
 
     def close(self) -> None:
         """Stop, as the end of a ``with`` block does. Further calls do nothing."""
-        (self if self._uses is None else self._uses.current(self))._exit(None)
+        use = self if self._uses is None else self._uses.current(self)
+        if use is not None:
+            use._exit(None)
 
     def __enter__(self) -> T:
         use = self if self._uses is None else self._uses.next(self, self._block is None)
@@ -285,6 +287,11 @@ class Startable(SyncProxy, Generic[T]):
 
     def _require_wrapped(self, name: str) -> Any:
         if self._uses is not None and (use := self._uses.current(self)) is not self:
+            if use is None:
+                raise NotStarted(
+                    f"`{name}` belongs to the lease of another thread: use the result of "
+                    "`with … as lease:`"
+                )
             return use._wrapped
         if self._wrapped is None:
             noun, advice = self._noun or type(self).__name__, self._advice and f". {self._advice}"

@@ -414,7 +414,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
     async def aclose(self) -> None:
         """Stop what :meth:`start` started. Further calls do nothing."""
         use = self if self._uses is None else self._uses.current(self)
-        if use._hosted is not None:
+        if use is not None and use._hosted is not None:
             await use._hosted.aexit()
 
     async def __aenter__(self) -> T_co:

@@ -3,10 +3,12 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
-from pyswarm import Cluster, DeadlineExceeded, blocking
+from pyswarm import Cluster, DeadlineExceeded, NotStarted, blocking
+from pyswarm._io.ioutil.reuse import Uses
 
 
 async def test_a_lock_can_be_entered_again_after_a_timeout_but_is_not_reentrant():
@@ -57,3 +59,78 @@ def test_each_thread_sees_and_releases_its_own_lease_of_a_semaphore():
         lease = pool.submit(lock.__enter__).result()
         lock.__exit__(None, None, None)
         assert not lease.is_held
+
+
+@pytest.fixture
+def semaphore():
+    with blocking.Cluster.init() as cluster:
+        yield cluster.lock("a", limit=3)
+
+
+def in_thread(function, *arguments):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+def held_by_with(lock):
+    with lock as lease:
+        yield lease
+
+
+def held_by_stack(lock):
+    with ExitStack() as stack:
+        yield stack.enter_context(lock)
+
+
+@pytest.mark.parametrize("dependency", [held_by_with, held_by_stack])
+def test_a_generator_releases_its_own_lease_in_any_thread(semaphore, dependency):
+    """FastAPI runs each half of a dependency in whichever thread of its pool is free."""
+    first, second, third = (dependency(semaphore) for _ in range(3))
+    leases = [in_thread(next, first), next(second)]
+    next(first, None)
+    assert [lease.is_held for lease in leases] == [False, True]
+    leases.append(next(third))
+    in_thread(second.close)
+    assert [lease.is_held for lease in leases] == [False, False, True]
+    assert semaphore.token == leases[2].token
+    with semaphore as own, pytest.raises(RuntimeError, match="not reentrant"):
+        next(dependency(semaphore))
+    assert leases[2].is_held and not own.is_held
+    third.close()
+
+
+def test_a_thread_that_holds_nothing_cannot_release_a_shared_lock(semaphore):
+    with semaphore as lease:
+        assert in_thread(getattr, semaphore, "token") == lease.token  # it is not shared yet
+        other = held_by_with(semaphore)
+        in_thread(next, other)
+        with pytest.raises(RuntimeError, match="several holders"):
+            in_thread(semaphore.__exit__, None, None, None)
+        other.close()
+        in_thread(semaphore.close)
+        with pytest.raises(NotStarted, match="another thread"):
+            in_thread(getattr, semaphore, "release")
+        assert lease.is_held
+
+
+def test_a_started_lock_can_be_entered_and_then_closed(semaphore):
+    started = semaphore.start()
+    with semaphore as entered:
+        semaphore.close()
+        assert started.is_held and not entered.is_held
+    semaphore.close()
+    assert not started.is_held
+
+
+def test_a_lock_is_not_reentrant_in_a_generator(semaphore):
+    def nested():
+        with semaphore, semaphore:
+            yield
+
+    with pytest.raises(RuntimeError, match="not reentrant"):
+        next(nested())
+
+
+def test_callers_that_race_for_the_first_use_get_different_blocks():
+    uses = Uses(lambda: "new")
+    assert [uses.next("original", is_used=False) for _ in range(2)] == ["original", "new"]
