@@ -257,8 +257,12 @@ def test_copied_keys_and_startup_modules_cause_warnings(node, state_dir, tmp_pat
 @pytest.mark.parametrize("name", ["encodings.py", "linecache.py"])
 def test_a_function_is_rejected_if_its_code_replaces_a_startup_module(node, tmp_path, name):
     (tmp_path / name).touch()
+    call = node.call.options(code=[tmp_path], timeout=WAIT_S)
+    if name == "linecache.py" and sys.version_info < (3, 13):
+        assert call("operator:add", 1, 2) == 3
+        return
     with pytest.raises(FailedPrecondition, match=f"{name}, which replaces"):
-        node.call.options(code=[tmp_path], timeout=WAIT_S)("os:getpid")
+        call("os:getpid")
 
 
 SHADOWING = """
