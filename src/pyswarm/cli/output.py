@@ -108,7 +108,8 @@ class _WarningHandler(logging.Handler):
         self._as_json = wants_json()
 
     def emit(self, record: logging.LogRecord) -> None:
-        print_warning(record.getMessage(), as_json=self._as_json)
+        if record.name != "pyswarm.services":  # commands print all warnings of a service
+            print_warning(record.getMessage(), as_json=self._as_json)
 
 
 @contextmanager

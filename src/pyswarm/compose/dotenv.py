@@ -7,15 +7,14 @@ quotes in those files are part of the value (:mod:`pyswarm.compose.envfiles`).
 from __future__ import annotations
 
 import re
-from collections import ChainMap
 from collections.abc import Mapping
 from types import MappingProxyType
 
 from pyswarm._base.document import Place
 from pyswarm._base.document.reader import decode
-from pyswarm.compose.variables import Dialect, Variables
+from pyswarm.compose.variables import Dialect, Variables, layered
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.commands import defined_variables
+from pyswarm.model.commands import LazyVariables
 
 # The next entry may follow a closing quote on the same line.
 _entry = re.compile(
@@ -43,7 +42,7 @@ def read_dotenv(data: str | bytes, file: str, env: Mapping[str, str]) -> dict[st
     earlier line, except in single quotes. Raises :class:`~pyswarm.errors.InvalidArgument` with file
     and line.
     """
-    return parse_dotenv(data, file, defined_variables(env), "stack")
+    return parse_dotenv(data, file, LazyVariables(env), "stack")
 
 
 def parse_dotenv(
@@ -58,7 +57,7 @@ def parse_dotenv(
     them."""
     text = decode_lines(data, file)
     found: dict[str, str] = {}
-    variables = Variables(ChainMap(dict(env), found, dict(earlier)), dialect)
+    variables = Variables(layered(env, found, dict(earlier)), dialect)
     position, number = 0, 1
     while position < len(text):
         entry = _entry.match(text, position)

@@ -17,7 +17,7 @@ from pyswarm._base.document import MappingNode, Place, ScalarNode
 from pyswarm.compose.dotenv import decode_lines, parse_dotenv
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.values import flag, name, one_of, pairs
-from pyswarm.compose.variables import USE_COMPOSE
+from pyswarm.compose.variables import USE_COMPOSE, layered
 from pyswarm.errors import InvalidArgument
 
 
@@ -82,10 +82,8 @@ def read_variables(
     Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """
     notes = file.entry.notes
-    env = {
-        **{key: value for key, value in service_values.items() if value is not None},
-        **notes.env,
-    }
+    own = {key: value for key, value in service_values.items() if value is not None}
+    env = layered(notes.env, own)
     if notes.dialect == "compose" and not file.is_raw:
         return parse_dotenv(data, path, env, "compose", earlier)
     as_compose: dict[str, str] = {}

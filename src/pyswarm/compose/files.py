@@ -26,7 +26,7 @@ from pyswarm.compose.mounts import BaseDirectories, VolumeUse, parent_directory
 from pyswarm.compose.resources import undefined_error
 from pyswarm.compose.services import HAS_MISTAKES, SERVICE, ObjectUse
 from pyswarm.compose.values import name, one_or_more, text
-from pyswarm.compose.variables import Variables
+from pyswarm.compose.variables import Variables, layered
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.labels import FrozenDict
 
@@ -158,7 +158,7 @@ class ProjectFiles:
         if notes.dialect == "compose":
             dotenv_values = Entry(None, path, "", notes).attempt(lambda _: dotenv()) or {}
             named = {"COMPOSE_PROJECT_NAME": name} if name else {}
-            variables = Variables({**dotenv_values, **env, **named}, "compose")
+            variables = Variables(layered(named, env, dotenv_values), "compose")
         else:
             variables = Variables(env, "stack", unread)
         return cls(base, notes.with_variables(variables), read, within)
@@ -285,7 +285,7 @@ class ProjectFiles:
             for path in map(self.base.path, include.env_files):
                 data = self.content(path, include.entry)
                 env |= parse_dotenv(data, path, self.notes.env, "compose", env)
-            variables = Variables({**env, **self.notes.env}, self.notes.dialect)
+            variables = Variables(layered(self.notes.env, env), self.notes.dialect)
             other = ProjectFiles(base, self.notes.with_variables(variables), self._read, within)
         else:
             other = ProjectFiles.of_project(base, self.notes, self._read, within)

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pyswarm._base.document.reader import SIZE_MAX
-from pyswarm.model.commands import defined_variables
+from pyswarm.model.commands import LazyVariables
 
 
 def read_file(path: str) -> bytes:
@@ -24,4 +24,4 @@ def folder_of(path: str) -> str:
 
 def variables(env: Mapping[str, str] | None) -> Mapping[str, str]:
     """Return ``env`` as text, or else this process's environment."""
-    return defined_variables(os.environ if env is None else env)
+    return LazyVariables(os.environ if env is None else env)

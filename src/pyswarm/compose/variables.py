@@ -11,8 +11,9 @@ The ``compose`` dialect substitutes within a default as it does elsewhere, and k
 from __future__ import annotations
 
 import re
+from collections import ChainMap
 from collections.abc import Callable, Collection, Mapping
-from typing import Literal
+from typing import Any, Literal, cast
 
 from pyswarm.errors import InvalidArgument
 
@@ -139,3 +140,8 @@ class Variables:
             if not depth:
                 return match.start()
         raise InvalidArgument(f"${{{name} has no }} at its end")
+
+
+def layered(*layers: Mapping[str, str]) -> Mapping[str, str]:
+    """Return a view in which earlier layers win. Unlike a merged dict, it reads no value yet."""
+    return ChainMap(*cast("Any", layers))

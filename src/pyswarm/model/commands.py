@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from os import PathLike
@@ -43,7 +43,27 @@ def command_words(command: CommandLine) -> tuple[str, ...]:
             hint='to use a shell, pass ["sh", "-c", command]; to pass those characters to the '
             "program, put them in single quotes or use a list",
         )
+    if any(re.fullmatch(r"\\\w", part[0]) for part in _QUOTED.finditer(command)):
+        raise InvalidArgument(
+            "the command has a backslash outside quotes, which splitting it would remove",
+            hint="put a Windows path or a regular expression in single quotes, or use a list",
+        )
+    if command.lstrip().startswith(('["', "['")):
+        raise InvalidArgument(
+            "the command is a string that contains a list",
+            hint="pass the list itself, or put the text in single quotes if it is one argument",
+        )
     return tuple(words)
+
+
+def program_words(command: CommandLine) -> tuple[str, ...]:
+    """Like :func:`command_words`, for a command whose first word is a program."""
+    if isinstance(command, str) and re.match(r"\s*\w+=", command):
+        raise InvalidArgument(
+            "the command begins by setting a variable, but it is not run by a shell",
+            hint='pass the variable in env=, or write "env NAME=value program"',
+        )
+    return command_words(command)
 
 
 def _mask_quoted(part: re.Match[str]) -> str:
@@ -67,8 +87,28 @@ def defined_variables(env: Mapping[str, object]) -> Mapping[str, str]:
     return {name: text for name, text in text_variables(env).items() if text is not None}
 
 
+class LazyVariables(Mapping[str, str]):
+    """Like :func:`defined_variables`, but a value is converted only when it is read. Programs pass
+    all their settings for interpolation, including those that have no text form."""
+
+    def __init__(self, env: Mapping[str, object]) -> None:
+        check_type("env", env, Mapping, "a dict")
+        self._values = {
+            _text("a name in env", name): value for name, value in env.items() if value is not None
+        }
+
+    def __getitem__(self, name: str) -> str:
+        return _text(f"env[{name!r}]", self._values[name])
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+
 def _text(where: str, value: object) -> str:
-    if isinstance(value, Enum) and type(value).__str__.__qualname__ == "Enum.__str__":
+    if isinstance(value, Enum) and re.match(rf"{re.escape(type(value).__name__)}[.(]", f"{value}"):
         value = value.value  # an enum that defines its own text keeps it
     if isinstance(value, PathLike):
         value = value.__fspath__()
@@ -79,13 +119,13 @@ def _text(where: str, value: object) -> str:
             f"{where} has bytes that are not valid UTF-8", hint="encode them, as with base64"
         )
     cls: Any = type(value)
-    if hasattr(cls, "get_secret_value"):
+    if hasattr(cls, "get_secret_value") and f"{value}" != cls.get_secret_value(value):
         raise InvalidArgument(
             f"{where} is a {cls.__name__}, whose text hides its value",
             hint="store it as a secret and use env_secrets, or pass its get_secret_value(), which "
             "everyone who can inspect the service can read",
         )
-    if cls.__str__ is object.__str__ and not isinstance(value, (int, float)):
+    if cls.__str__ is object.__str__ and cls.__format__ is object.__format__:
         warnings.warn(  # not an error, since a program may parse that text
             f"{where} is a {cls.__name__}, so the program receives its Python repr; pass a string, "
             "such as the result of json.dumps()",

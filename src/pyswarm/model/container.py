@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from pyswarm._base.seconds import as_seconds, optional_seconds
-from pyswarm.model.commands import CommandLine, command_words
+from pyswarm.model.commands import CommandLine, command_words, program_words
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.states import MountType
 from pyswarm.model.value import Spec, unordered
@@ -214,7 +214,7 @@ class ContainerSpec(Spec):
 
     image: str
     """The image's name."""
-    command: tuple[str, ...] = attrs.field(default=(), converter=command_words)
+    command: tuple[str, ...] = attrs.field(default=(), converter=program_words)
     """The program and its arguments, in place of the image's entrypoint."""
     args: tuple[str, ...] = attrs.field(default=(), converter=command_words)
     """Further arguments, in place of the image's command."""

@@ -52,7 +52,7 @@ from pyswarm.errors import (
 from pyswarm.model import Lock, SecretReference, SecretSpec, ServiceSpec, Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
-from pyswarm.model.commands import command_words
+from pyswarm.model.commands import program_words
 from pyswarm.model.functions import RUNNER, function_name
 from pyswarm.model.limits import KEEP_OUTPUT, KIB, OUTPUT_BYTES_MAX, Limit
 from pyswarm.model.parse import parse_bytes
@@ -154,7 +154,7 @@ class Job:
 async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
     """Run a job to its end; see :meth:`Cluster.run`."""
     require(cluster._backend, "jobs")
-    if not command_words(job.command):
+    if not program_words(job.command):
         raise InvalidArgument(
             f"expected a program and its arguments, not {shown(job.command)}",
             hint='to use a shell, pass ["sh", "-c", text]',

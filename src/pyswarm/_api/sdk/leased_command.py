@@ -29,7 +29,7 @@ from pyswarm._io.ioutil.open_files import restore_limit
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.programs import source
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.commands import command_words
+from pyswarm.model.commands import program_words
 
 PROGRAM = ("pyswarm.executors.process.supervisor", "pyswarm.executors.process.lease_supervisor")
 
@@ -46,7 +46,7 @@ def checked_command(command: Sequence[str | os.PathLike[str]]) -> tuple[str, ...
     """Return the program and its arguments as strings. Raises ``InvalidArgument``."""
     require_unix("running a command under a lock")
     with suppress(TypeError):
-        arguments = tuple(map(os.fsdecode, command_words(command)))
+        arguments = tuple(map(os.fsdecode, program_words(command)))
         if arguments and arguments[0] and not any("\0" in argument for argument in arguments):
             return arguments
     raise InvalidArgument(

@@ -9,6 +9,7 @@ from functools import partial
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
+from pyswarm._api.sdk.mistakes import log_mistakes
 from pyswarm.model import Platform, ServiceSpec
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.image_platforms import image_platforms, with_platforms, with_platforms_label
@@ -54,6 +55,7 @@ async def pin_image(
     spec = with_platforms_label(spec, is_own=has_own_platforms)
     spec = await seal_credentials(backend, spec, current)
     ignored = await backend.loop.evaluate(partial(backend.ignored_settings, spec))
+    log_mistakes(ignored)
     return spec, (*([warning] if warning else []), *ignored)
 
 

@@ -21,6 +21,7 @@ from pyswarm._api.sdk.last_lines import (
     timeout_with_last_lines,
 )
 from pyswarm._api.sdk.logs import LogOptions, TaskLine, read_logs
+from pyswarm._api.sdk.mistakes import log_mistakes
 from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
 from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
@@ -502,6 +503,7 @@ class Services(Collection[ServiceHandle], target="services"):
             )
         if not self._store_backend.is_unchanged(wanted, current.spec):
             current = await self._store_backend.request(_update(current, wanted))
+        log_mistakes(warnings)
         return self._wrap_with_warnings(current, warnings)
 
 

@@ -23,7 +23,7 @@ from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.user_calls import call_user
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
-from pyswarm.model.commands import command_words, text_variables
+from pyswarm.model.commands import command_words, program_words, text_variables
 from pyswarm.model.images import HOST_IMAGE
 from pyswarm.model.parse import parse_mount
 from pyswarm.model.references import with_container
@@ -131,7 +131,9 @@ def _resolved_keyword(key: str, value: Any, image: object) -> object:
         return text_variables(value)
     if key in ("workdir", "dir") and isinstance(value, (str, os.PathLike)):
         return _absolute_workdir(os.fsdecode(value), image)
-    return command_words(value) if key in ("command", "args") else value
+    if key == "command":
+        return program_words(value)
+    return command_words(value) if key == "args" else value
 
 
 def _absolute_workdir(path: str, image: object) -> str:

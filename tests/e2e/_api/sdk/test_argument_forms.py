@@ -1,14 +1,18 @@
 """Durations, commands and variables in the forms that other libraries accept."""
 
 import enum
+import inspect
 import os
 import uuid
+from collections import defaultdict
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from pyswarm import InvalidArgument, blocking
+from pyswarm._api.control.releases import adapt_call
 from pyswarm.ca import JoinToken
 from pyswarm.compose import load_stack
 from pyswarm.executors import Image
@@ -29,6 +33,17 @@ class Named(enum.Enum):
 class SecretStr:
     def get_secret_value(self):
         return "hunter2"
+
+
+class Formatted(enum.Enum):
+    ONE = 1
+
+    def __format__(self, spec):
+        return "one"
+
+
+class PlainSecret(SecretStr, str):
+    """Its text is its value."""
 
 
 def container(**options):
@@ -73,6 +88,10 @@ def test_a_command_string_that_needs_a_shell_is_refused(rest):
         (Level.DEBUG, "debug"),
         (enum.Enum("Port", {"HTTP": 80}).HTTP, "80"),
         (Named.ONE, "ONE"),
+        (Formatted.ONE, "one"),
+        (enum.Flag("Access", "READ WRITE")(3), "3"),
+        (PlainSecret("hunter2"), "hunter2"),
+        (1j, "1j"),
         (True, "True"),
         (0.5, "0.5"),
         (Path("data"), "data"),
@@ -88,6 +107,54 @@ def test_a_variable_gets_the_text_of_its_value(value, text):
 def test_a_variable_without_usable_text_is_refused(value):
     with pytest.raises(InvalidArgument, match=r"env\['A'\]"):
         container(env={"A": value})
+
+
+@pytest.mark.parametrize("text", [r"C:\Python\python.exe", r"grep \d", '["sleep", "1"]'])
+def test_a_command_string_that_splitting_would_garble_is_refused(text):
+    with pytest.raises(InvalidArgument, match="the command"):
+        container(command=text)
+
+
+@pytest.mark.parametrize("dialect", ["stack", "compose"])
+def test_load_stack_checks_only_the_variables_that_its_files_use(dialect):
+    def load(name):
+        text = f"services: {{web: {{image: 'web:${name}', env_file: a.env}}}}".encode()
+        settings = {"TAG": "1", "HOSTS": ["a"], "KEY": SecretStr()}
+        files = defaultdict(lambda: b"A=b", {"/stack.yml": text})
+        return load_stack("s", "/stack.yml", env=settings, read=files.__getitem__, dialect=dialect)
+
+    assert load("TAG").services["s_web"].task.container.image == "web:1"
+    with pytest.raises(InvalidArgument, match="hides its value"):
+        load("KEY")
+
+
+def test_only_arguments_may_begin_with_an_assignment():
+    assert container(args="A=1 all").args == ("A=1", "all")
+    with blocking.Cluster.init() as cluster:
+        for call in (container, partial(cluster.services.create, "web")):
+            with pytest.raises(InvalidArgument, match="setting a variable"):
+                call(command="A=1 env")
+        with pytest.raises(InvalidArgument, match="setting a variable"):
+            cluster.run("A=1 env")
+
+
+def test_days_are_sent_as_seconds_to_a_server_that_does_not_know_them():
+    def options(day):
+        return {"timeout": day, "restart": {"delay": day}, "env": {"delay": "1d"}, "user": "1d"}
+
+    bound = inspect.signature(lambda *, timeout, **options: None).bind(**options("1d"))
+    adapt_call("services", "create", bound, 7)
+    assert bound.kwargs == options("86400.000000s")
+
+
+def test_a_likely_mistake_is_logged_once(caplog):
+    name = uuid.uuid4().hex
+    with blocking.Cluster.init() as cluster:
+        for _ in range(2):
+            cluster.services.apply(name, command="a", replicas=0, restart_delay=10**9)
+        cluster.services.apply(name, replicas=0)
+    for text in ("not nanoseconds", "has nothing to run", "has lost its image or command"):
+        assert caplog.text.count(text) == 1
 
 
 def test_a_list_in_a_variable_keeps_its_repr_with_a_warning():

@@ -22,7 +22,8 @@ from pyswarm._api.control.releases import adapt_call
 from pyswarm._api.sdk.backends.protocols import ForwardingBackend, Operation, Target
 from pyswarm._api.sdk.backends.support import MAY_WRITE, READ_ONLY, REMOTE, Unsupported
 from pyswarm._api.sdk.handles import Handle, Handles
-from pyswarm._api.sdk.operations import has_state, target_class
+from pyswarm._api.sdk.mistakes import log_mistakes
+from pyswarm._api.sdk.operations import ApiObject, has_state, target_class
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
@@ -126,6 +127,8 @@ class RemoteBackend(ForwardingBackend):
         if state is not None:
             _refresh(target, wire.decode(state))
         result = wire.decode(value)
+        if isinstance(result, ApiObject):
+            log_mistakes(vars(result).get("warnings", ()))
         is_list = isinstance(result, list) and all(isinstance(obj, Handle) for obj in result)
         return Handles(result) if is_list else result
 
@@ -173,8 +176,9 @@ def _signature(operation: Operation) -> inspect.Signature:
 def _refresh(handle: Any, updated: Any) -> None:
     """After a call, update the client's handle with the state that the daemon returned."""
     handle.value = updated.value
-    if hasattr(updated, "warnings"):
+    if hasattr(type(updated), "warnings"):
         handle.warnings = updated.warnings
+        log_mistakes(updated.warnings)
 
 
 class _RemoteSource:
