@@ -31,7 +31,6 @@ from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import lease_clock, simulated_clock
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.reuse import Uses
 from pyswarm._io.ioutil.startable import HostedBlock, Startable, StartedBlocks
 from pyswarm._io.ioutil.stop_signal import StopSignal
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
@@ -491,7 +490,6 @@ def lock_block(
         cluster._backend, "Lease", block, timeout, failure, if_closed=error, ends_with_lease=True
     )
     lock._advice = USAGE
-    lock._uses = Uses(partial(lock_block, cluster, name, seconds, timeout, limit))
     return lock
 
 

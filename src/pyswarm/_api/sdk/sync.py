@@ -19,7 +19,6 @@ from pyswarm._api.sdk.cached_specs import CachedSpecs
 from pyswarm._api.sdk.operations import ApiObject, operation_of
 from pyswarm._io.ioutil import startable
 from pyswarm._io.ioutil.loops import STOPPED, TrioLoop
-from pyswarm._io.ioutil.reuse import Uses
 from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Started
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm._io.ioutil.user_calls import resolve
@@ -206,7 +205,6 @@ class Startable(SyncProxy, Generic[T]):
 
     _block: AbstractAsyncContextManager[Any] | None = None
     _hosted: HostedBlock[Any] | None = None
-    _uses: Uses[Startable[T]] | None = None
     _noun = _advice = ""  # those of an asynchronous `Startable`
 
     def __init__(self, portal: TrioLoop | None, block: AbstractAsyncContextManager[Any]) -> None:
@@ -214,16 +212,13 @@ class Startable(SyncProxy, Generic[T]):
         self._block = block
         if isinstance(block, startable.Startable):
             self._noun, self._advice = block._noun, block._advice
-            if block._uses is not None:
-                create = block._uses.create
-                self._uses = Uses(lambda: Startable(portal, create()))
 
     def start(self) -> T:
         """Start without a ``with`` block, as in a WSGI application or a notebook.
 
         It runs until :meth:`close`, or until the interpreter exits.
         """
-        started = self._enter()
+        started = self.__enter__()
         assert self._hosted is not None
         self._hosted.detach()
         if isinstance(self._wrapped, Started):
@@ -232,15 +227,9 @@ class Startable(SyncProxy, Generic[T]):
 
     def close(self) -> None:
         """Stop, as the end of a ``with`` block does. Further calls do nothing."""
-        use = self if self._uses is None else self._uses.current(self)
-        if use is not None:
-            use._exit(None)
+        self.__exit__(None, None, None)
 
     def __enter__(self) -> T:
-        use = self if self._uses is None else self._uses.next(self, self._block is None)
-        return use._enter(self._uses)
-
-    def _enter(self, uses: Uses[Startable[T]] | None = None) -> T:
         block, self._block = self._block, None
         if block is None:
             noun = self._noun or type(self).__name__
@@ -255,16 +244,12 @@ class Startable(SyncProxy, Generic[T]):
         self._wrapped = hosted.enter()
         try:
             proxy = to_blocking(self._loop, self._wrapped)
-            if uses is not None:
-                uses.add(self)
             if not isinstance(proxy, SyncProxy) or isinstance(self, type(proxy)):
                 return cast("T", self)
             if isinstance(proxy, Startable):
                 proxy._hosted = hosted
             return cast("T", proxy)
         except BaseException as error:  # Ctrl-C; `with` does not call `__exit__` then
-            if uses is not None:
-                uses.discard()
             hosted.exit(error)
             raise
 
@@ -274,9 +259,6 @@ class Startable(SyncProxy, Generic[T]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        (self if self._uses is None else self._uses.pop(self))._exit(error)
-
-    def _exit(self, error: BaseException | None) -> None:
         if self._hosted is not None:
             self._hosted.exit(error)
         elif self._wrapped is not None:
@@ -286,13 +268,6 @@ class Startable(SyncProxy, Generic[T]):
             )
 
     def _require_wrapped(self, name: str) -> Any:
-        if self._uses is not None and (use := self._uses.current(self)) is not self:
-            if use is None:
-                raise NotStarted(
-                    f"`{name}` belongs to the lease of another thread: use the result of "
-                    "`with … as lease:`"
-                )
-            return use._wrapped
         if self._wrapped is None:
             noun, advice = self._noun or type(self).__name__, self._advice and f". {self._advice}"
             raise NotStarted(

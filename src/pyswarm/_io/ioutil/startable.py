@@ -35,7 +35,6 @@ from pyswarm._io.ioutil.loops import (
     current_loop,
     is_unattended,
 )
-from pyswarm._io.ioutil.reuse import Uses
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
 
@@ -365,8 +364,8 @@ class Startable(AbstractAsyncContextManager[T_co]):
     """Something that is not running yet, such as the result of ``Cluster.init()``.
 
     Enter it with ``async with``, or call :meth:`start` and later ``aclose()``. Both work under
-    asyncio and trio. It can be started only once, but a lock can be entered repeatedly. If it is
-    never started, it causes a ``RuntimeWarning``, like a coroutine that is never awaited.
+    asyncio and trio. It can be started only once. If it is never started, it causes a
+    ``RuntimeWarning``, like a coroutine that is never awaited.
     """
 
     def __init__(
@@ -395,7 +394,6 @@ class Startable(AbstractAsyncContextManager[T_co]):
         self._cancels_body = cancels_body
         self._created_at = _application_line()
         self._is_used = False
-        self._uses: Uses[Startable[T_co]] | None = None  # set for a lock
         self._hosted: HostedBlock[T_co] | None = None
         self._interrupter: Interrupter | None = None
 
@@ -413,19 +411,10 @@ class Startable(AbstractAsyncContextManager[T_co]):
 
     async def aclose(self) -> None:
         """Stop what :meth:`start` started. Further calls do nothing."""
-        use = self if self._uses is None else self._uses.current(self)
-        if use is not None and use._hosted is not None:
-            await use._hosted.aexit()
+        if self._hosted is not None:
+            await self._hosted.aexit()
 
     async def __aenter__(self) -> T_co:
-        if self._uses is None:
-            return await self._enter()
-        use = self._uses.next(self, self._is_used)
-        value = await use._enter()
-        self._uses.add(use)
-        return value
-
-    async def _enter(self) -> T_co:
         caller_loop = current_loop()
         wants_thread = self._own_thread or not isinstance(caller_loop, TrioLoop)
         if self._loop is caller_loop or (self._loop is None and not wants_thread):
@@ -463,9 +452,6 @@ class Startable(AbstractAsyncContextManager[T_co]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        use = self if self._uses is None else self._uses.pop(self)
-        if use is not self:
-            return await use.__aexit__(cls, error, traceback)
         if self._hosted is None:
             try:
                 return await self._block.__aexit__(cls, error, traceback)
