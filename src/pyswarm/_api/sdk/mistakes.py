@@ -9,16 +9,15 @@ import logging
 from collections.abc import Iterable
 from functools import lru_cache
 
-logger: logging.Logger = logging.getLogger("pyswarm.services")
+from pyswarm.model.mistakes import Mistake
 
-_PHRASES = ("has nothing to run", "has lost its image", "not nanoseconds", "not nano-CPUs")
-"""Warnings are recognized by their text, because that is all that a client receives."""
+logger: logging.Logger = logging.getLogger("pyswarm.services")
 
 
 def log_mistakes(warnings: Iterable[str]) -> None:
     """Log each warning about a likely mistake, unless this process has logged it recently."""
     for warning in warnings:
-        if any(phrase in warning for phrase in _PHRASES):
+        if any(phrase in warning for phrase in Mistake):
             _log_once(warning)
 
 

@@ -56,6 +56,7 @@ from pyswarm.model.change import REFERENCE_REMOVALS, ServiceChanges, changed, ed
 from pyswarm.model.images import HOST_IMAGE
 from pyswarm.model.keyword_rules import named_tasks
 from pyswarm.model.limits import check_keywords
+from pyswarm.model.mistakes import Mistake
 from pyswarm.model.references import (
     Reference,
     reference_parts,
@@ -498,7 +499,7 @@ class Services(Collection[ServiceHandle], target="services"):
         wanted, warnings = await pin_image(self._store_backend, wanted, current=current.spec)
         if _names_program(current.spec) and not _names_program(wanted):
             warnings += (
-                f"service {wanted.name} has lost its image or command, because apply() resets what "
+                f"service {wanted.name} {Mistake.LOST_PROGRAM}, because apply() resets what "
                 "it is not given; rollback() undoes this, and update() changes single settings",
             )
         if not self._store_backend.is_unchanged(wanted, current.spec):

@@ -28,6 +28,7 @@ from pyswarm.model import (
     Service,
     ServiceSpec,
 )
+from pyswarm.model.mistakes import Mistake
 from pyswarm.model.resources import NANO
 from pyswarm.scheduler.shape import level_of
 
@@ -81,12 +82,12 @@ def _in_wrong_units(spec: ServiceSpec) -> Iterator[str]:
             if isinstance(value, float) and value >= IMPLAUSIBLE_S:
                 yield (
                     f"service {spec.name}: {prefix}{name} is {value // (365 * 86400):.0f} years; "
-                    f'durations are seconds, not nanoseconds, so you may mean "{value / NANO:g}s"'
+                    f'{Mistake.NANOSECONDS}, so you may mean "{value / NANO:g}s"'
                 )
     cpus = max(task.resources.limits.nano_cpus, task.resources.reservations.nano_cpus) // NANO
     if cpus >= IMPLAUSIBLE_CPUS:
         yield (
-            f"service {spec.name} asks for {cpus} CPUs; the unit is CPUs, not nano-CPUs, so you "
+            f"service {spec.name} asks for {cpus} CPUs; {Mistake.NANO_CPUS}, so you "
             f"may mean {cpus / NANO:g}"
         )
 
