@@ -38,6 +38,7 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import EndpointMode, PublishMode
+from pyswarm.model.strings import go_quote
 
 CPU_MIN = 1_000_000  # nano-CPUs
 MEMORY_MIN = 4 * 1024 * 1024
@@ -210,7 +211,7 @@ def validate_swarm_spec(spec: SwarmSpec) -> None:
         raise InvalidArgument("minimum certificate expiry time is: 1h0m0s")
     for external in spec.ca.external_cas:
         if external.protocol != "cfssl":
-            raise InvalidArgument(f'invalid protocol: "{external.protocol}"')
+            raise InvalidArgument(f"invalid protocol: {go_quote(str(external.protocol))}")
     if spec.heartbeat_period < 0:
         raise InvalidArgument(NEGATIVE_HEARTBEAT)
     if spec.raft.election_tick <= spec.raft.heartbeat_tick:
@@ -271,7 +272,7 @@ def _check_image(image: str) -> None:
     if not image:
         raise InvalidArgument("ContainerSpec: image reference must be provided")
     if not is_image_reference(image):
-        raise InvalidArgument(f'ContainerSpec: "{image}" is not a valid repository/tag')
+        raise InvalidArgument(f"ContainerSpec: {go_quote(image)} is not a valid repository/tag")
 
 
 def _check_mounts(mounts: Sequence[Mount]) -> None:
@@ -299,7 +300,7 @@ def _check_health(check: Healthcheck) -> None:
 
 def _check_generic(spec: GenericSpec) -> None:
     if len(spec.kind) < 3:
-        raise InvalidArgument(f'Generic runtime: Invalid name "{spec.kind}"')
+        raise InvalidArgument(f"Generic runtime: Invalid name {go_quote(spec.kind)}")
     if spec.kind in ("container", "attachment"):
         raise InvalidArgument(f"Generic runtime: {spec.kind} is a reserved name")
     if not spec.payload_type:

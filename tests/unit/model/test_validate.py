@@ -38,6 +38,7 @@ from pyswarm.model import (
     TaskSpec,
     UpdateConfig,
     replace,
+    service_spec,
     validate_name,
     validate_service_spec,
 )
@@ -343,3 +344,9 @@ def test_invalid_swarm_settings_get_dockers_messages(spec: SwarmSpec, text: str)
 def test_the_default_settings_are_fine() -> None:
     validate_swarm_spec(SwarmSpec())
     validate_swarm_spec(SwarmSpec(name=""))
+
+
+def test_an_invalid_image_is_quoted_without_control_characters():
+    with pytest.raises(InvalidArgument) as caught:
+        validate_service_spec(service_spec("web", image="a\x1b[2J"))
+    assert r'"a\x1b[2J"' in caught.value.message
