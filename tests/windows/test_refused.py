@@ -1,5 +1,7 @@
 """What needs Unix says so on Windows, and leaves nothing behind."""
 
+import re
+
 import pytest
 from click.testing import CliRunner
 
@@ -10,6 +12,7 @@ from pyswarm.cli.commands import pyswarm as command
 from pyswarm.errors import Unimplemented
 from pyswarm.storage import FileDirectory
 from pyswarm.testing import LocalSwarm
+from support.documented import BLOCK, ROOT
 from support.swarms import until
 
 NEEDS_UNIX = "needs Linux or macOS"
@@ -26,6 +29,8 @@ CALLS = {
     "containers": lambda: ContainerExecutor("unix:///engine.sock"),
     "raft on disk": lambda: FileDirectory.open("state"),
     "control socket": lambda: Cluster.connect("unix://control.sock"),
+    "path": lambda: Cluster.connect(r"C:\state\control.sock"),
+    "named pipe": lambda: Cluster.connect("npipe:////./pipe/no_engine"),
     "daemon": lambda: Daemon.connect("unix://control.sock"),
 }
 
@@ -35,6 +40,9 @@ METHODS = {
     "added ports": lambda cluster: cluster.services.create("web", image="web", replicas=0).update(
         ports=["8080:80"]
     ),
+    "processes": lambda cluster: cluster.services.create("web", command=["program"]),
+    "run": lambda cluster: cluster.run(["program"]),
+    "call": lambda cluster: cluster.call("math:factorial", 5),
     "dashboard": lambda cluster: cluster.web("127.0.0.1:0"),
     "command": lambda cluster: cluster.singleton("one", command=["program"]),
 }
@@ -59,6 +67,41 @@ def test_a_method_is_refused_and_the_node_keeps_running(name):
         with pytest.raises(Unimplemented, match=NEEDS_UNIX), METHODS[name](cluster):
             pass
         assert cluster.secrets.create("key", b"x").name == "key"
+
+
+@pytest.mark.parametrize("settings", ["image: host", "image: web, ports: ['8080:80']"])
+def test_a_stack_is_refused(settings, tmp_path_factory):
+    file = tmp_path_factory.mktemp("stack") / "stack.yml"
+    file.write_text(f"services: {{web: {{command: program, {settings}}}}}", encoding="utf-8")
+    with Cluster.init() as cluster:
+        with pytest.raises(Unimplemented, match=NEEDS_UNIX):
+            cluster.stacks.deploy("shop", file)
+        assert not cluster.services.list()
+
+
+@pytest.mark.parametrize(
+    ("page", "index"), [("README.md", 0), ("README.md", 1), ("docs/how-to/controllers.md", 0)]
+)
+def test_an_example_with_processes_fails_instead_of_waiting(page, index):
+    text = BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))[index]
+    text = re.sub(r"Cluster\.form\(.*?\) as", "Cluster.init() as", text, flags=re.S)
+    with pytest.raises((Unimplemented, AssertionError), match=NEEDS_UNIX):
+        exec(text, {"__name__": __name__})
+
+
+def test_processes_are_accepted_once_another_node_has_joined():
+    executor = CallableExecutor({"host": lambda task: task.wait_stop(None)})
+    with Cluster.init(listen_addr="127.0.0.1:0") as first:
+        web = first.services.create(
+            "web", command=["program"], replicas=0, constraints=["node.role==worker"]
+        )
+        with pytest.raises(Unimplemented, match=NEEDS_UNIX):
+            web.scale(1)
+        token = first.join_token("worker")
+        with Cluster.join(first.addr, token, listen_addr="127.0.0.1:0", executor=executor):
+            web.scale(1)
+            web.wait_converged(timeout=60)
+            assert len(web.running()) == 1
 
 
 async def test_a_local_swarm_on_disk_is_refused():

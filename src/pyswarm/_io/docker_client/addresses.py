@@ -33,6 +33,7 @@ from pyswarm.errors import InvalidArgument, Unavailable
 
 PLAIN_PORT, TLS_PORT = 2375, 2376  # Docker's defaults for an address without a port
 DOCKER = "docker"  # this address selects the engine that the docker CLI would use
+LOCAL_ENGINE = "reaching a container engine without a tcp:// or ssh:// address"
 DEFAULT_CONTEXT = "default"  # this context selects the usual sockets
 
 
@@ -69,6 +70,8 @@ class EngineAddress:
             _ = parts.port
         except ValueError as problem:
             raise InvalidArgument(f"{self.text!r}: {problem}") from None
+        if parts.scheme == "npipe":  # the default of Docker Desktop on Windows
+            require_unix(LOCAL_ENGINE)
         if parts.scheme not in ("unix", "tcp", "http", "https", "ssh"):
             raise InvalidArgument(
                 f"{self.text!r}: an engine is reached by unix://, tcp:// or ssh://"
@@ -260,7 +263,7 @@ def _read_json(path: Path) -> dict[str, object]:
 
 
 def _default_socket_paths(env: Mapping[str, str]) -> Iterator[Path]:
-    require_unix("reaching a container engine without a tcp:// or ssh:// address")
+    require_unix(LOCAL_ENGINE)
     yield Path("/var/run/docker.sock")
     yield Path("/run/podman/podman.sock")
     # Without a login session (cron, su) XDG_RUNTIME_DIR is not set.

@@ -39,7 +39,7 @@ async def engine_at(
     CLI."""
     text = os.fspath(trimmed(url))
     path = text.removeprefix(UNIX)
-    is_path = not isinstance(url, str) or text.startswith(UNIX) or "/" in text
+    is_path = not isinstance(url, str) or text.startswith(UNIX) or "/" in text or os.sep in text
     if "://" not in path and (is_path or await trio.Path(path).is_socket()):
         if not await _speaks_http(path):
             return None

@@ -32,7 +32,7 @@ from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop
-from pyswarm._io.ioutil.platforms import IS_WINDOWS, require_unix
+from pyswarm._io.ioutil.platforms import IS_WINDOWS
 from pyswarm._runtime.backup import Backup, Image, backup_target, write_image
 from pyswarm._runtime.callers import client_format, current_caller
 from pyswarm._runtime.commit_hint import save_commit_hint
@@ -358,10 +358,10 @@ class Member(NodeBackend):
         if (format := client_format.get()) < FORMAT and self.is_manager:
             for step in (body, *getattr(body, "steps", ())):
                 self._check_no_field_lost(step, format)
-        if IS_WINDOWS and self.mesh.is_on:
-            spec = getattr(body, "spec", None)
-            if isinstance(spec, ServiceSpec) and spec.endpoint and spec.endpoint.ports:
-                require_unix("publishing a port")
+        if IS_WINDOWS:
+            from pyswarm._api.sdk.backends.local import windows
+
+            windows.check_request(self, body)
         if traces.is_traced():
             send = partial(self.node.calls.request, body, timeout_s=timeout_s, scope=self.scope)
             return await traces.request(self.loop, self.node, body, send)

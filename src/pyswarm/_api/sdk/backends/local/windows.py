@@ -1,0 +1,45 @@
+"""Refuses the services that a manager on Windows cannot run, so that nobody waits for them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm.errors import Unimplemented
+from pyswarm.executors.function import FallbackExecutor
+from pyswarm.model import Replicated, ServiceSpec
+from pyswarm.model.images import HOST_IMAGE
+
+if TYPE_CHECKING:
+    from pyswarm._api.sdk.backends.local.member import Member
+
+
+def check_request(member: Member, request: object) -> None:
+    """Raise ``Unimplemented`` if a request, or one of its steps, has a service that needs Unix."""
+    for step in (request, *getattr(request, "steps", ())):
+        spec = getattr(step, "spec", None)
+        if not isinstance(spec, ServiceSpec):
+            continue
+        if member.mesh.is_on and spec.endpoint and spec.endpoint.ports:
+            require_unix("publishing a port")
+        if _runs_processes(spec) and _is_alone_without_executor(member):
+            raise Unimplemented(
+                f"service {spec.name} runs processes, which needs Linux or macOS",
+                hint="use WSL, first join a node that runs on one of those systems, or run a "
+                "Python function instead with executor=CallableExecutor({'host': function})",
+            )
+
+
+def _runs_processes(spec: ServiceSpec) -> bool:
+    container = spec.task.container
+    if container is None or spec.mode == Replicated(0):
+        return False
+    return container.image.removesuffix(":latest") == HOST_IMAGE
+
+
+def _is_alone_without_executor(member: Member) -> bool:
+    return (
+        isinstance(member.executor, FallbackExecutor)
+        and member.is_manager
+        and all(node.id == member.node_id for node in member.store.nodes())
+    )
