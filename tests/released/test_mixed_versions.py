@@ -16,7 +16,7 @@ from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model.formats import FORMAT
 from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
 from pyswarm.storage import FileDirectory, Identity
-from released.releases import FORMATS
+from released.releases import FORMATS, NEWEST
 from released.stored import options
 from support.mixed_versions import (
     RELEASED,
@@ -196,8 +196,9 @@ async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path
         await all_agree("one is old, and a new one leads")
         await upgrade(3)
         await all_agree("all are new")
-        for id in (1, 2):
-            await lives.end(id)
-            await start_old(id)
-        await all_agree("two have gone back")
+        if release.name == NEWEST:  # only the previous release is sure to read our log
+            for id in (1, 2):
+                await lives.end(id)
+                await start_old(id)
+            await all_agree("two have gone back")
         await lives.end_all()
