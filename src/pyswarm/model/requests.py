@@ -43,6 +43,7 @@ __all__ = [
     "UpdateSecret",
     "RemoveSecret",
     "CreateConfig",
+    "UpdateConfigMetadata",
     "UpdateConfig_",
     "RemoveConfig",
     "CreateVolume",
@@ -198,7 +199,7 @@ class UpdateConfig_:
     name: str = attrs.field(default="", metadata=since(2))
 
 
-# The name that pyswarm's own code uses. The class keeps its name, which is its tag on the wire.
+# The preferred name. The class keeps its name, which is its tag on the wire.
 UpdateConfigMetadata = UpdateConfig_
 
 
