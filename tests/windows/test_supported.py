@@ -4,6 +4,7 @@ import asyncio
 import re
 from dataclasses import dataclass
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -111,6 +112,25 @@ async def test_a_port_is_refused_while_in_use_and_free_afterwards():
                 pass
     async with Cluster.init(listen_addr=address) as second:
         assert second.addr == address
+
+
+def test_paths_are_stored_in_a_form_that_linux_reads():
+    @dataclass
+    class Site:
+        root: Path
+
+    @dataclass
+    class StoredSite:
+        root: str
+
+    path = Path("/srv/web")
+    with blocking.Cluster.init() as cluster:
+        cluster.objects(Site, kind="Site").create("web", Site(path))
+        assert cluster.objects(Site, kind="Site").get("web").spec.root == path
+        assert cluster.objects(StoredSite, kind="Site").get("web").spec.root == "/srv/web"
+        web = cluster.services.create("web", command=[path], env={"ROOT": path}, replicas=0)
+        container = web.spec.task.container
+        assert (container.command, container.env) == (("/srv/web",), ("ROOT=/srv/web",))
 
 
 def test_the_simulator_runs():

@@ -16,6 +16,7 @@ from typing import Any, TypeAlias, cast
 
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.strings import with_slashes
 
 CommandLine: TypeAlias = str | Sequence[str | PathLike[str]]
 
@@ -111,7 +112,8 @@ def _text(where: str, value: object) -> str:
     if isinstance(value, Enum) and re.match(rf"{re.escape(type(value).__name__)}[.(]", f"{value}"):
         value = value.value  # an enum that defines its own text keeps it
     if isinstance(value, PathLike):
-        value = value.__fspath__()
+        path = value.__fspath__()
+        value = with_slashes(path) if isinstance(path, str) else path
     if isinstance(value, (bytes, bytearray, memoryview)):
         with suppress(UnicodeDecodeError):  # that error holds the value
             return bytes(value).decode()

@@ -44,6 +44,7 @@ from pyswarm.model.round_trip import (
     is_record,
     real_class,
 )
+from pyswarm.model.strings import with_slashes
 from pyswarm.model.type_hints import evaluate, field_hints, substitute
 from pyswarm.model.type_tags import (
     Tagged,
@@ -175,6 +176,10 @@ def _iso_form(cls: Any) -> _Form:
     return _Form((str,), cls.isoformat, lambda cls, data: cls.fromisoformat(data))
 
 
+def _path_text(path: PurePath) -> str:
+    return str(path) if isinstance(path, PurePosixPath) else with_slashes(str(path))
+
+
 _SCALARS: dict[type, _Form] = {
     type(None): _Form((type(None),), lambda _: None, lambda _, data: None),
     bool: _Form((bool,), bool),
@@ -185,7 +190,7 @@ _SCALARS: dict[type, _Form] = {
     bytearray: _Form((bytes,), bytes),
     Decimal: _Form((str, int, float), str),
     UUID: _Form((str,), str),
-    PurePath: _Form((str,), str),
+    PurePath: _Form((str,), _path_text),
     real_class(datetime): _iso_form(real_class(datetime)),
     real_class(date): _iso_form(real_class(date)),
     time: _iso_form(time),

@@ -12,9 +12,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from pathlib import PurePath
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+_PATH_SEPARATOR = str(PurePath("/"))
 
 CONTROL_CHARACTERS = re.compile(
     r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
@@ -97,3 +100,9 @@ def show_float(value: float) -> str:
         return repr(value).removesuffix(".0")
     digits = repr(abs(value)).partition("e")[0].replace(".", "").strip("0")
     return f"{value:.{len(digits) - 1}e}"
+
+
+def with_slashes(path: str) -> str:
+    """Return a path of this system with forward slashes. Nodes on Linux read what a client on
+    Windows stores, and Windows accepts both separators."""
+    return path.replace(_PATH_SEPARATOR, "/")
