@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import posixpath
 from typing import Any
 
 # For these keys, empty or zero differs from absent: {} selects a mode, and 0 replicas are not 1.
@@ -52,7 +53,7 @@ def normal(requests: list[dict[str, Any]], folder: str = "") -> list[dict[str, A
 
 def _tidy(value: Any, where: str, folder: str) -> Any:
     if isinstance(value, str):
-        return _placed(value, folder) if folder and value.startswith("/") else value
+        return _placed(value, folder) if folder and os.path.isabs(value) else value
     if isinstance(value, list):
         return _ordered(where, [_tidy(item, where, folder) for item in value])
     if not isinstance(value, dict):
@@ -79,7 +80,7 @@ UP_MAX = 3  # the most parent directories in a path relative to $DIR
 
 
 def _placed(path: str, folder: str) -> str:
-    way = os.path.relpath(path, folder)
+    way = posixpath.relpath(f"/{path}", f"/{folder}")  # either may begin with a drive
     if way.startswith("/".join([".."] * (UP_MAX + 1))) or folder.count("/") < UP_MAX + 1:
         return path.replace(folder, "$DIR")
     return "$DIR" if way == "." else f"$DIR/{way}"

@@ -41,7 +41,7 @@ def as_the_cli(case: dict[str, Any]) -> Stack:
 def test_stack_produces_the_same_requests_as_the_docker_cli(name: str) -> None:
     case = CASES[name]
     stack = as_the_cli(case)
-    requests = normal(json.loads(json.dumps(requests_of(stack))), str(FOLDER / name))
+    requests = normal(json.loads(json.dumps(requests_of(stack))), (FOLDER / name).as_posix())
     assert not differences(case["requests"], requests)
     assert sorted(f"{one.kind}:{one.name}" for one in stack.external) == case["external"]
 
@@ -50,7 +50,7 @@ def test_stack_produces_the_same_requests_as_the_docker_cli(name: str) -> None:
 def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
     """Redeploying a stack with the other tool must therefore change nothing."""
     recorded = json.dumps(CASES[name]["services"])
-    recorded = recorded.replace("$DIR", str(FOLDER / name)).replace("$FOLDER", str(FOLDER))
+    recorded = recorded.replace("$DIR", f"$FOLDER/{name}").replace("$FOLDER", FOLDER.as_posix())
     sent = json.loads(recorded)
     theirs = [service_spec_of(GoStruct(SERVICE_SPEC.convert(body, ""))) for body in sent]
     ours = as_the_cli(CASES[name]).services
