@@ -44,12 +44,14 @@ def _broken(released: Mapping[str, griffe.Module]) -> Iterator[str]:
             yield f"{module}: the module is gone"
             continue
         there = {name: getattr(now, name) for name in then.members if hasattr(now, name)}
+        lines = []
         for name, member in then.members.items():
             if member.is_alias:
                 home, _, original = member.target_path.rpartition(".")
+                lines.append(f"from {home} import {original} as {name}")  # griffe resolves bases
                 if name not in there or there.pop(name) is not getattr(today[home], original, None):
                     yield f"{module}.{name}: is not {member.target_path} any more"
-        lines = [line for name, thing in there.items() for line in definition(name, thing, known)]
+        lines += [line for name, thing in there.items() for line in definition(name, thing, known)]
         yield from differences(then, tree(module, "\n".join(lines)))
 
 
