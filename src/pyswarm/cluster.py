@@ -21,6 +21,7 @@ import trio
 
 import pyswarm
 from pyswarm._api import sdk
+from pyswarm._api.sdk.backends import opening
 from pyswarm._api.sdk.backends.protocols import Backend, require, require_node
 from pyswarm._api.sdk.deadlines import end_within, limited_block
 from pyswarm._api.sdk.operations import ApiObject, local, reads, streams, writes
@@ -165,7 +166,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         Raises ``InvalidArgument`` at once, and ``FailedPrecondition`` if the directory has a node.
         """
-        return sdk.opening.start_node("init", locals())
+        return opening.start_node("init", locals())
 
     @classmethod
     @checks_keywords
@@ -181,7 +182,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Raises ``InvalidArgument`` for a wrong token, ``Unavailable`` if no manager answers, and
         ``FailedPrecondition`` if the state directory already has a node.
         """
-        return sdk.opening.start_node("join", locals())
+        return opening.start_node("join", locals())
 
     @classmethod
     @checks_keywords
@@ -204,7 +205,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
         no node or an unusable state (a subclass gives the reason, and nothing is changed).
         """
-        return sdk.opening.start_node("open", locals())
+        return opening.start_node("open", locals())
 
     @classmethod
     @checks_keywords
@@ -227,7 +228,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         node runs in a separate process, which ends when the last of these processes has ended. See
         docs/reference/cluster.md.
         """
-        return sdk.opening.start_node("open_or_init", locals())
+        return opening.start_node("open_or_init", locals())
 
     @classmethod
     @checks_keywords
@@ -270,7 +271,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
         """
         timeout = optional_timeout(timeout)
-        return sdk.opening.start_node("form", locals())
+        return opening.start_node("form", locals())
 
     @classmethod
     @checks_keywords
@@ -305,7 +306,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
         is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
         """
-        return sdk.opening.connect(cls, url, write, certificates, secret)
+        return opening.connect(cls, url, write, certificates, secret)
 
     # -- this node
 

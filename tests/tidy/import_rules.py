@@ -112,7 +112,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     },
     "sdk.backends.opening": FACADE
     | {"daemon", "sdk.backends.docker", "sdk.backends.network", "sdk.backends.remote"},
-    "cluster": FACADE | {"prometheus_client", "web"},
+    "cluster": FACADE | {"prometheus_client", "sdk.backends.opening", "web"},
     "daemon_client": VOCABULARY
     | {"cluster", "daemon", "ioutil", "sdk.backends.opening", "sdk.backends.remote"},
     "blocking": {"cluster", "daemon_client", "ioutil", "sdk"},
@@ -163,6 +163,7 @@ STDLIB_EXCEPTIONS = {
     ("compose", "pathlib.Path"): "its default reader of files",
     ("compose", "os.PathLike"): "a path is accepted in place of a string",
     ("compose", "os.fsdecode"): "the same",
+    ("model", "builtins"): "frozendict, which only Python 3.15 has",
     ("model", "warnings"): "for a value in env that has no text form",
     ("model", "linecache"): "the source of generated functions, for tracebacks",
     ("model", "os.PathLike"): "a path is accepted in place of a string",

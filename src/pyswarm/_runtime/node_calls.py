@@ -14,14 +14,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 
 from pyswarm._base.backoff import backoff
-from pyswarm._base.env import Rng
+from pyswarm._base.env import Clock, Entropy, Rng
 from pyswarm._base.ids import new_id
-from pyswarm._core.node import Barrier, Call, Halted, Reply
+from pyswarm._core.node import Barrier, Call, Halted, NodeMachine, Reply
 from pyswarm._core.node.manager import DISK_KEY, MANAGER_COUNT_KEY
 from pyswarm._core.node.turn import APPLIED_KEY, Answer, recorded_answer
 from pyswarm._core.store import Store
@@ -33,14 +33,11 @@ from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
 from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.callers import current_caller
-from pyswarm._runtime.driver import INBOX_MAX
+from pyswarm._runtime.driver import INBOX_MAX, Driver
 from pyswarm._runtime.request_ids import current_call, history_lost_error
 from pyswarm.errors import Cancelled, DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.model import Request
 from pyswarm.model.requests import RequestScope
-
-if TYPE_CHECKING:
-    from pyswarm._runtime.node import RunningNode
 
 T = TypeVar("T")
 
@@ -62,10 +59,23 @@ class _CallTimedOut(Exception):
     """The caller's timeout has passed."""
 
 
+class CalledNode(Protocol):
+    """What calls need from the running node."""
+
+    machine: NodeMachine
+    clock: Clock
+    entropy: Entropy
+    driver: Driver
+    halted: Halted | None
+
+    async def wait_changed(self) -> int:
+        """Wait for the next commit, or until the node halts."""
+
+
 class NodeCalls:
     """Passes calls to a node's machine, and its answers back to the callers."""
 
-    def __init__(self, node: RunningNode) -> None:
+    def __init__(self, node: CalledNode) -> None:
         self._node, self._machine, self._clock = node, node.machine, node.clock
         self._elapsed = lease_clock()  # unlike the monotonic clock, it includes time in suspend
         self._rng = Rng(int.from_bytes(node.entropy(16), "big"))

@@ -6,28 +6,42 @@ them.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any, Protocol
 
 import attrs
 
-from pyswarm._core.node import FromPeer, SessionBroken
+from pyswarm._core.node import FromPeer, NodeMachine, SessionBroken
 from pyswarm._core.node.messages import ForwardRequest, RaftPacket
-from pyswarm._runtime.driver import INBOX_MAX
+from pyswarm._runtime.driver import INBOX_MAX, Driver
 from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
 from pyswarm._runtime.network import Endpoint, MemoryEndpoint, MemoryNetwork, Network
+from pyswarm._runtime.node_disk import Disk
+from pyswarm._runtime.plugin_faults import PluginFaults
 from pyswarm._runtime.revocations import Revocations
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.model import Sealed
 from pyswarm.model.session import Assignments, Driven, Plain, SessionChanged, SessionOpened
 
-if TYPE_CHECKING:
-    from pyswarm._runtime.node import RunningNode
+
+class AttachedNode(Protocol):
+    """What messages need from the running node."""
+
+    machine: NodeMachine
+    disk: Disk
+    driver: Driver
+    plugin_faults: PluginFaults
+    message_handlers: dict[type, Callable[[Any, str, Any], None]]
+    message_completers: dict[type, Callable[[str, Any], None]]
+
+    def open_sealed(self, sealed: Sealed) -> bytes:
+        """Decrypt a sealed payload."""
 
 
 class NodeMessages:
     """Attaches a node to its network, and passes messages in both directions."""
 
-    def __init__(self, node: RunningNode, network: Network, addr: str) -> None:
+    def __init__(self, node: AttachedNode, network: Network, addr: str) -> None:
         self._node, self._machine = node, node.machine
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
         self._revocations: Revocations | None = None

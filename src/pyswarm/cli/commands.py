@@ -145,7 +145,7 @@ def show_help(names: tuple[str, ...]) -> None:
         if command is None:
             raise click.UsageError(f"No such command {name!r}.", ctx)
         ctx = click.Context(command, ctx, name, **command.context_settings)
-    click.echo(ctx.get_help())
+    print_report(ctx.get_help())
 
 
 @pyswarm.command()

@@ -46,7 +46,6 @@ if TYPE_CHECKING:
         rotate_unlock_key as rotate_unlock_key,
         unlock_key as unlock_key,
     )
-    from pyswarm._api.sdk.backends import opening as opening
     from pyswarm._api.sdk.backends.child.supervisor import ProcessSupervisor as ProcessSupervisor
     from pyswarm._api.sdk.backends.local import constructors as constructors
     from pyswarm._api.sdk.backends.local.member import Member as Member
@@ -140,7 +139,6 @@ else:
             """,
             "pyswarm._api.sdk.addresses": "address",
             "pyswarm._api.sdk.autolock": "rotate_unlock_key unlock_key",
-            "pyswarm._api.sdk.backends": "opening",
             "pyswarm._api.sdk.backends.child.supervisor": "ProcessSupervisor",
             "pyswarm._api.sdk.backends.local": "constructors",
             "pyswarm._api.sdk.backends.local.member": "Member",

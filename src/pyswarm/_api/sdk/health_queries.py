@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from pyswarm._api import sdk
 from pyswarm._api.sdk.health import Health, Problem
 
 if TYPE_CHECKING:
@@ -26,9 +25,11 @@ async def _health_within(cluster: Cluster, timeout_s: float) -> Health:
     with trio.move_on_after(timeout_s):
         if cluster._backend.peer_format >= HEALTH_FORMAT:
             return await cluster._health()
+        from pyswarm._api.sdk import health_checks  # slow to import in a client
+
         status = await cluster.status()
-        contents = await sdk.health_checks.listed_contents(cluster, status)
-        return sdk.health_checks.assess(status, contents)
+        contents = await health_checks.listed_contents(cluster, status)
+        return health_checks.assess(status, contents)
     message = (
         f"the node has not answered within {timeout_s:g} s; check whether its process is "
         "paused, overloaded or cut off"

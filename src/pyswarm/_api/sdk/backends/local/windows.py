@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from pyswarm._api.sdk.backends.protocols import NodeBackend
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.errors import Unimplemented
 from pyswarm.executors.function import FallbackExecutor
 from pyswarm.model import Replicated, ServiceSpec
 from pyswarm.model.images import HOST_IMAGE
 
-if TYPE_CHECKING:
-    from pyswarm._api.sdk.backends.local.member import Member
 
-
-def check_request(member: Member, request: object) -> None:
+def check_request(member: NodeBackend, request: object) -> None:
     """Raise ``Unimplemented`` if a request, or one of its steps, has a service that needs Unix."""
     for step in (request, *getattr(request, "steps", ())):
         spec = getattr(step, "spec", None)
@@ -37,7 +33,7 @@ def _runs_processes(spec: ServiceSpec) -> bool:
     return container.image.removesuffix(":latest") == HOST_IMAGE
 
 
-def _is_alone_without_executor(member: Member) -> bool:
+def _is_alone_without_executor(member: NodeBackend) -> bool:
     return (
         isinstance(member.executor, FallbackExecutor)
         and member.is_manager
