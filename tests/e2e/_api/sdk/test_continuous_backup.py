@@ -580,6 +580,8 @@ def test_missing_ca_certificates_are_named_as_the_cause(tmp_path, monkeypatch):
     pytest.importorskip("obstore")
     for variable in "SSL_CERT_FILE", "SSL_CERT_DIR":
         monkeypatch.setenv(variable, str(tmp_path / "missing"))
+    for variable in "AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE":
+        monkeypatch.delenv(variable, raising=False)
     options = {"endpoint": f"http://127.0.0.1:{free_ports(1)[0]}", "region": "local"}
     options |= {"access_key_id": "test", "secret_access_key": "test"}
     backup = BackupPolicy("s3://swarms/test", secret=SECRET, options=options)
