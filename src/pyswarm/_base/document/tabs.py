@@ -45,7 +45,7 @@ def tab_loader() -> Any:
             return [blanks]
 
         def scan_flow_scalar(self, style: str) -> Any:
-            token = super().scan_flow_scalar(style)
+            token: Any = super().scan_flow_scalar(style)
             if SURROGATE.search(token.value):
                 problem = "found invalid Unicode character escape code"
                 raise yaml.scanner.ScannerError(None, None, problem, token.start_mark)
