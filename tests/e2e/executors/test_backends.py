@@ -161,7 +161,7 @@ def warnings_of(executor: object, **options: Any) -> str:
 )
 async def test_a_process_node_warns_of_what_only_some_values_cause(options, expected) -> None:
     async with ProcessExecutor() as executor:
-        text = warnings_of(executor, **options)
+        text = warnings_of(executor, command=["true"], **options)
     assert expected in text and bool(text) == bool(expected)
 
 
