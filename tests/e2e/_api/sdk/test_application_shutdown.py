@@ -117,11 +117,14 @@ def test_fastapi_application_shuts_down_cleanly_after_viewers_disconnect(tmp_pat
 
 
 PRELUDE = """
-import asyncio, signal, sys, time, trio
+import asyncio, signal, sys, threading, time, trio
 from pyswarm import CallableExecutor, Cluster, blocking
+
+has_begun = threading.Event()
 
 def worker(task):
     print("running", flush=True)
+    has_begun.set()
     task.wait_stop(None)
     print("stopped cleanly", flush=True)
 
@@ -174,6 +177,7 @@ def test_the_documented_line_stops_cleanly_on_sigterm(host: str, tmp_path: Path)
     ids=["blocking", "asyncio"],
 )
 def test_a_started_node_stops_with_the_interpreter(script: str, tmp_path: Path) -> None:
-    with python(tmp_path, "-c", PRELUDE + script) as process:
+    # A task counts as running once its call is scheduled, and an earlier stop cancels that call.
+    with python(tmp_path, "-c", f"{PRELUDE}{script}\nhas_begun.wait()") as process:
         output, _ = process.communicate(timeout=WAIT_S)
     assert (output, process.returncode) == ("running\nstopped cleanly\n", 0)
