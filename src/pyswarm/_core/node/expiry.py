@@ -35,6 +35,8 @@ CHECKPOINT_MIN_S, CHECKPOINT_SHARE = 0.5, 1 / 64
 """The pause between checkpoints is this share of the time since the restart. A crash loses at
 most one pause of running time, and a year takes about 1,000 checkpoints."""
 
+ROUNDING_S = 5e-7  # the most that a conversion between monotonic time and cluster time loses
+
 RESTARTS_MAX = 64  # the length of ``Swarm.restarts``, which is part of every write of the swarm
 
 Restart = tuple[int, float]  # an item of ``Swarm.restarts``
@@ -152,13 +154,22 @@ class ExpiryTimers:
             for kind, ids in (("lock", locks), ("resource", leased))
             for id in ids
         ]
-        steps += [partial(expire_at_deadline, id=id, now=cluster_now) for id in fixed]
+        steps += [partial(self._expire_fixed, id=id) for id in fixed]
         if self._survivors and now >= self._checkpoint_at:
             steps.append(checkpoint)
             self._plan_checkpoint(now)
         self.deadline = self._fixed.next()
         self._update_due_at()
         return steps
+
+    def _expire_fixed(self, tx: Transaction, id: str) -> None:
+        """Remove an object whose deadline has passed. Cluster time may have been set back while
+        the removal was queued, and then the timer starts again."""
+        resource, now = tx.get("resource", id), tx.now + ROUNDING_S
+        if resource is not None and resource.deadline > now:
+            self._follow_deadline(id, resource)
+        else:
+            expire_at_deadline(tx, id, now)
 
     def _update_due_at(self) -> None:
         lock, resource = self._deadlines["lock"].next(), self._deadlines["resource"].next()

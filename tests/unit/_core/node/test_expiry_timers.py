@@ -199,6 +199,24 @@ def test_a_restart_keeps_a_deadline_and_an_extension_wins_over_its_removal():
     assert manager.left_at(10) == ["a"]
 
 
+def test_a_queued_removal_waits_again_if_cluster_time_goes_back():
+    manager = Manager()
+    manager.commit(0, fix())
+    removals = manager.timers.take_expired(10, STAMP + 10)
+    manager.commit(10, lambda tx: tx.change(tx.swarm, WHY, clock_steps=-6.0))
+    manager.commit(4, *removals)
+    assert manager.timers.deadline == STAMP + 10
+    assert manager.left_at(9.9) == ["a"] and manager.left_at(10) == []
+
+
+def test_rounding_does_not_postpone_a_removal():
+    """The timer would be due again at once, so the leader would never leave its step."""
+    manager = Manager()
+    manager.commit(0, fix())
+    manager.commit(10 - 2e-7, *manager.timers.take_expired(10, STAMP + 10))
+    assert manager.store.get("resource", "a") is None and manager.timers.deadline is None
+
+
 def test_an_object_gets_one_ttl_of_running_time_from_its_first_restart():
     manager = Manager()
     manager.commit(0, write("resource", "old"), write("lock", "lock"))
