@@ -21,11 +21,11 @@ from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.filters import Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
-from pyswarm.scheduler.node import NodeInfo, host_ports, is_invalid_node, is_up
+from pyswarm.scheduler.node import NodeInfo, is_invalid_node, is_up
 from pyswarm.scheduler.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.preemption import Preemption, Waiting
 from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
-from pyswarm.scheduler.shape import FITS, Needs, Shape
+from pyswarm.scheduler.shape import FITS, Needs, Shape, is_stricter, needs_of
 from pyswarm.scheduler.state import is_job
 from pyswarm.scheduler.strategy import Strategy
 
@@ -217,7 +217,7 @@ class Contention(GroupPlacement):
             if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
                 return
             is_incomplete = len(members) < (size or NO_LIMIT)
-            may_stay = _is_stuck_update(members, waiting) or _is_within_budget(
+            may_stay = self._is_stuck_update(members, waiting) or _is_within_budget(
                 self.policy(service_id), members, waiting
             )
             if not will_fit and is_incomplete and not may_stay:
@@ -228,6 +228,27 @@ class Contention(GroupPlacement):
         for group in self._groups_of(service_id):
             self.due.pop(group.key, None)
             self._keep_pending(group)
+
+    def _is_stuck_update(self, members: Sequence[Task], waiting: Sequence[Task]) -> bool:
+        """Return whether a gang may be incomplete only because its new spec finds no room, so that
+        a rollback could complete it. A start-first update stops no member for a waiting task, so
+        such a task in an empty slot stands for a member that was lost."""
+        slots = {member.slot: None for member in members}
+        one_per_spec = {member.spec_version: member for member in members}.values()
+
+        def is_of_update(task: Task) -> bool:
+            return task.origin is TaskOrigin.UPDATED and bool(task.replaces or task.slot in slots)
+
+        def may_need_more(task: Task, member: Task) -> bool:
+            if self.filters:  # a custom filter can read any part of the spec
+                return task.spec != member.spec
+            return is_stricter(task, member, self.drivers)
+
+        return all(
+            (is_of_update(task) or task.kept_room is not None)
+            and any(may_need_more(task, member) for member in one_per_spec)
+            for task in waiting
+        )
 
     def _try_gang(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> bool:
         """Place all tasks of these groups and return True, or leave them all waiting."""
@@ -585,16 +606,8 @@ def _is_used_up(kept: KeptRoom, placed: Task) -> bool:
 
 def _fits_kept_room(task: Task) -> bool:
     """Return whether a task needs no more than the room that its slot has kept."""
-    if task.kept_room is None:
-        return False
-    kept, needs = _shape_of(task.kept_room).needs, task.spec.resources.reservations
-    amounts = {need.kind: need.amount for need in kept.generic}
-    return (
-        needs.nano_cpus <= kept.nano_cpus
-        and needs.memory_bytes <= kept.memory_bytes
-        and all(need.amount <= amounts.get(need.kind, 0) for need in needs.generic)
-        and all(port in kept.ports for port in host_ports(task))
-    )
+    room = task.kept_room
+    return room is not None and needs_of(task, {}).fits_room_of(_shape_of(room).needs)
 
 
 def _is_within_budget(policy: Policy, members: Sequence[Task], waiting: Sequence[Task]) -> bool:
@@ -610,20 +623,4 @@ def _is_within_budget(policy: Policy, members: Sequence[Task], waiting: Sequence
         task.replaces and (task.takes_over or task.origin is TaskOrigin.UPDATED)
         for task in waiting
         if task.slot not in slots
-    )
-
-
-def _is_stuck_update(members: Sequence[Task], waiting: Sequence[Task]) -> bool:
-    """Return whether a gang is incomplete only because its new spec finds no room. A
-    start-first update stops no member for a waiting task, so such a task in an empty slot stands
-    for a member that was lost."""
-    slots = {member.slot: None for member in members}
-
-    def is_of_update(task: Task) -> bool:
-        return task.origin is TaskOrigin.UPDATED and bool(task.replaces or task.slot in slots)
-
-    return all(
-        (is_of_update(task) or task.kept_room is not None)
-        and any(member.spec != task.spec for member in members)
-        for task in waiting
     )

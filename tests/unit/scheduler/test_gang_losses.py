@@ -1,8 +1,11 @@
 """A gang that loses a task is judged again, even if the loss frees no usable room."""
 
+import pytest
+
 from pyswarm import plan
-from pyswarm.model import Availability, Service, TaskState, replace
+from pyswarm.model import Availability, Service, TaskOrigin, TaskState, replace
 from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.reservations import room_of
 from pyswarm.testing.placement import node, service
 
 
@@ -45,3 +48,78 @@ def test_a_gang_of_unequal_tasks_is_placed_if_only_one_arrangement_fits():
         ("a", ""),
         ("b", ""),
     ]
+
+
+def stops_during_update(change, origin, filters=()):
+    """Return whether a gang stops after it has lost a member during an update. The successor fits
+    nowhere, because both nodes have been moved to one zone."""
+    nodes = [
+        node(name, cpus=4, memory="4G", labels={"zone": name}, generic={"gpu": 4}) for name in "ab"
+    ]
+    options = {
+        "replicas": 2,
+        "gang": True,
+        "max_replicas_per": {"zone": 1},
+        "max_replicas_per_node": 2,
+        "reserve_cpu": 2,
+        "reserve_memory": "2G",
+        "generic": {"gpu": 2},
+        "constraints": ["node.labels.zone!=c"],
+    }
+    old, new = service("gang", **options), service("gang", **options | change)
+    staying, lost = (one.task for one in plan(nodes, [old]).assignments)
+    successor = replace(lost, id="next", node_id="", state=TaskState.PENDING, origin=origin)
+    if origin is TaskOrigin.UPDATED:
+        successor = replace(successor, replaces=lost.id)
+    else:
+        successor = replace(successor, kept_room=room_of(lost))
+    scheduler = Scheduler(filters=filters)
+    scheduler.upsert_service(Service(staying.service_id, new))
+    for one in nodes:
+        scheduler.upsert_node(replace(one, spec=replace(one.spec, labels={"zone": "a"})))
+    scheduler.upsert_task(replace(staying, state=TaskState.RUNNING))
+    scheduler.upsert_task(replace(successor, spec=new.task, spec_version=2))
+    return any(one.new.desired_state is TaskState.SHUTDOWN for one in scheduler.schedule(1.0))
+
+
+each_origin = pytest.mark.parametrize("origin", [TaskOrigin.RESTARTED, TaskOrigin.UPDATED])
+
+
+@each_origin
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"preferences": ["spread=node.labels.zone"]},
+        {"constraints": []},
+        {"reserve_cpu": 1},
+        {"generic": {"gpu": 1}},
+        {"max_replicas_per_node": 0},
+    ],
+    ids=str,
+)
+def test_an_incomplete_gang_stops_if_a_rollback_would_not_help(change, origin):
+    assert stops_during_update(change, origin)
+
+
+@each_origin
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"constraints": ["node.labels.zone!=d"]},
+        {"reserve_cpu": 3},
+        {"reserve_memory": "3G"},
+        {"generic": {"gpu": 3}},
+        {"max_replicas_per_node": 1},
+        {"platforms": ["linux/arm64"]},
+        {"log_driver": "fluentd"},
+    ],
+    ids=str,
+)
+def test_an_incomplete_gang_awaits_the_rollback_of_a_stricter_spec(change, origin):
+    assert not stops_during_update(change, origin)
+
+
+def test_any_new_spec_may_be_stricter_for_a_custom_filter():
+    assert not stops_during_update(
+        {"reserve_cpu": 1}, TaskOrigin.UPDATED, [lambda node, task: True]
+    )
