@@ -71,11 +71,13 @@ def ask(url: str, seconds: float, connections: int) -> tuple[float, float, float
 
 async def answering(host: str, port: int) -> None:
     """Wait until the address accepts connections."""
-    while True:
-        with suppress(OSError):
-            await (await trio.open_tcp_stream(host, port)).aclose()
-            return
-        await trio.sleep(0.1)
+    with trio.move_on_after(30):
+        while True:
+            with suppress(OSError):
+                await (await trio.open_tcp_stream(host, port)).aclose()
+                return
+            await trio.sleep(0.1)
+    raise SystemExit(f"Nothing listens on {host}:{port}. Install the programs that --help lists.")
 
 
 async def join(addr: str, token: str) -> None:

@@ -6,9 +6,12 @@ over the zones. ``load`` is the share of the CPUs that they reserve.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 from itertools import cycle
+from statistics import median
 from time import process_time
+from timeit import repeat
 
 import harness
 from harness import Row, row
@@ -34,11 +37,14 @@ def fleet_of(nodes: int, services: int, load: float) -> placement.Fleet:
     return placement.fleet(machines, specs)
 
 
-def measure(nodes: int = 100, services: int = 50, load: float = 0.7) -> Iterator[Row]:
-    fleet_of(2, 1, 0.1).settled()  # imports
-    started = process_time()
+def lose_zone() -> None:
     placement.assert_placed(fleet_of(20, 3, 0.3).settled().lose(zone=1), "service-0")
-    yield row("lose a zone", (process_time() - started) * 1000, "ms", "20 nodes, 3 services")
+
+
+def measure(nodes: int = 100, services: int = 50, load: float = 0.7) -> Iterator[Row]:
+    # A single run takes twice as long if it includes imports or a full garbage collection.
+    took = median(repeat(lose_zone, timer=process_time, setup=gc.enable, repeat=11, number=1))
+    yield row("lose a zone", took * 1000, "ms", "20 nodes, 3 services, median of 11")
     started = process_time()
     fleet_of(nodes, services, load).assert_survives(any_of="node", count=2)
     workload = f"{nodes} nodes, {services} services, {load:.0%} reserved"
