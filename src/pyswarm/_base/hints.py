@@ -21,7 +21,8 @@ HINTS: dict[str, dict[str, str]] = {
     },
     "Cluster": {
         "ping": "Use `health()`",
-        "info": "Use `status()` for this node, or `swarm()` for the swarm's settings",
+        "is_closed closed is_connected": "Use `health()`, which reports a stopped node or raises",
+        "info attrs": "Use `status()` for this node, or `swarm()` for the swarm's settings",
         "version": "Use `pyswarm.__version__` for this library, or `node.description` for the node",
         "containers pods": "Use `tasks` to inspect them, and `services` or `run()` to start them",
         "images": "Each node's engine pulls the image that you give to `services.create()`",
@@ -60,7 +61,7 @@ HINTS: dict[str, dict[str, str]] = {
     },
     "TaskHandle": {
         "returncode": "Use `exit_code`",
-        "stdout stderr": "Use `logs()`",
+        "stdout stderr communicate": "Use `logs()`",
         "stop kill terminate": "Use `remove()`",
         "exec exec_run": "Use the command 'pyswarm exec', or `pyswarm.Cluster.run()` for a job",
     },

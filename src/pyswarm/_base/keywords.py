@@ -84,6 +84,17 @@ def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> U
     return UnknownKeyword(message, hint=hint, details={"keyword": keyword})
 
 
+def explain_extra_arguments(error: TypeError, function: Callable[..., object], count: int) -> None:
+    """Add the keywords of ``function`` to ``error`` if ``count`` positional arguments, including
+    ``self``, are too many."""
+    signature = inspect.getfullargspec(inspect.unwrap(function))
+    if signature.varargs is None and count > len(signature.args):
+        names = [name for name in _accepted_keywords(function) or () if name not in signature.args]
+        if names:
+            listed = ", ".join(names) if len(names) <= LISTED_MAX else "see help()"
+            error.args = (f"{error}. Pass options by keyword: {listed}.",)
+
+
 @cache
 def _accepted_keywords(function: Callable[..., object]) -> dict[str, None] | None:
     """Return the keywords in the order of their declaration, or None if any name is accepted."""

@@ -32,7 +32,12 @@ from pyswarm._api.sdk.backends.support import Unsupported
 from pyswarm._api.sdk.deadlines import run_limited
 from pyswarm._base.exports import defining_module
 from pyswarm._base.hints import HINTS, add_hint, attribute_hint
-from pyswarm._base.keywords import check_keywords, checks_keywords, lists_keywords
+from pyswarm._base.keywords import (
+    check_keywords,
+    checks_keywords,
+    explain_extra_arguments,
+    lists_keywords,
+)
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.outcomes import TrackedWrites
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
@@ -303,6 +308,9 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
             return await run_limited(self._backend, failure, call, timeout, is_write=may_write)
         except SwarmError as error:
             shorten_traceback(error)
+            raise
+        except TypeError as error:
+            explain_extra_arguments(error, function, 1 + len(args))
             raise
 
     async def dispatch(self: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

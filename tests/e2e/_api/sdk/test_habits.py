@@ -160,3 +160,23 @@ async def test_hints_do_not_hide_the_getattr_of_a_later_base_class() -> None:
 
     async with Application.init(executor=pyswarm.CallableExecutor()) as application:
         assert application.region == "north" and not hasattr(application, "zone")
+
+
+def test_too_many_positional_arguments_lead_to_the_keywords(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        for collection in cluster.services, cluster.objects(Flag):
+            with pytest.raises(TypeError, match="by keyword: stale, default"):
+                await done(collection.get("absent", None))
+        with pytest.raises(TypeError, match=r"by keyword: .*availability"):
+            await done(cluster.node.update({"Availability": "drain"}))
+        with pytest.raises(TypeError, match=r"'reference'$"):
+            await done(cluster.services.get())
+
+    caller.run(behaviour)
+
+
+async def test_a_closed_cluster_shows_its_state() -> None:
+    async with pyswarm.Cluster.init(executor=pyswarm.CallableExecutor()) as cluster:
+        assert not repr(cluster).endswith(" closed>")
+    assert repr(cluster).endswith(" closed>")
+    assert "stopped" in str((await cluster.health()).problems)

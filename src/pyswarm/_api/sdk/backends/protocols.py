@@ -225,7 +225,7 @@ class Backend(Protocol):
 
     def describe(self) -> str:
         """Return the text that identifies the swarm in the ``repr`` of a ``Cluster``."""
-        return f"node={self.node_id} addr={self.addr}"
+        return f"node={self.node_id} addr={self.addr}" + (" closed" if self.has_stopped else "")
 
 
 class ForwardingBackend(Backend, Protocol):
