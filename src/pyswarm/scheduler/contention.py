@@ -159,6 +159,8 @@ class Contention(GroupPlacement):
     def _give_up_kept_room(self, task: Task, decisions: list[Decision]) -> None:
         self._rewrite(task, decisions, kept_room=None)
         self._has_freed_room = True
+        # The pass ends here, possibly before it has renewed every reservation.
+        self.reservations.must_renew |= bool(self.reservations.reserved)
 
     def _release(self, decisions: Iterable[Decision]) -> None:
         """Release the room that was set aside for the tasks that these decisions place."""

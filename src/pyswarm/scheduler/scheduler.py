@@ -566,6 +566,7 @@ class Scheduler(Contention):
         """Return Swarm's message for a group that no node can take."""
         own = self.without_own_room(group)
         if self.filters or group.policy.max_replicas_per:
+            group.counts = self.counts_of(group.service_id)
             self.note_full_labels(group)
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self.guarded_filters), 0)
             for info in self.by_id.values():

@@ -50,7 +50,7 @@ def test_a_gang_of_unequal_tasks_is_placed_if_only_one_arrangement_fits():
     ]
 
 
-def stops_during_update(change, origin, filters=()):
+def stops_during_update(change, origin, filters=(), per_node=2):
     """Return whether a gang stops after it has lost a member during an update. The successor fits
     nowhere, because both nodes have been moved to one zone."""
     nodes = [
@@ -60,7 +60,7 @@ def stops_during_update(change, origin, filters=()):
         "replicas": 2,
         "gang": True,
         "max_replicas_per": {"zone": 1},
-        "max_replicas_per_node": 2,
+        "max_replicas_per_node": per_node,
         "reserve_cpu": 2,
         "reserve_memory": "2G",
         "generic": {"gpu": 2},
@@ -117,6 +117,10 @@ def test_an_incomplete_gang_stops_if_a_rollback_would_not_help(change, origin):
 )
 def test_an_incomplete_gang_awaits_the_rollback_of_a_stricter_spec(change, origin):
     assert not stops_during_update(change, origin)
+
+
+def test_a_limit_per_node_is_stricter_than_no_limit():
+    assert not stops_during_update({"max_replicas_per_node": 1}, TaskOrigin.UPDATED, per_node=0)
 
 
 def test_any_new_spec_may_be_stricter_for_a_custom_filter():

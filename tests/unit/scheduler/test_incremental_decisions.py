@@ -193,9 +193,22 @@ def test_ended_jobs_wake_every_task_that_they_help(seed):
     History(seed, features).play("submit submit create finish finish finish finish")
 
 
+def play_updates_and_policies(seed):
+    History(seed, NEEDS + POLICIES * 2).play(f"{CHANGES} submit pin resize resize finish")
+
+
 @seeds(10)
 def test_updates_and_policies_wake_every_task_that_they_help(seed):
-    History(seed, NEEDS + POLICIES * 2).play(f"{CHANGES} submit pin resize resize finish")
+    play_updates_and_policies(seed)
+
+
+@pytest.mark.parametrize("number", [92, 507])
+def test_a_new_scheduler_renews_all_reservations_after_a_slot_gives_up_its_room(number):
+    play_updates_and_policies(number)
+
+
+def test_a_reason_counts_the_replicas_that_were_placed_after_the_task_was_tried():
+    play_updates_and_policies(194)
 
 
 @seeds(2)
