@@ -8,6 +8,8 @@ from pyswarm.model.value import since, value
 
 WORK_FORMAT = 7  # the format that introduced these records
 
+WORK_KIND = "pyswarm.work"  # the kind of the resources whose payloads they are
+
 WHOLE = -1
 """Stands in for the partition of a singleton or a controller, which has none."""
 

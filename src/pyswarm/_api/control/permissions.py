@@ -15,7 +15,6 @@ import attrs
 from pyswarm._api.control.pacing import OBJECT_S, SCAN_S
 from pyswarm._api.sdk.events import Event
 from pyswarm._api.sdk.health import Health
-from pyswarm._core.node import work_records
 from pyswarm._core.node.access import LEASE_SECONDS, STEPS, Access
 from pyswarm._core.node.locks import queue_of
 from pyswarm._core.node.object_search import ObjectSearch
@@ -25,7 +24,7 @@ from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, Ta
 from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
 from pyswarm.model.object_codec import check_payload
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
-from pyswarm.model.work import WorkRecord
+from pyswarm.model.work import WORK_KIND, WorkRecord
 
 Arguments = dict[str, Any]
 
@@ -231,7 +230,7 @@ def _release_partitions_cost(access: Access, store: Store, arguments: Arguments)
 
 
 def _records_cost(access: Access, store: Store, arguments: Arguments) -> float:
-    return OBJECT_S * store.count_selected("resource", "kind", work_records.KIND)
+    return OBJECT_S * store.count_selected("resource", "kind", WORK_KIND)
 
 
 def _own_lease(access: Access, store: Store, arguments: Arguments) -> None:

@@ -29,7 +29,6 @@ from typing import Literal
 
 import attrs
 
-from pyswarm._core.node import work_records
 from pyswarm._core.node.config import RecoveredLog
 from pyswarm._core.node.history import (
     Position,
@@ -58,6 +57,7 @@ from pyswarm.errors import (
 from pyswarm.model.formats import FORMAT, release_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
+from pyswarm.model.work import WORK_KIND
 from pyswarm.raft import Configuration, EntryKind, latest_configuration
 from pyswarm.raft.entry import Starts
 
@@ -361,7 +361,7 @@ def has_data(view: Reader) -> bool:
     return (
         any(view.count(kind) for kind in DATA_KINDS if kind != "resource")
         or any(
-            resource.spec.kind != work_records.KIND and view.get("lock", resource.owner) is None
+            resource.spec.kind != WORK_KIND and view.get("lock", resource.owner) is None
             for resource in view.all("resource")
         )
         or any(network.created_at > view.swarm.created_at for network in view.all("network"))

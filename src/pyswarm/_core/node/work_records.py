@@ -17,9 +17,7 @@ from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import Lock, Resource, ResourceSpec, replace
 from pyswarm.model.limits import truncated
 from pyswarm.model.wire import packed, unpacked
-from pyswarm.model.work import WORK_FORMAT, WorkFailure, WorkRecord
-
-KIND = "pyswarm.work"
+from pyswarm.model.work import WORK_FORMAT, WORK_KIND, WorkFailure, WorkRecord
 
 RECORDED = "work-recorded"
 """The reason of a record's changes. They are not reported as events, since the lock's are."""
@@ -40,7 +38,7 @@ looks healthy in between. This minimum is twice the longest back-off."""
 
 def all_records(view: Reader) -> list[WorkRecord]:
     """Return the records of all locks."""
-    return [_record_of(resource) for resource in view.select("resource", "kind", KIND)]
+    return [_record_of(resource) for resource in view.select("resource", "kind", WORK_KIND)]
 
 
 def review(
@@ -110,9 +108,9 @@ def _store(tx: Transaction, stored: Resource | None, record: WorkRecord) -> None
             tx.delete("resource", stored.id, reason)
         return
     id = _id_of(record.name)
-    spec = ResourceSpec(f"{KIND}/{id}", KIND, packed(record))
+    spec = ResourceSpec(f"{WORK_KIND}/{id}", WORK_KIND, packed(record))
     if stored is None:
-        if len(others := tx.select("resource", "kind", KIND)) >= RECORDS_MAX:
+        if len(others := tx.select("resource", "kind", WORK_KIND)) >= RECORDS_MAX:
             tx.delete("resource", min(others, key=lambda other: other.version).id, reason)
         tx.create(Resource(id, spec), reason)
     elif spec != stored.spec:

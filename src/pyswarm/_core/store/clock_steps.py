@@ -14,27 +14,49 @@ from typing import Any
 
 import attrs
 
+from pyswarm.errors import InvalidArgument
+from pyswarm.model.objects import Resource, Service
 from pyswarm.model.replace import replace
+from pyswarm.model.wire import MALFORMED, packed, unpacked
+from pyswarm.model.work import WORK_KIND, WorkRecord
 
 RECENT_S = 900.0
 """Times of this age or less move with the clock. This exceeds the lifetime of request records, the
 longest back-off, and the wait before a dead replica is removed."""
 
+RECORDS_FORMAT = 8
+"""The first format in which the records of rollbacks and of failing work move too. Before it, a
+manager of an earlier release may apply the same entry, and must get the same state."""
+
 _TIME_SUFFIXES = ("_at", "_after", "_since")
-_OTHER_TIMES = ("at", "crash_counts_until", "finalizer_until", "last_execution")
-_PARTS_WITH_TIMES = ("update_status", "job_status", "failures")
+_OTHER_TIMES = ("at", "crash_counts_until", "current_until", "finalizer_until", "last_execution")
+_PARTS_WITH_TIMES = ("update_status", "job_status", "failures", "rolled_back")
 
 
-def step_times(rows: dict[str, Any], now: float, seconds: float) -> None:
+def step_times(rows: dict[str, Any], now: float, seconds: float, format: int) -> None:
     """Replace the objects in ``rows`` whose times move when the clock goes from ``now`` to ``now +
-    seconds``."""
+    seconds``, in a swarm of this storage format."""
     recent = now - RECENT_S
 
     def move(time: float) -> float:
         return time + seconds if time >= recent else min(time, recent + seconds)
 
     for id, old in rows.items():
-        rows[id] = _moved(old, move)
+        new = _moved(old, move)
+        if format < RECORDS_FORMAT:
+            if isinstance(old, Service):
+                new = replace(new, rolled_back=old.rolled_back)
+        elif isinstance(old, Resource) and old.spec.kind == WORK_KIND:
+            new = _moved_work_record(new, move)
+        rows[id] = new
+
+
+def _moved_work_record(resource: Resource, move: Callable[[float], float]) -> Resource:
+    try:
+        record = _moved(unpacked(WorkRecord, resource.spec.payload), move)
+    except (InvalidArgument, *MALFORMED):
+        return resource  # a raw resource can have any payload, and an entry must always apply
+    return replace(resource, spec=replace(resource.spec, payload=packed(record)))
 
 
 def _moved(value: Any, move: Callable[[float], float]) -> Any:

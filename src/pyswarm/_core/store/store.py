@@ -124,7 +124,7 @@ class Store(Reader):
         """Move the stamp and the objects' times with a correction of cluster time."""
         if seconds:
             for table in self._tables.values():
-                step_times(table.rows, self.stamp, seconds)
+                step_times(table.rows, self.stamp, seconds, self.swarm.format)
             self.stamp += seconds
             self._find_swarm()
 

@@ -13,6 +13,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model import service_spec
 from pyswarm.model.objects import KINDS
 from pyswarm.model.requests import AcquireLock, CreateService, ReleaseLock, RemoveService
+from pyswarm.model.work import WorkRecord
 from pyswarm.raft import Configuration, Member
 from support.stepped_cluster import EPOCH_S, SteppedCluster
 
@@ -222,12 +223,12 @@ def test_every_stored_time_moves_with_a_step_of_the_clock() -> None:
     """A new field for a cluster time must be named so that ``clock_steps`` finds it."""
     other_floats = {"ttl", "scheduled_until", "certificates_until"}
     other_floats |= {"clock_steps", "clock_rewound", "token_floor", "deadline", "edit_stamp"}
-    classes, missed = list(KINDS.values()), []
-    for cls in classes:
+    other_parts = {"spec", "previous_spec", "revoked", "demoted"}  # durations, certificates' times
+    classes, missed = [(cls, True) for cls in (*KINDS.values(), WorkRecord)], []
+    for cls, is_reached in classes:
         hints = typing.get_type_hints(cls)
-        for name in attrs.fields_dict(cls):
-            if name not in time_fields(cls):
-                missed += [name] if hints[name] is float and name not in other_floats else []
-            else:
-                classes += [part for part in typing.get_args(hints[name]) if attrs.has(part)]
+        for name in attrs.fields_dict(cls).keys() - other_floats - other_parts:
+            hint, moves = hints[name], is_reached and name in time_fields(cls)
+            missed += [f"{cls.__name__}.{name}"] if hint is float and not moves else []
+            classes += [(part, moves) for part in (hint, *typing.get_args(hint)) if attrs.has(part)]
     assert not missed

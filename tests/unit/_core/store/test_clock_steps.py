@@ -1,0 +1,52 @@
+"""The times in records of rollbacks and of failing work move with a step of the clock."""
+
+import pytest
+
+from pyswarm._base.machine import Reason
+from pyswarm._core.node import work_records
+from pyswarm._core.store import Store
+from pyswarm.model import Lock, Resource, ResourceSpec, RolledBackSpec, Service, Swarm, service_spec
+from pyswarm.model.wire import packed
+from pyswarm.model.work import WHOLE, WorkRecord
+
+WHY, NOW = Reason("test"), 100_000.0
+
+
+def stepped(format, seconds, *objects):
+    store = Store()
+    tx = store.begin(1, NOW)
+    for one in Swarm(id="swarm", format=format), *objects:
+        tx.create(one, WHY)
+    gone = Lock("holder", "billing", 5.0, is_singleton=True)
+    work_records.review(tx, "billing", failures=[(WHOLE, "it raised")], gone=gone)
+    store.install(tx)
+    tx = store.begin(2, NOW)
+    tx.change(tx.swarm, WHY, clock_steps=seconds)
+    store.install(tx)
+    return store
+
+
+@pytest.mark.parametrize(
+    ("format", "step", "moved"), [(8, 3600.0, 3600), (8, -3600.0, -3600), (7, 3600.0, 0)]
+)
+def test_records_move_once_every_manager_moves_them(format, step, moved):
+    rollback = RolledBackSpec("digest", 1, NOW, "it failed")
+    service = Service("web", service_spec("web", image="web"), rolled_back=rollback)
+    store = stepped(format, step, service)
+    [record] = work_records.all_records(store)
+    [failure] = record.failures
+    assert failure.first_at == failure.last_at == record.vacant_since == NOW + moved
+    assert failure.current_until == NOW + moved + work_records.RECOVERY_MIN_S
+    assert store.service("web").rolled_back.at == NOW + moved
+    assert store.service("web").created_at == NOW + step
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        ResourceSpec("a", "note", packed(WorkRecord("a", vacant_since=NOW))),
+        ResourceSpec("a", "pyswarm.work", b"not a record"),
+    ],
+)
+def test_other_payloads_stay_as_they_are(spec):
+    assert stepped(8, 3600.0, Resource("a", spec)).get("resource", "a").spec == spec
