@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import ast
 import builtins
+import contextlib
 import gc
 import operator
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from types import CodeType, FunctionType
+
+from trio._core._ki import _CODE_KI_PROTECTION_STATUS_WMAP as KI_PROTECTION
 
 from mutation.mutants import WITH_OR_WITHOUT_BOUNDARY, Mutant, Outcome
 
@@ -77,7 +80,14 @@ class Patcher:
         for function in self._functions[filename]:
             match codes[function.__code__.co_qualname, function.__code__.co_firstlineno]:
                 case [code]:  # two lambdas on one line cannot be told apart
-                    function.__code__ = code
+                    _replace_code(function, code)
+
+
+def _replace_code(function: FunctionType, code: CodeType) -> None:
+    """Trio records ``enable_ki_protection`` by code object, and has no public way to read it."""
+    with contextlib.suppress(KeyError):
+        KI_PROTECTION[code] = KI_PROTECTION[function.__code__]
+    function.__code__ = code
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:
