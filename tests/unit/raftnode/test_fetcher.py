@@ -159,3 +159,13 @@ async def test_a_piece_is_dropped_if_the_member_stops_right_after_it_has_arrived
         nursery.start_soon(arrive)
         await download.next_piece()
         pytest.fail("the commands would reach a machine that has failed")
+
+
+async def test_a_peer_without_a_known_address_is_not_asked():
+    member = Member()
+    member.address_of = lambda id, configuration: None
+    await member.run(1)
+    assert not member.asked_at
+    del member.address_of
+    await member.run(1)
+    assert member.asked_at

@@ -117,6 +117,29 @@ def test_a_failure_affects_one_node_and_is_explained(answer, says):
     assert error.startswith("strategy fragile failed on n0") and says in error
 
 
+@pytest.mark.parametrize("name", ["a", "b", "c"])
+def test_plugins_can_tell_nodes_apart_that_differ_only_in_their_names(name):
+    class ByName:
+        name = "by name"
+
+        def score(self, node, group):
+            return int(node.name != name)
+
+    by_filter = {"strategy": "binpack", "filters": [lambda node, group: node.name == name]}
+    for options in ({"strategy": ByName()}, by_filter):
+        made = plan([node(one) for one in "abc"], [service("web")], **options)
+        assert [one.node for one in made.assignments] == [name]
+
+
+def test_a_filter_may_answer_with_a_list_that_it_has_looked_up():
+    def cheap(node, group):
+        return [price for price in node.labels.values() if price == "1"]
+
+    made = plan(priced("2", "1"), [service("web")], filters=[cheap])
+    assert made.counts("web") == {"n0": 0, "n1": 1}
+    raise_plugin_errors(made.scheduler)
+
+
 def test_coroutine_functions_are_refused():
     async def never(node, group):
         return False

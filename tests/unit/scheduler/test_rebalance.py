@@ -123,3 +123,20 @@ def test_a_move_needs_a_better_node_and_never_preempts(first, keys, cause) -> No
     reasons = " ".join(move.reason for move in rebalance(swarm.scheduler, swarm.tasks.values(), 0))
     assert cause in reasons and bool(reasons) == bool(cause)
     assert swarm.scheduler.tasks["other.1"] == swarm.tasks["other.1"]
+
+
+def test_the_task_on_the_worst_node_gets_the_last_room_on_the_best() -> None:
+    swarm = SchedulerHarness("binpack", a=4, b=4, c=4)
+    swarm.add("fixed", 1, on="aaab")
+    swarm.add("web", 1, on="bc")
+    found = rebalance(swarm.scheduler, [swarm.tasks["web.1"], swarm.tasks["web.2"]], 0)
+    assert [(move.node, move.target) for move in found] == [("c", "a")]
+
+
+def test_a_task_leaves_a_node_on_which_its_service_keeps_failing() -> None:
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", on="aaaaaa")
+    for slot in range(2, 7):
+        swarm.write(f"web.{slot}", state=TaskState.FAILED, status_at=swarm.now)
+    (move,) = rebalance(swarm.scheduler, [swarm.tasks["web.1"]], swarm.now)
+    assert (move.target, move.reason) == ("b", "its tasks failed 5 times on a recently")

@@ -352,7 +352,76 @@ def test_a_task_waits_for_a_job_that_it_must_not_be_beside():
     assert swarm.where("web") == swarm.where("follower") == "a"
 
 
+@pytest.mark.parametrize(("cpus", "expected"), [(1, "(a)"), (0, "-")])
+def test_a_newly_admitted_task_waits_for_an_unwanted_job_only_if_that_holds_room(cpus, expected):
+    swarm = SchedulerHarness(a=2)
+    swarm.job("x", cpus)
+    swarm.job("y", 1)
+    swarm.add("web", constraints=["services!=x", "node.labels.ok==yes"])
+    swarm.node("a", cpus=2, labels={"ok": "yes"})
+    assert swarm.where("web") == expected
+
+
+def test_a_task_without_a_service_name_is_kept_away_by_its_service_id():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", constraints=["services!=x"])
+    swarm.service("x")
+    swarm.task("x", service_name="")
+    assert swarm.where("x") == "-"
+
+
+def test_a_new_global_task_does_not_take_room_that_a_higher_priority_has_reserved():
+    swarm = SchedulerHarness(a=4)
+    swarm.job("batch", 1, priority=1)
+    swarm.add("large", 4, priority=1)
+    swarm.service("agent", 1)
+    swarm.task("agent", slot=0, node_id="a")
+    assert (swarm.where("large"), swarm.where("agent")) == ("(a)", "-")
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"), [("replicated", "(a)(b)(c)"), ("replicated-job", "(a)(b)-")]
+)
+def test_the_first_tasks_reserve_the_room_of_stopping_tasks_before_that_of_jobs(mode, expected):
+    swarm = SchedulerHarness(a=1, b=1, c=1)
+    swarm.add("old", 1, on="ab")
+    swarm.job("batch", 1)
+    swarm.stop("old.1")
+    swarm.stop("old.2")
+    swarm.add("new", 1, 3, mode=mode)
+    assert swarm.where("new") == expected
+
+
+def test_services_with_the_same_needs_each_get_a_reservation():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.job("batch", 1, 2)
+    with swarm.batch():
+        swarm.add("x", 1)
+        swarm.add("y", 1)
+    assert (swarm.where("x"), swarm.where("y")) == ("(a)", "(b)")
+
+
+def test_a_reservation_does_not_keep_its_service_off_a_free_node_in_the_same_zone():
+    x, y = ({"cpus": 1, "labels": {"zone": zone}} for zone in "xy")
+    swarm = SchedulerHarness(a=x, b=y, c=y)
+    swarm.job("batch", 1, on="abc")
+    swarm.add("web", 1, 2, max_replicas_per={"zone": 1})
+    assert swarm.where("web") == "(a)(b)"
+    swarm.end("batch.3")
+    assert swarm.where("web") == "c(a)"
+
+
 # Kept room
+
+
+def test_room_that_a_successor_has_given_up_can_be_reserved_before_it_is_free():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", 1, on="a")
+    swarm.job("batch", 1)
+    swarm.service("web", 1, **only("b"))
+    swarm.update("web.1")
+    swarm.add("rival", 1)
+    assert (swarm.where("web"), swarm.where("rival")) == ("(b)", "(a)")
 
 
 @pytest.mark.parametrize(("replicas", "expected"), [(2, "aa"), (3, "aab")])
@@ -537,6 +606,18 @@ def test_an_incomplete_gang_stays_while_it_waits_only_for_a_stopping_task():
     assert swarm.where("gang") == "a(a)"
     swarm.end("gang.2")
     assert swarm.where("gang") == "aa"
+
+
+def test_a_gang_reserves_its_predecessors_room_once_their_full_node_admits_it():
+    swarm = SchedulerHarness(a=2)
+    swarm.add("gang", 1, 2, gang=True)
+    with swarm.batch():
+        swarm.service("gang", 1, 2, gang=True, constraints=["node.labels.ok==yes"])
+        for id in ("gang.1", "gang.2"):
+            swarm.succeed(id, origin=TaskOrigin.UPDATED, replaces=id)
+    assert swarm.where("gang") == "a-a-"
+    swarm.node("a", cpus=2, labels={"ok": "yes"})
+    assert swarm.where("gang") == "a(a)a(a)"
 
 
 def test_a_gang_that_stops_gives_up_its_kept_room():

@@ -262,3 +262,11 @@ def test_a_victim_that_is_stopping_already_only_loses_its_kept_room():
     swarm.update("web.1")
     swarm.add("urgent", 1, priority=1)
     assert (swarm.where("web"), swarm.tasks["web.1"].err) == ("-", "")
+
+
+def test_a_task_that_must_preempt_a_gang_leaves_its_reserved_node_for_a_better_one():
+    swarm = SchedulerHarness(filters=[lambda node, group: node.active_tasks < 2], a=4, b=2)
+    swarm.add("gang", 2, 2, gang=True)
+    swarm.add("web", 1, 3)
+    swarm.add("urgent", 1, 2, priority=1)
+    assert (swarm.where("gang"), swarm.where("urgent")) == ("", "a(b)")

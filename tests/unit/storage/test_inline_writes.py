@@ -7,6 +7,8 @@ import os
 import signal
 import threading
 import time
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -287,3 +289,8 @@ def test_small_writes_rarely_preallocate_blocks(tmp_path) -> None:
         harness.put(batch(Entry(index, 1, EntryKind.NORMAL, b"x" * 500)))
     assert ends == [65_536, 100_000, 65_536], "never beyond a segment, and anew in the next"
     assert harness.indexes() == list(range(1, 221))
+
+
+def test_a_write_is_refused_if_no_event_loop_could_receive_its_answer() -> None:
+    with closing(DiskThread()) as disk, pytest.raises(RuntimeError, match="async context"):
+        disk.submit(Mock(), batch(entry(1)))

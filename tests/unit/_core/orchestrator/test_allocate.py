@@ -387,3 +387,14 @@ def test_a_node_without_an_address_blocks_its_task() -> None:
     world.report(world.tasks(service_id, slot=3)[0], TaskState.STARTING, "network is not known")
     outcome = ConvergenceWatcher(world.service(service_id)).check(world.store)
     assert outcome.reason == "its node has no address on network small, whose subnet is full"
+
+
+def test_addresses_that_were_held_for_nodes_go_to_waiting_tasks_after_placement() -> None:
+    world = ReconcilerHarness(0)
+    for name in ("n1", "n2", "n3"):
+        world.node(name, engine={OVERLAY_LABEL: "kernel"})
+    world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/28"),)))
+    for name in ("n2", "n3"):
+        world.node(name, availability=Availability.PAUSE)
+    service_id = world.create(make_spec(replicas=10, networks=on("small")))
+    assert len(addresses(world, service_id)) == 10

@@ -219,3 +219,9 @@ def test_uploaded_code_stays_long_enough_to_create_its_service():
     assert swarm.left() == PART
     swarm.run(KEEP_S)
     assert swarm.left() == ""
+
+
+def test_an_owned_object_of_an_unregistered_kind_awaits_no_finalizer():
+    swarm = Swarm(resource("top"), resource("child", "top", kind="Unregistered"))
+    swarm.delete("top")
+    assert swarm.left() == ""

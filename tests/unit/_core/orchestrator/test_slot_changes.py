@@ -11,6 +11,7 @@ from pyswarm import FailedPrecondition, InvalidArgument, NotFound, service_spec
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import unfinished_drains
+from pyswarm._core.orchestrator.conditions import is_paused_for_approval
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.enforce import Enforcer, unfit_tasks
 from pyswarm._core.orchestrator.global_ import GlobalServices
@@ -22,7 +23,9 @@ from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm._core.orchestrator.replicated import Replicated, remove_replicas
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.rollout import Rollout
+from pyswarm._core.orchestrator.schedules import runs_in_progress
 from pyswarm._core.orchestrator.slot import Slot
+from pyswarm._core.orchestrator.task import updatable
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm._core.store import Store
 from pyswarm.model import (
@@ -803,3 +806,34 @@ def test_a_reconciler_stops_when_the_turn_is_full_and_asks_for_another(reconcile
         assert running.wake_at() == 0.0
         running.reconcile(tx, [], NOW, Rng(tx.changes_max))
         assert tx.room == 0
+
+
+@table(
+    ({}, [new("1 a rejected/ready", start_after=NOW)], STARTED_AT + 1),
+    ({}, [new("1 a running", created_at=50.0, start_after=NOW)], NOW),
+)
+def test_a_new_task_counts_from_its_report_and_a_kept_one_from_its_turn(keys, tasks, expected):
+    scene = Scene(UPDATING | keys, tasks)
+    rollout = Rollout(scene.service, scene.store)
+    assert rollout.phase(scene.store.tasks_of_service("web"), scene.store)[1] == expected
+
+
+@pytest.mark.parametrize(("keys", "expected"), [(UPDATING, 1), (PAUSED, 1), (ROLLING_BACK, 0)])
+def test_an_ended_task_of_another_spec_keeps_its_slot_except_in_a_rollback(keys, expected):
+    scene = Scene(ONCE | keys, [old("1 a complete/shutdown")])
+    assert len(updatable(scene.store.tasks_of_service("web"), scene.service)) == expected
+
+
+@pytest.mark.parametrize("state", UpdateState)
+def test_only_a_paused_update_awaits_approval(state):
+    held = UpdateStatus(state, "", STARTED_AT, held_at=NOW)
+    assert is_paused_for_approval(held) == (state is UpdateState.PAUSED)
+
+
+@pytest.mark.parametrize(
+    ("states", "expected"),
+    [("running/complete", 1), ("running/shutdown", 0), ("complete/complete", 0)],
+)
+def test_a_run_is_in_progress_until_its_tasks_end_or_are_told_to_stop(states, expected):
+    scene = Scene(JOB, [f"1 a {states}"])
+    assert runs_in_progress(scene.store, scene.service) == expected

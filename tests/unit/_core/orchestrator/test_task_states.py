@@ -811,3 +811,14 @@ def test_the_budget_check_does_not_blame_an_update_for_a_gang_that_is_lost_in_th
     pause_all(swarm)
     swarm.turn(work)
     assert not swarm.serving()
+
+
+def test_a_preempted_slot_is_queued_again_even_if_its_tasks_are_never_restarted():
+    swarm = Swarm(replicas=5, reserve_cpu=CPUS, restart_condition="none")
+    urgent = swarm.create(service_spec("urgent", image="v1", reserve_cpu=CPUS, priority=10))
+    (victim,) = (task for task in swarm.tasks(swarm.web) if task.err == "preempted by urgent")
+    assert swarm.latest(victim.slot).replaces == victim.id
+    swarm.run(5)
+    swarm.change(urgent, replicas=0)
+    swarm.run(5)
+    assert len(swarm.serving()) == 5
