@@ -411,6 +411,14 @@ def test_a_reservation_does_not_keep_its_service_off_a_free_node_in_the_same_zon
     assert swarm.where("web") == "c(a)"
 
 
+def test_reservations_stay_within_the_limit_per_node_when_a_job_ends():
+    swarm = SchedulerHarness(a=2, b=2)
+    swarm.job("batch", 2, on="ab")
+    swarm.add("web", 1, 3, max_replicas_per_node=1)
+    swarm.end("batch.1")
+    assert swarm.where("web") == "a(b)-"
+
+
 # Kept room
 
 
