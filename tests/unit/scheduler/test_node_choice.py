@@ -362,3 +362,10 @@ def test_the_reservations_of_other_services_do_not_count_against_a_limit_per_lab
     swarm.add("waiting", 1, 2)
     swarm.add("db", max_replicas_per={"zone": 1})
     assert swarm.where("db") == "a"
+
+
+@pytest.mark.parametrize("constraint", ["node.hostname in (a1, a2)", "node.hostname in (a*)"])
+def test_a_constraint_with_several_hostnames_admits_each_of_them(constraint):
+    swarm = SchedulerHarness(a1=1, a2=1, b=1)
+    swarm.add("web", 1, 2, constraints=[constraint])
+    assert swarm.where("web") == "a1a2"

@@ -270,3 +270,11 @@ def test_a_task_that_must_preempt_a_gang_leaves_its_reserved_node_for_a_better_o
     swarm.add("web", 1, 3)
     swarm.add("urgent", 1, 2, priority=1)
     assert (swarm.where("gang"), swarm.where("urgent")) == ("", "a(b)")
+
+
+@pytest.mark.parametrize("gang", [False, True])
+def test_a_victim_is_not_spared_if_the_reservations_fit_beside_it_only_one_at_a_time(gang):
+    swarm = SchedulerHarness(a=3)
+    swarm.add("low", 2)
+    swarm.add("urgent", 1, 2, priority=1, gang=gang)
+    assert swarm.evicted == ["low.1"]
