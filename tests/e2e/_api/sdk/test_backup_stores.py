@@ -317,7 +317,10 @@ async def test_foreign_keys_stop_no_start_expiry_verification_or_restore(tmp_pat
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("source", ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "profile"])
+@pytest.mark.parametrize(
+    "source",
+    ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", pytest.param("profile", marks=pytest.mark.release)],
+)
 def test_a_private_ca_is_trusted_as_in_boto3(tmp_path, refusing, monkeypatch, source):
     ca, other_ca = RootCA.create(time.time()), RootCA.create(time.time())
     refusing.fault = odd_bucket("app")

@@ -328,6 +328,7 @@ def test_an_option_that_used_to_lose_against_a_variable_is_a_warning(server, arr
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_profile_that_used_to_give_another_endpoint_is_a_warning(server, arrange, caplog):
     pytest.importorskip("boto3")
     write_profile(server)
