@@ -58,4 +58,7 @@ ADDITIONS = {
         objects._remove_together objects._renew objects._update:deadline objects._update:if_stamp
         secrets.create:owner service.update:env_secret_add service.update:env_secret_rm
     """,
+    9: """
+
+    """,
 }
