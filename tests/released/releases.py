@@ -17,6 +17,7 @@ FORMATS = {
     "a111ef92": 5,
     "bd098373": 6,
     "1741a440": 7,
+    "7da450cb": 8,
 }
 """The storage format of each release, from the oldest to the newest."""
 

@@ -53,7 +53,7 @@ async def test_an_older_worker_waits_for_each_tasks_own_payload(release, tmp_pat
             plain = await cluster.services.create("plain", image="reader")
             await until(plain.running)
             await plain.remove(wait=True, timeout=WAIT_S)
-            (waiting,) = [task.id for task in await web.tasks() if task.state is TaskState.ACCEPTED]
+            (waiting,) = [task.id for task in await web.tasks() if task.state < TaskState.READY]
 
         asked, hangs = [], False
         async with Cluster.open(**kept, **options(addr, "new")) as cluster:
