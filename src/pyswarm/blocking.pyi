@@ -380,7 +380,9 @@ class ScalingRequests(SyncProxy):
     """The requests of an autoscaler, in the node or in a daemon."""
 
 class Autoscaler(SyncProxy):
-    """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
+    """A service that is scaled by a rule. ``last`` describes the latest decision or error in this
+    process.
+    """
     service: ServiceHandle
     last: str
     def run(self) -> None:
@@ -812,7 +814,7 @@ class Cluster(Block[Cluster]):
         *,
         min: int = 1,
         max: int,
-        cooldown: float | str | timedelta = 60.0,
+        cooldown: float | str | timedelta | None = None,
         every: float | str | timedelta = 15.0,
     ) -> Startable[Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
@@ -821,9 +823,12 @@ class Cluster(Block[Cluster]):
         ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number of
         replicas, None for no change, or a pair of either and the reason. The default rule scales so
         that tasks use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
-        seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
-        each change with its reason. If the rule raises, this is logged and the service stays as it
-        is.
+        seconds, and a change is followed by ``cooldown`` seconds without changes. The default
+        cooldown is 60 s, except that it does not keep :func:`by_cpu` from adding replicas.
+
+        If several processes enter this block for one service, one of them decides. Each change is
+        logged and reported in the events. If the rule raises, the service stays as it is, and a
+        rule that keeps failing is a problem in :meth:`health`.
 
         Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
         of replicas unless they specify one.
@@ -1376,6 +1381,9 @@ class Partitions(Singleton):
 
 class _PartitionLease(Lease):
     """The ownership of one partition. It has its own token, and depends on the process's lease."""
+
+class _Candidate(Singleton):
+    """An autoscaler's claim to decide. The autoscaler paces and logs its attempts by itself."""
 
 class ObjectWrites(SyncProxy, Generic[S]):
     """Records changes to an application's objects, as ``tx.objects(cls)``."""

@@ -585,7 +585,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         min: int = 1,
         max: int,
-        cooldown: float | str | timedelta = 60.0,
+        cooldown: float | str | timedelta | None = None,
         every: float | str | timedelta = 15.0,
     ) -> Startable[pyswarm.Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
@@ -594,14 +594,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number of
         replicas, None for no change, or a pair of either and the reason. The default rule scales so
         that tasks use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
-        seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
-        each change with its reason. If the rule raises, this is logged and the service stays as it
-        is.
+        seconds, and a change is followed by ``cooldown`` seconds without changes. The default
+        cooldown is 60 s, except that it does not keep :func:`by_cpu` from adding replicas.
+
+        If several processes enter this block for one service, one of them decides. Each change is
+        logged and reported in the events. If the rule raises, the service stays as it is, and a
+        rule that keeps failing is a problem in :meth:`health`.
 
         Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
         of replicas unless they specify one.
         """
-        block = sdk.scaling.autoscale(self.services, service, rule, min, max, cooldown, every)
+        block = sdk.scaling.autoscale(self, service, rule, min, max, cooldown, every)
         return limited_block(self._backend, "Autoscaler", block, ends_with_lease=True)
 
     @checks_keywords

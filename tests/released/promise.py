@@ -120,6 +120,9 @@ def by_griffe(then: Any, now: Any) -> Iterator[str]:
             is_retries = f"{one.obj.path}.{value.name}".endswith("FunctionCaller.options.retries")
             if is_retries and getattr(one.new_value, "default", "") == "None":
                 continue  # the default still means "keep the caller's retries"
+            is_cooldown = f"{one.obj.path}.{value.name}".endswith("Cluster.autoscale.cooldown")
+            if is_cooldown and getattr(one.new_value, "default", "") == "None":
+                continue  # the default still means 60 s, which the CPU rule may now cut short
             place = f"({value.name})"
             if one.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
                 change = f": {one.old_value.default} -> {one.new_value.default}"

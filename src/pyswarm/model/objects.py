@@ -237,6 +237,8 @@ class Service(Serializable):
     is_autoscaled: bool = attrs.field(default=False, metadata=since(5))
     """Whether an autoscaler has managed the service. A deployment that names no number of replicas
     then keeps the current number."""
+    scaled_at: float = attrs.field(default=0.0, metadata=since(9))
+    """When the service was last scaled with a reason, which starts an autoscaler's cooldown."""
 
 
 @value

@@ -72,9 +72,12 @@ if TYPE_CHECKING:
     from pyswarm._core.orchestrator import task as task
     from pyswarm._core.orchestrator.address_usage import awaits_subnets as awaits_subnets
     from pyswarm._core.orchestrator.autoscale import (
+        AUTOSCALE_LOCK_PREFIX as AUTOSCALE_LOCK_PREFIX,
+        CpuRule as CpuRule,
         Load as Load,
         Rule as Rule,
         ScalingLimits as ScalingLimits,
+        ScalingPolicy as ScalingPolicy,
         by_cpu as by_cpu,
         load_of as load_of,
     )
@@ -190,7 +193,9 @@ else:
             "pyswarm._core.orchestrator.budget": "budget_waits",
             "pyswarm._core.node.whatif": "Hypothesis Prediction WhatIf",
             "pyswarm._core.orchestrator.address_usage": "awaits_subnets",
-            "pyswarm._core.orchestrator.autoscale": "Load Rule ScalingLimits by_cpu load_of",
+            "pyswarm._core.orchestrator.autoscale": (
+                "AUTOSCALE_LOCK_PREFIX CpuRule Load Rule ScalingLimits ScalingPolicy by_cpu load_of"
+            ),
             "pyswarm._core.orchestrator.depends_on": "awaited_services",
             "pyswarm._core.orchestrator.event_messages": "describe_problem short_task_name",
             "pyswarm._core.orchestrator.moves": "successors",

@@ -19,7 +19,7 @@ from pyswarm._core.node.lookup import find
 from pyswarm._core.node.rotations import without_reverted_rotations
 from pyswarm._core.node.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.update_order import check_rollback_order, check_update_order
-from pyswarm._core.orchestrator.autoscale import REASON_MAX
+from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
 from pyswarm._core.orchestrator.conditions import awaits_approval
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
@@ -201,6 +201,8 @@ def _rescale(
     if len(request.reason) > REASON_MAX:
         raise InvalidArgument(f"a reason has at most {REASON_MAX} characters")
     spec = _run_admission(tx, spec, service.spec, context)
+    if request.reason and spec.mode != before and tx.format >= SCALED_AT_FORMAT:
+        service = replace(service, scaled_at=tx.now)
     if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
         return _write_update(tx, service, spec, request, context)
     text = request.reason or "the caller named the replicas to remove"

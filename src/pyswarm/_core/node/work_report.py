@@ -15,6 +15,7 @@ import attrs
 from pyswarm._core.node.objects import controller_lock
 from pyswarm._core.node.partitions import count_in_use
 from pyswarm._core.node.work_records import FAILURE_CHARACTERS_MAX, all_records
+from pyswarm._core.orchestrator.autoscale import AUTOSCALE_LOCK_PREFIX
 from pyswarm._core.store import Reader, Store
 from pyswarm.model import Lock, Resource
 from pyswarm.model.limits import truncated
@@ -169,6 +170,8 @@ def _absent_controller(
 def _subject(name: str, partitions: int) -> str:
     if partitions:
         return f"partitions {name}"
+    if name.startswith(AUTOSCALE_LOCK_PREFIX):
+        return f"autoscaler {name.removeprefix(AUTOSCALE_LOCK_PREFIX)}"
     kind = name.removeprefix(controller_lock(""))
     return f"singleton {name}" if kind == name else f"controller {kind}"
 

@@ -7,6 +7,7 @@ caller measures the load, tracks time, and scales the service.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from math import ceil, isfinite
 from typing import Any
@@ -21,6 +22,20 @@ from pyswarm.model.objects import Service
 REASON_MAX = 200  # the maximum length of a reason, which is written to the log
 TOLERANCE = 0.1  # a usage that differs from the target by at most this fraction changes nothing
 _NANO_CPUS_PER_CPU = 1e9
+
+SCALED_AT_FORMAT = 9  # the format that introduced ``Service.scaled_at``
+AUTOSCALE_LOCK_PREFIX = "autoscale/"  # followed by the service's name
+
+COOLDOWN_S = 60.0
+"""The cooldown if the caller gives none."""
+
+SHRINK_SAMPLES_MAX = 5
+"""The CPU rule shrinks a service only if the samples of ``COOLDOWN_S`` agree. It needs at least two
+samples and at most this many, so that a short interval still gives a quick response."""
+
+WARM_UP_MAX_S = 30.0
+"""The CPU rule disregards a task's first interval, up to this long. Many programs are busy while
+they start, and adding replicas for that would only start more of them."""
 
 
 @exported_by("pyswarm")
@@ -40,6 +55,9 @@ class Load:
     reservation, and without a reservation, of one CPU."""
     memory: float | None = None
     """The average memory that a task uses, in bytes."""
+    unmeasured: int = 0
+    """The number of running tasks that ``cpu`` leaves out, because they have only just started or
+    their nodes report no usage for them."""
 
 
 Count = int | float | None
@@ -54,17 +72,33 @@ def by_cpu(target: float = 0.7) -> Rule:
         raise InvalidArgument(
             f"the target must be a fraction of the CPU, such as 0.7, not {target!r}"
         )
+    return CpuRule(target)
 
-    def rule(load: Load) -> Answer:
-        share = load.cpu_share
-        if share is None or load.running < load.replicas:
-            return None  # starting tasks do not take their share of the load yet
-        if abs(share / target - 1) <= TOLERANCE:
+
+@attrs.frozen
+class CpuRule:
+    """The rule that :func:`by_cpu` returns. As in Kubernetes' HorizontalPodAutoscaler, a task whose
+    usage is unknown always counts against the change."""
+
+    target: float
+
+    def __call__(self, load: Load) -> Answer:
+        if (share := load.cpu_share) is None:
             return None
-        reason = f"tasks use {share:.0%} of their CPU, {target:.0%} is the target"
-        return ceil(load.running * share / target), reason
-
-    return rule
+        used = share * (load.running - load.unmeasured)
+        if share > self.target:
+            # Pending and unmeasured tasks count as idle. During a start-first update, more tasks
+            # run than the service has replicas.
+            needed = used / self.target
+            should_change = needed > max(load.replicas, load.running) * (1 + TOLERANCE)
+        else:
+            # Unmeasured tasks count as fully used. Pending tasks carry no load.
+            needed = (used + load.unmeasured) / self.target
+            should_change = needed < load.replicas * (1 - TOLERANCE)
+        if not should_change:
+            return None
+        reason = f"tasks use {share:.0%} of their CPU, {self.target:.0%} is the target"
+        return ceil(round(needed, 9)), reason  # a rounding error must not add a replica
 
 
 def load_of(
@@ -83,17 +117,16 @@ def load_of(
         used,
         None if used is None else used * _NANO_CPUS_PER_CPU / allowed_nano_cpus,
         sum(memory.values()) / len(memory) if memory else None,
+        running - len(cpu),
     )
 
 
 @attrs.frozen
 class ScalingLimits:
-    """The range of replica counts from which a rule may choose, and the cooldown in seconds between
-    changes."""
+    """The range of replica counts from which a rule may choose."""
 
     min: int
     max: int
-    cooldown: float
 
     def __attrs_post_init__(self) -> None:
         for name in ("min", "max"):
@@ -104,12 +137,9 @@ class ScalingLimits:
         if self.min > self.max:
             raise InvalidArgument(f"min is {self.min}, and may not exceed max, which is {self.max}")
 
-    def choose(self, load: Load, answer: Any, since_change: float) -> tuple[int, str] | None:
-        """Return the number of replicas to scale to, with the reason; None for no change.
-
-        ``since_change`` is the number of seconds since the last change. Raises ``InvalidArgument``
-        for an answer that is not a number.
-        """
+    def clamp(self, load: Load, answer: Any) -> tuple[int, str]:
+        """Return the number of replicas for a rule's answer, with the reason. Raises
+        ``InvalidArgument`` for an answer that is not a number."""
         count, reason = answer if isinstance(answer, tuple) and len(answer) == 2 else (answer, "")
         if count is None:
             count, reason = load.replicas, ""
@@ -121,9 +151,47 @@ class ScalingLimits:
             )
         wanted = ceil(count)
         chosen = max(self.min, min(self.max, wanted))
-        if chosen == load.replicas or since_change < self.cooldown:
-            return None
         reason = str(reason) or f"the rule returned {wanted}"
         if chosen != wanted:
             reason += f", and {'max' if chosen == self.max else 'min'} is {chosen}"
         return chosen, reason[:REASON_MAX]
+
+
+class ScalingPolicy:
+    """Decides when the answers of a rule, which is evaluated ``every`` so many seconds, take
+    effect. The answers of an application's own rule are subject only to the limits and the
+    cooldown."""
+
+    def __init__(
+        self, rule: Rule, limits: ScalingLimits, cooldown: float | None, every: float
+    ) -> None:
+        self._limits = limits
+        self._shrink_cooldown = COOLDOWN_S if cooldown is None else cooldown
+        self._growth_cooldown = self._shrink_cooldown
+        self._samples = 1
+        self.warm_up: float = 0.0
+        """For how many seconds after its start a task's CPU usage is disregarded."""
+        if isinstance(rule, CpuRule):
+            self._growth_cooldown = cooldown or 0.0
+            self._samples = min(ceil(COOLDOWN_S / every) + 1, SHRINK_SAMPLES_MAX)
+            self.warm_up = min(every, WARM_UP_MAX_S)
+        self._recent: deque[tuple[int, str]] = deque(maxlen=self._samples)
+
+    def forget_samples(self) -> None:
+        """Start afresh after a gap in the measurements."""
+        self._recent.clear()
+
+    def choose(self, load: Load, answer: Any, since_change: float) -> tuple[int, str] | None:
+        """Return the number of replicas to scale to, with the reason, or None for no change.
+        ``since_change`` is the number of seconds since the service was last scaled."""
+        count, reason = self._limits.clamp(load, answer)
+        self._recent.append((count, reason))
+        if count > load.replicas:
+            return (count, reason) if since_change >= self._growth_cooldown else None
+        if len(self._recent) < self._samples:
+            count, reason = self._limits.clamp(load, None)
+        else:
+            count, reason = max(self._recent, key=lambda sample: sample[0])
+        if count < load.replicas and since_change >= self._shrink_cooldown:
+            return count, reason
+        return None
