@@ -16,12 +16,13 @@ from pyswarm.raftnode.node import PROPOSE_SECONDS, Leadership, RaftMetrics, Raft
 from pyswarm.raftnode.running import run_raft
 from pyswarm.raftnode.snapshots import SNAPSHOT_ENTRIES
 from pyswarm.raftnode.statemachine import SlicedStateMachine, StateMachine
+from pyswarm.raftnode.tls import tls_contexts
 from pyswarm.raftnode.transport import MemoryTransport, RaftTransport, TcpTransport
 
 __all__ = [
     "DISK_RETRY_SECONDS", "PROPOSE_SECONDS", "RETRY_SECONDS", "SNAPSHOT_ENTRIES", "DiskLost",
     "DiskMachine", "Leadership", "MemoryTransport", "RaftMetrics", "RaftNode", "RaftTransport",
-    "SlicedStateMachine", "StateMachine", "TcpTransport", "run_raft",
+    "SlicedStateMachine", "StateMachine", "TcpTransport", "run_raft", "tls_contexts",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -53,7 +53,16 @@ MESSAGE_GANG = "the gang needs room for all its tasks at once"
 
 
 class Scheduler(Contention):
-    """Places tasks on nodes: report changes to it, then call :meth:`schedule`."""
+    """Places tasks on nodes: report changes to it, then call :meth:`schedule`.
+
+    An orchestrator needs only these members. The others serve a swarm's own reconcilers.
+
+    * :meth:`upsert_node` and :meth:`remove_node` report nodes.
+    * :meth:`upsert_service` reports the policies of a service.
+    * :meth:`upsert_task` and :meth:`remove_task` report tasks.
+    * :meth:`schedule` returns the decisions.
+    * :meth:`dump` and :meth:`load` save and restore the state.
+    """
 
     def __init__(
         self,

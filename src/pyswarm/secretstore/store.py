@@ -72,29 +72,36 @@ class SecretStore:
     def create(
         self,
         name: str,
-        data: bytes | str,
+        data: bytes | str | Sealed,
         *,
         labels: Mapping[str, str] | None = None,
         now: float = 0.0,
     ) -> Secret:
         """Encrypt and store ``data``, a string as UTF-8. ``now`` is the value for ``created_at``.
 
+        ``data`` can also be a result of ``sealer.seal``. The call then uses neither randomness nor
+        keys, so it gives the same secret on every member of a replicated state machine.
+
         Raises ``InvalidArgument`` (name, size) and ``AlreadyExists``.
         """
         check_type("name", name, str, "a string")
         check_type("labels", labels or {}, Mapping, "a dict")
         check_name(name)
-        data = as_bytes("data", data)
-        check_payload_size("secret", len(data))
+        if isinstance(data, Sealed):
+            size, rng = data.length, Rng(data.nonce).child(str(self._version))
+        else:
+            data = as_bytes("data", data)
+            size, rng = len(data), self._rng
+        check_payload_size("secret", size)
         if name.lower() in self._id_by_name:
             raise already_exists_error("secret", name)
-        while (id := new_id(self._rng)) in self._secrets:
+        while (id := new_id(rng)) in self._secrets:
             pass
         self._version += 1
         secret = Secret(
             id=id,
             spec=SecretSpec(name=name, labels=dict(labels or {})),
-            payload=self.sealer.seal(data),
+            payload=data if isinstance(data, Sealed) else self.sealer.seal(data),
             version=self._version,
             created_at=now,
             updated_at=now,

@@ -25,7 +25,7 @@ def _run(name: str, *args: str) -> tuple[int, str]:
 
 @pytest.mark.long
 def test_custom_orchestrator_keeps_services_running() -> None:
-    command = [sys.executable, "-u", str(EXAMPLES / "own_orchestrator.py"), "100"]
+    command = [sys.executable, "-u", str(EXAMPLES / "own_scheduler.py"), "100"]
     wanted = {f"steady.{slot}" for slot in (1, 2, 3, 4)}
     told = []
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
