@@ -8,7 +8,7 @@ tasks are. Without that proof, :class:`RollingSearch` follows all placements tha
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
 
 from pyswarm._core.node.preview import Action
 from pyswarm._core.orchestrator.task import is_pinned
@@ -24,7 +24,7 @@ ROLLING_WORK_MAX = 100_000
 SHARES_PER_STEP = 2  # how many equal shares of the remaining work one step may use
 
 
-def drains_from_any_placement(bounds: Bounds, domains: Iterable[Collection[str]]) -> bool:
+def drains_from_any_placement(bounds: Bounds, domains: Collection[Collection[str]]) -> bool:
     """Return True if each domain can certainly be emptied, and all tasks run again after its
     return, wherever the replicated tasks are. False only means that no proof was found."""
     services = bounds.services.values()
@@ -33,7 +33,10 @@ def drains_from_any_placement(bounds: Bounds, domains: Iterable[Collection[str]]
     if (anywhere := bounds.with_tasks_anywhere()) is None:
         return False
     demands, scheduler = anywhere.floating, anywhere.scheduler
-    if any(anywhere.headroom.least(d, demands, count) < count for d, count in demands.items()):
+    returns_home = all(len(ids) == 1 for ids in domains) and _nodes_take_back(bounds, anywhere)
+    if not returns_home and any(
+        anywhere.headroom.least(demand, demands, count) < count for demand, count in demands.items()
+    ):
         return False
 
     def kind_of(node_id: str) -> Hashable:
@@ -42,10 +45,34 @@ def drains_from_any_placement(bounds: Bounds, domains: Iterable[Collection[str]]
         return info.class_id, info.offer, tasks, tuple(node_id in d.nodes for d in demands)
 
     unequal = {frozenset(Counter(map(kind_of, ids)).items()): ids for ids in domains}
-    return all(_can_be_emptied(anywhere, frozenset(ids)) for ids in unequal.values())
+    return all(_can_be_emptied(anywhere, frozenset(ids), returns_home) for ids in unequal.values())
 
 
-def _can_be_emptied(bounds: Bounds, nodes: frozenset[str]) -> bool:
+def _nodes_take_back(bounds: Bounds, anywhere: Bounds) -> bool:
+    """Return whether only a node's own tasks can wait during its maintenance, and they all fit on
+    it afterwards. They do if they fitted before, and nothing on other nodes decides about that."""
+    services = bounds.services.values()
+    if bounds.floating or len({service.policy.priority for service in services}) > 1:
+        return False
+    if any(min(info.nano_cpus, info.memory_bytes) < 0 for info in bounds.scheduler.by_id.values()):
+        return False
+    for service in services:
+        if not service.fixed:
+            continue
+        demand, policy = anywhere.template(anywhere.services[service.stored.id]), service.policy
+        if demand is None or policy.is_gang or policy.max_replicas_per:
+            return False
+        if demand.group.shape.party or demand.group.shape.needs.generic:
+            return False
+        # A node keeps its tasks when it is paused, or when their limit per node is lowered.
+        counts = Counter(task.node_id for task in service.fixed)
+        is_over_limit = 0 < demand.group.max_replicas < max(counts.values())
+        if is_over_limit or not counts.keys() <= demand.nodes:
+            return False
+    return True
+
+
+def _can_be_emptied(bounds: Bounds, nodes: frozenset[str], returns_home: bool) -> bool:
     headroom, services = bounds.headroom, bounds.services.values()
     if not bounds.has_addresses(bounds.floating, nodes):
         return False
@@ -54,6 +81,8 @@ def _can_be_emptied(bounds: Bounds, nodes: frozenset[str]) -> bool:
         service = bounds.services[demand.group.service_id]
         placed = headroom.least(demand, bounds.floating, count, without=nodes)
         waiting[service] = count - placed
+        if returns_home and placed < count:
+            waiting[service] = min(count - placed, headroom.most(demand, demand.nodes & nodes, {}))
         may_preempt = placed < count and any(bounds.may_preempt(service, s) for s in services)
         if may_preempt and placed < headroom.most(demand, demand.nodes - nodes, {}):
             return False

@@ -3,8 +3,8 @@
 A task stays pending only if other tasks *block* every node that could take it. To block a node,
 they must use up one of the resources that the task needs there. The proof is a counting argument:
 
-* Choose a *measure* for tasks: their number, the amount of one resource that they reserve, or a
-  weighted sum of their CPUs and memory.
+* Choose a *measure* for tasks: their number, the amount of one resource that they reserve, or the
+  weighted sum or maximum of their CPUs and memory.
 * The *cost* of a node is the smallest total measure of any tasks that block it.
 * If the costs of all nodes add up to more than the total measure of the other tasks, then some node
   is not blocked, and the task finds room.
@@ -40,9 +40,14 @@ TASKS: Resource = ("tasks", "")
 CPUS: Resource = ("cpus", "")
 MEMORY: Resource = ("memory", "")
 NEIGHBOURS: Resource = ("neighbours", "")
+OWN_LIMITS = ("replicas", "port")
+"""The kinds of resource with which a few tasks of a service block a node for that service alone."""
 GIGABYTES_PER_CPU = (2, 8, 32)
 """The weights with which CPUs and memory are added up. Neither is a good measure alone if some
 tasks can cheaply block a node with the other."""
+NODE_GIGABYTES_PER_CPU = (2, 4, 8)
+"""The weights for the larger of a task's CPUs and memory. That measure is the best on nodes with
+this ratio, because it costs the same to block them with either resource."""
 
 Size = frozenset[tuple[Resource, int]]
 """The amount of each resource that one task takes from its node."""
@@ -198,7 +203,7 @@ class Headroom:
         nodes = [id for id in (spare if within is None else within) if id in spare]
         nodes = [id for id in nodes if id not in without]
         self.visits += len(nodes)
-        limit = ("replicas", demand.group.service_id)
+        own_limits = [index for index, (kind, _) in enumerate(resources) if kind in OWN_LIMITS]
         for measure, own_measure in _measures(demand.size):
             costs = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
             # Subtract the measure of the competing tasks from the cost of blocking all nodes. Only
@@ -207,8 +212,8 @@ class Headroom:
             cost = sum([costs[id] for id in nodes])
             cost -= sum([count * _amounts(size).get(measure, 0) for size, count in rivals])
             limits = []
-            if limit in resources:
-                limits = [(costs[id], spare[id][resources.index(limit)] + 1) for id in nodes]
+            if own_limits:
+                limits = [(costs[id], min([spare[id][i] for i in own_limits]) + 1) for id in nodes]
             if (best := max(best, _fewest_to_pay(cost, own_measure, limits))) >= enough:
                 return enough
         return best
@@ -314,10 +319,14 @@ class Headroom:
 
 @lru_cache(SIZES_MAX)
 def _amounts(size: Size) -> dict[Resource, int]:
-    """Return the amount of each resource, and the weighted sums of CPUs and memory."""
+    """Return the amount of each resource, and the combined measures of CPUs and memory."""
     amounts = dict(size)
     cpus, memory = amounts.get(CPUS, 0), amounts.get(MEMORY, 0)
-    return amounts | {("sum", weight): weight * cpus + memory for weight in GIGABYTES_PER_CPU}
+    for weight in GIGABYTES_PER_CPU:
+        amounts["sum", weight] = weight * cpus + memory
+    for weight in NODE_GIGABYTES_PER_CPU:
+        amounts["larger", weight] = max(weight * cpus, memory)
+    return amounts
 
 
 @lru_cache(SIZES_MAX)
@@ -325,15 +334,16 @@ def _measures(size: Size) -> list[tuple[Resource, int]]:
     """Return the measures to try for a task of this size, each with the task's own value."""
     measures = (item for item in size if item[0] in (CPUS, MEMORY) or item[0][0] == "generic")
     amounts = _amounts(size)
-    weights = GIGABYTES_PER_CPU if CPUS in amounts and MEMORY in amounts else ()
-    sums = [(("sum", weight), amounts["sum", weight]) for weight in weights]
-    return [(TASKS, 1), *sorted(measures), *sums]
+    combined = []
+    if CPUS in amounts and MEMORY in amounts:
+        combined = [item for item in amounts.items() if item[0][0] in ("sum", "larger")]
+    return [(TASKS, 1), *sorted(measures), *combined]
 
 
 def _fewest_to_pay(cost: int, each: int, limits: Iterable[tuple[int, int]]) -> int:
     """Return the fewest tasks of a service that can pay ``cost``, if each has the measure ``each``.
 
-    For a service with a limit of replicas per node, ``limits`` has a pair for each node: its cost,
+    With a host port or a limit of replicas per node, ``limits`` has a pair for each node: its cost,
     and the number of tasks that reach the limit there. That many tasks block the node however much
     room it has, so they pay its whole cost. The nodes with the highest cost per task are used
     first.
@@ -356,8 +366,8 @@ def _prices(
         step, numerator, denominator = 0, 1, 0
         takers = [amounts for amounts in map(_amounts, others) if resource in amounts]
         # A constraint on neighbours never refers to the service's own tasks, and
-        # `_fewest_to_pay` accounts for a limit of replicas that only those tasks can reach.
-        if resource != NEIGHBOURS and (takers or resource[0] != "replicas"):
+        # `_fewest_to_pay` accounts for a limit that only those tasks can reach.
+        if resource != NEIGHBOURS and (takers or resource[0] not in OWN_LIMITS):
             takers.append(_amounts(own))
         for amounts in takers:
             if amount := amounts.get(resource):
