@@ -95,6 +95,7 @@ __all__ = [
     "TemplateError",
     "TemplateFailure",
     "UnprovedWarning",
+    "PlacementWarning",
     "CODES",
     "WriteOutcome",
     "from_wire",
@@ -836,6 +837,11 @@ class TemplateFailure(Exception):
 
 
 # -- Placement tests -------------------------------------------------------------------------------
+
+
+class PlacementWarning(UserWarning):
+    """A fleet has a placement rule without effect, or a service that survives only without its
+    data. The outcome of the test does not change."""
 
 
 class UnprovedWarning(UserWarning):

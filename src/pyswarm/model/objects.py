@@ -49,6 +49,9 @@ UNHEALTHY = "unhealthy"
 UNHEALTHY_REASON = "dockerexec: unhealthy container"
 """The error of a task that was ended because it was unhealthy."""
 
+NODE_LEFT = "node left the swarm"
+"""The message of a node that is down because it has left on purpose."""
+
 NO_READING = "configured logging driver does not support reading"
 """The error for reading the log of a task whose log driver keeps none."""
 

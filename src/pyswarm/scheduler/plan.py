@@ -295,13 +295,16 @@ class Plan:
 
 
 def node_names(nodes: Iterable[Node]) -> dict[str, str]:
-    """Return a name for each node id: the host name, or the id if the host name is not unique."""
+    """Return a name for each node id: the host name, or the id if the host name is not unique.
+    A host that has joined again keeps its name, since its former nodes are down."""
     listed = list(nodes)
-    counts = Counter(node.hostname for node in listed)
-    return {
-        node.id: node.hostname if node.hostname and counts[node.hostname] == 1 else node.id
-        for node in listed
-    }
+    all_nodes = Counter(node.hostname for node in listed)
+    up = Counter(node.hostname for node in listed if node.state is not NodeState.DOWN)
+    names = {}
+    for node in listed:
+        counts = all_nodes if node.state is NodeState.DOWN else up
+        names[node.id] = node.hostname if node.hostname and counts[node.hostname] == 1 else node.id
+    return names
 
 
 def plan(

@@ -18,20 +18,28 @@ from pyswarm.errors import UnprovedWarning
 
 _Filter = tuple[Any, ...]  # an entry of `warnings.filters`, which begins with its action
 
+_OWN_MODULES = ("pyswarm.", "functools")  # the latter calls our cached properties
+
 _recorders: list[tuple[list[Unproved], list[_Filter]]] = []
 
 
-def warn_unproved(text: str) -> None:
-    """Issue an :class:`UnprovedWarning` at the line that called pyswarm."""
+def warn_at_caller(text: str, category: type[Warning]) -> str:
+    """Issue a warning at the line that called pyswarm, and return the name of its module."""
     __tracebackhide__ = True
     frame = inspect.currentframe()
     assert frame is not None
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith("pyswarm."):
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
         frame = frame.f_back
-    module = frame.f_globals.get("__name__", "")
+    module: str = frame.f_globals.get("__name__", "")
     # Without a registry, the warning is not limited to its first occurrence.
-    warnings.warn_explicit(text, UnprovedWarning, frame.f_code.co_filename, frame.f_lineno, module)
-    result = Unproved(text, module)
+    warnings.warn_explicit(text, category, frame.f_code.co_filename, frame.f_lineno, module)
+    return module
+
+
+def warn_unproved(text: str) -> None:
+    """Issue an :class:`UnprovedWarning`, and record it for pytest."""
+    __tracebackhide__ = True
+    result = Unproved(text, warn_at_caller(text, UnprovedWarning))
     rule = result.filter()
     for results, outer_filters in _recorders:
         if rule is None or rule[0] != "ignore" or rule in outer_filters:

@@ -55,16 +55,21 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each setting of a service that Docker's managers ignore too."""
     yield from _in_wrong_units(spec)
+    yield from ignored_preferences(spec)
+    if isinstance(spec.mode, ReplicatedJob | GlobalJob) and spec.rollback is not None:
+        yield f"service {spec.name}: rollback settings are ignored for a job"
+    elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
+        yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
+
+
+def ignored_preferences(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each placement preference that names no label."""
     for preference in spec.task.placement.preferences:
         if level_of(preference) is None:
             yield (
                 f"service {spec.name}: the placement preference {preference.spread!r} is ignored; "
                 "spread over node.labels.KEY or engine.labels.KEY"
             )
-    if isinstance(spec.mode, ReplicatedJob | GlobalJob) and spec.rollback is not None:
-        yield f"service {spec.name}: rollback settings are ignored for a job"
-    elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
-        yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
 
 
 def _in_wrong_units(spec: ServiceSpec) -> Iterator[str]:

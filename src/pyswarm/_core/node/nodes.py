@@ -35,7 +35,7 @@ from pyswarm.model import (
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.draining import check_drain_order, with_checked_pace
 from pyswarm.model.formats import format_of
-from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, RevokedCertificate
+from pyswarm.model.objects import NODE_LEFT, OUTAGE_LABEL, PROBLEM_LABEL, RevokedCertificate
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replicas import has_stopped
 from pyswarm.model.requests import (
@@ -158,7 +158,9 @@ def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
         _check_demotion(tx)
         node = tx.update(replace(node, left_seat=True), Reason("leave", (node.hostname,)))
     if node.state is not NodeState.DOWN:
-        set_node_state(tx, node, NodeState.DOWN, "node left the swarm")
+        set_node_state(tx, node, NodeState.DOWN, NODE_LEFT)
+    elif node.message != NODE_LEFT:
+        tx.update(replace(node, message=NODE_LEFT), Reason("leave", (node.hostname,)))
 
 
 def drop_replica(tx: Transaction, node: Node) -> None:

@@ -23,6 +23,7 @@ from pyswarm._core.node.services import admit_automatic_rollback
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.certificates import Certificates
 from pyswarm._core.orchestrator.code import UnusedCode
+from pyswarm._core.orchestrator.diagnosis import runs_nowhere
 from pyswarm._core.orchestrator.key_manager import KeyManager
 from pyswarm._core.orchestrator.order import RECONCILERS, rebuild
 from pyswarm._core.orchestrator.place import Placer
@@ -266,7 +267,8 @@ def is_placed(task: Task) -> bool:
 
 def missing_tasks(view: Reader, among: Iterable[Service] | None = None) -> dict[str, int]:
     """Return how many tasks each incomplete service lacks, by name: the tasks that wait for a node,
-    and the tasks that ended and that the restart policy does not replace."""
+    and the tasks that ended and that the restart policy does not replace. A global service without
+    any task lacks one."""
     services = view.services() if among is None else among
     return {
         service.spec.name: number
@@ -280,6 +282,8 @@ def _missing_count(view: Reader, service: Service) -> int:
     waiting = sum(map(is_unplaced, tasks))
     if isinstance(mode, Replicated):
         return max(waiting, mode.replicas - sum(map(is_placed, tasks)))
+    if runs_nowhere(service, tasks):
+        return 1
     return waiting + abandoned_slots(service, tasks)
 
 

@@ -53,7 +53,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Json, Serializable, counted, to_json
-from pyswarm.model.strings import printable_lines
+from pyswarm.model.strings import printable_lines, quantity
 from pyswarm.model.value import since
 from pyswarm.scheduler import Scheduler, plan_to_dict
 from pyswarm.scheduler.constraint import Constraint
@@ -245,6 +245,10 @@ class WhatIf(Serializable):
         for change in self.changes:
             if isinstance(change.new, Service) and (note := self._note(change.new)):
                 lines.append(f"  {change.new.spec.name}: {note}")
+        waiting = [task.service for task in self.unmet]
+        for name in dict.fromkeys(task.service_name for task in self.stopped):
+            if name in self.missing and name not in waiting:
+                lines.append(f"  {name}: {quantity(self.missing[name], 'task')} would be missing")
         lines += [f"  {name}: {reason}" for name, reason in self.unfinished_drains.items()]
         return printable_lines(lines)
 

@@ -43,7 +43,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.backoff import FAILURE_WINDOW_MIN_S, STEADY_S, crash_counts_until, exited_early
 from pyswarm.model.faults import OUTAGE_CODE, reported_faults
-from pyswarm.model.objects import UNHEALTHY
+from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.specs import total_completions
@@ -127,7 +127,7 @@ def summarize(
     ]
     serving = [task for task in reported if not _is_node_unready(nodes, task.node_id)]
     slots = _task_per_slot(service, tasks)
-    has_no_node = is_pinned(service) and not slots and not has_never_run(service)
+    has_no_node = not slots and runs_nowhere(service, tasks)
     stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
     wanted = _wanted_count(service, len(slots or stranded))
     unfinished = [task for task in slots if not _has_completed(service, task)]
@@ -150,7 +150,7 @@ def summarize(
 
     obstacle = _stop_reason(service)
     if has_no_node and not obstacle:
-        obstacle = "all of its nodes are down" if stranded else _no_node_reason(service, nodes)
+        obstacle = "all of its nodes are down" if stranded else no_node_reason(service, nodes)
     if not obstacle and diagnosis is None:
         if len(serving) < len(reported):
             obstacle = "it has tasks on a node that is not ready"
@@ -170,6 +170,15 @@ def summarize(
         pending_task=last.id if last is not None and is_unplaced(last) and not obstacle else "",
         until=until,
     )
+
+
+def runs_nowhere(service: Service, tasks: Iterable[Task]) -> bool:
+    """Return whether a global service, or the current run of a global job, has no task."""
+    if not is_pinned(service) or has_never_run(service):
+        return False
+    if (job := service.job_status) is not None:
+        tasks = [task for task in tasks if task.job_iteration == job.iteration]
+    return not _task_per_slot(service, tasks)
 
 
 def service_state(service: Service, summary: ServiceSummary) -> str:
@@ -199,10 +208,10 @@ def distinct_names(nodes: Iterable[Node]) -> dict[str, str]:
 def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") -> str:
     """Describe what is wrong with a node, under its hostname or ``name``; "" if nothing is wrong.
 
-    ``is_unreachable`` means that the node is a manager that does not respond. Two cases are not
-    problems. A drained worker is under maintenance, so it may be in any state. A stopped elastic
-    replica without a vote may have left permanently, which happens after every deployment and
-    every recovery.
+    ``is_unreachable`` means that the node is a manager that does not respond. Three cases are not
+    problems. A drained worker is under maintenance, so it may be in any state. A worker can have
+    left on purpose. A stopped elastic replica without a vote may have left permanently, which
+    happens after every deployment and every recovery.
     """
     name, policy = name or node.hostname or node.id, replica_policy(node.description)
     is_voter = node.manager is not None and node.manager.is_voter
@@ -214,6 +223,8 @@ def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") ->
     if is_unreachable:
         return f"manager {name} is unreachable"
     if node.spec.availability is Availability.DRAIN and node.role is Role.WORKER:
+        return ""
+    if node.role is Role.WORKER and node.message == NODE_LEFT:
         return ""
     if node.state is not NodeState.READY:
         return ": ".join(filter(None, (f"node {name} is {node.state}", node.message)))
@@ -324,7 +335,7 @@ def _start_allowance(task: Task) -> float:
     return min(START_S + check.start_period + check.interval, START_MAX_S)
 
 
-def _no_node_reason(service: Service, nodes: Mapping[str, Node]) -> str:
+def no_node_reason(service: Service, nodes: Mapping[str, Node]) -> str:
     """Return why a global service or job has no task on any node."""
     # Imported here because the module loads the scheduler, which commands rarely need.
     from pyswarm._core.orchestrator.fit import meets_constraints

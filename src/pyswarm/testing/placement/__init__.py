@@ -14,7 +14,7 @@ A label, node or service that matches nothing raises :class:`~pyswarm.errors.Not
 """
 
 from pyswarm._base.exports import export_classes
-from pyswarm.errors import UnprovedWarning
+from pyswarm.errors import PlacementWarning, UnprovedWarning
 from pyswarm.testing.placement.assertions import (
     HasPlacement,
     assert_pending,
@@ -28,9 +28,9 @@ from pyswarm.testing.placement.files import document, load
 from pyswarm.testing.placement.fleets import Fleet, FleetOptions, fleet
 
 __all__ = [
-    "Fleet", "FleetOptions", "HasPlacement", "NodeKeys", "ServiceKeys", "UnprovedWarning", "Where",
-    "assert_pending", "assert_placed", "assert_spread", "check_plugin", "document", "fleet", "load",
-    "node", "nodes", "plan_of", "service",
+    "Fleet", "FleetOptions", "HasPlacement", "NodeKeys", "PlacementWarning", "ServiceKeys",
+    "UnprovedWarning", "Where", "assert_pending", "assert_placed", "assert_spread", "check_plugin",
+    "document", "fleet", "load", "node", "nodes", "plan_of", "service",
 ]  # fmt: skip
 
 export_classes(globals())

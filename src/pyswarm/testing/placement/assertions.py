@@ -102,7 +102,8 @@ def _check_placed(
     missing = max(waiting, getattr(subject, "missing", {}).get(service, 0))
     rest = f"{waiting} wait" if missing == waiting else f"{missing} are missing"
     if on is None:
-        if total != tasks if tasks is not None else (missing or not total):
+        is_placed = (total > 0 and not missing) if tasks is None else total == tasks
+        if not is_placed:
             wanted = "all" if tasks is None else str(tasks)
             _fail(plan, service, f"expected {wanted} placed, {total} are and {rest}")
         return

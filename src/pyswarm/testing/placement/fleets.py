@@ -22,6 +22,8 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._core.node.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm._core.node.context import Context
+from pyswarm._core.node.ignored import ignored_preferences
+from pyswarm._core.node.label_warnings import label_warnings
 from pyswarm._core.node.preview import (
     TURN_S,
     Action,
@@ -31,8 +33,9 @@ from pyswarm._core.node.preview import (
     unfinished_updates,
 )
 from pyswarm._core.orchestrator.budget import unfinished_drains
+from pyswarm._core.orchestrator.diagnosis import no_node_reason, runs_nowhere
 from pyswarm._core.store import Store, Transaction
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, PlacementWarning
 from pyswarm.model import (
     Availability,
     Network,
@@ -67,7 +70,7 @@ from pyswarm.testing.placement.timing import (
     in_order,
     report_unproved_assertion,
 )
-from pyswarm.testing.unproved import warn_unproved
+from pyswarm.testing.unproved import warn_at_caller, warn_unproved
 
 BATCH_TASKS_MAX = 500  # small enough that one turn can both create and place the tasks
 
@@ -129,6 +132,7 @@ class Fleet:
         """The last step. A change sets it. In a new fleet, it is the step that creates the
         services."""
         nodes, specs = self.nodes, self.services
+        self._warn_about_rules(specs)
 
         def begin(tx: Transaction, context: Context) -> None:
             requests.check_unique("node", (node.id for node in nodes))
@@ -162,6 +166,12 @@ class Fleet:
                 yield self._deployment(spec)
         if batch:
             yield partial(requests.create_in_order, batch)
+
+    def _warn_about_rules(self, specs: Iterable[ServiceSpec]) -> None:
+        """Issue the warnings about labels that a swarm would give for these specs."""
+        for spec in specs:
+            for text in chain(ignored_preferences(spec), label_warnings(spec, self.nodes)):
+                warn_at_caller(text, PlacementWarning)
 
     def _deployment(self, spec: ServiceSpec) -> Action:
         return partial(requests.deploy, spec, existing=self._given_by_service.get(spec.name, ()))
@@ -209,7 +219,8 @@ class Fleet:
     @property
     def missing(self) -> Mapping[str, int]:
         """How many tasks each incomplete service lacks, by name. This counts pending tasks, and
-        tasks that the restart policy does not replace."""
+        tasks that the restart policy does not replace. A global service that runs nowhere lacks
+        one task."""
         preview = self._preview
         return missing_tasks(preview.store, preview.incomplete())
 
@@ -372,6 +383,11 @@ class Fleet:
             )
         if not changed:
             return fleet
+        self._warn_about_rules(
+            spec
+            for spec in changed
+            if spec.name not in present or not _is_scaled(present[spec.name], spec)
+        )
         actions = [self._deployment(spec) for spec in changed]
         return fleet._then(actions, Wanted(fleet._wanted, services=wanted))
 
@@ -451,28 +467,35 @@ class Fleet:
         return min(placed, limit), preview
 
     def assert_survives(
-        self, any_of: str = "node", count: int = 1, *, services: str | Iterable[str] = ()
+        self,
+        any_of: str = "node",
+        count: int = 1,
+        *,
+        services: str | Iterable[str] = (),
+        quorum: bool = True,
     ) -> None:
         """Assert that after any ``count`` losses, all tasks find room and the managers keep their
         quorum. The error describes a smallest case that fails.
 
         ``any_of`` is ``"node"``, or a label whose values fail as a whole, such as ``"zone"``. Nodes
         without that label are never lost. If ``services`` is given, only those services need all
-        their tasks.
+        their tasks. A global service needs at least one. With ``quorum=False``, tasks are replaced
+        even if too few managers are left.
         """
         __tracebackhide__ = True
-        losses = self._losses(services)
+        losses = self._losses(services, quorum=quorum)
         if (failure := losses.smallest_failure(any_of, count)) is None:
             return
         if failure.quorum:
-            raise AssertionError(f"{failure.description}, {failure.quorum}")
+            hint = "To test only the room for tasks, pass quorum=False."
+            raise AssertionError(f"{failure.description}, {failure.quorum}\n\n{hint}")
         after = self.settled().lose(*failure.node_ids) if failure.node_ids else self
         if failure.outcome is None:
             raise after._incomplete_error(failure.description, losses.services)
         with in_order(failure.outcome.order):
             raise after._at(failure.outcome)._incomplete_error(failure.description, losses.services)
 
-    def assert_drains(self, any_of: str = "node") -> None:
+    def assert_drains(self, any_of: str = "node", *, accept_simulated: bool = False) -> None:
         """Assert that ``node.maintenance()`` can empty any node, or all nodes with any one value of
         the label ``any_of``, such as ``"zone"``.
 
@@ -482,6 +505,9 @@ class Fleet:
 
         Each case must pass from the fleet as it is. The cases must also pass one after another in
         the order of the nodes, as in a rolling reboot that lets the services converge in between.
+
+        With ``accept_simulated``, the assertion passes without a proof for all orders of events, if
+        the simulated orders pass. In a large fleet, that may be only one order.
         """
         __tracebackhide__ = True
         start = self.settled()
@@ -499,8 +525,9 @@ class Fleet:
             if bounds is None or not bounds.drains(ids):
                 is_proved &= maintenance.check_alone(start, name, ids)
         is_proved &= maintenance.check_rolling(start, domains)
-        if not is_proved:
-            report_unproved_assertion()
+        if not is_proved and not accept_simulated:
+            advice = "To accept the orders that were tried, pass `accept_simulated=True`."
+            report_unproved_assertion(advice=advice)
 
     def _assert_emptied(
         self, node_ids: Sequence[str], name: str, missing_before: Mapping[str, int]
@@ -579,10 +606,10 @@ class Fleet:
         if any(name in missing or name in self.unfinished_updates for name in names):
             raise self._incomplete_error("after the update", names)
 
-    def _losses(self, services: str | Iterable[str]) -> Losses:
+    def _losses(self, services: str | Iterable[str], *, quorum: bool = True) -> Losses:
         given = [services] if isinstance(services, str) else list(services)
         names = [self._service(name).name for name in given] or [s.name for s in self.services]
-        return Losses(self._step, names, ignores_timing=self._ignores_timing)
+        return Losses(self._step, names, ignores_timing=self._ignores_timing, quorum=quorum)
 
     def _incomplete_error(self, when: str, names: Iterable[str]) -> AssertionError:
         missing, updates = self.missing, self.unfinished_updates
@@ -595,6 +622,9 @@ class Fleet:
             else:
                 continue
             why = self.plan.explain(name) or "its restart policy does not replace them"
+            store = self._preview.store
+            if runs_nowhere(service := store.need("service", name), store.tasks_of_service(name)):
+                why = no_node_reason(service, {node.id: node for node in store.nodes()})
             details.append(f"{name}: {why}")
         head = f"{when}, {'; '.join(problems)}"
         return AssertionError("\n\n".join([head, *details, str(self.plan)]))

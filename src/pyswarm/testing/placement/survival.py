@@ -22,6 +22,8 @@ from math import inf
 import attrs
 
 from pyswarm._core.node.preview import is_placed, missing_tasks, quorum_warning
+from pyswarm._core.orchestrator.conditions import has_never_run
+from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm._core.store import Store
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import NodeState, Role, Task, replace
@@ -85,9 +87,11 @@ class Failure:
 
 class Losses:
     """Decides which losses of nodes the swarm survives after the step ``settled``. To survive, all
-    ``services`` must keep all their tasks."""
+    ``services`` must keep all their tasks, and with ``quorum``, the managers their quorum."""
 
-    def __init__(self, settled: Step, services: Sequence[str], *, ignores_timing: bool) -> None:
+    def __init__(
+        self, settled: Step, services: Sequence[str], *, ignores_timing: bool, quorum: bool = True
+    ) -> None:
         self.services: Sequence[str] = services
         if ignores_timing:
             settled = settled.at(Outcome(settled.preview().store))
@@ -101,7 +105,12 @@ class Losses:
         self._other_work = 0  # of proofs and previews
         self._is_undecided = False  # whether a case had too many orders of events
         self._up = {n.id: n for n in self._store.nodes() if n.state is not NodeState.DOWN}
-        self._managers = [node for node in self._store.nodes() if node.role is Role.MANAGER]
+        self._managers = [n for n in self._store.nodes() if quorum and n.role is Role.MANAGER]
+        self._global_hosts = [
+            {task.node_id for task in self._store.tasks_of_service(service.id) if is_placed(task)}
+            for service in filter(None, map(self._store.service, services))
+            if is_pinned(service) and not has_never_run(service)
+        ]
         self._names = node_names(self._store.nodes())
 
     def smallest_failure(self, any_of: str, count: int) -> Failure | None:
@@ -200,11 +209,13 @@ class Losses:
                     yield case, ids, None
                     return
                 self._other_work += 1
-                if not position and self._bounds is not None:
+                # The proofs are about room, and do not notice that a global service has no node.
+                may_prove = not any(hosts.issubset(ids) for hosts in self._global_hosts)
+                if may_prove and not position and self._bounds is not None:
                     if self._bounds.survives(ids):
                         break  # the proof also covers the cases with equal nodes
                     self._other_work += FAILED_PROOF_WORK
-                if self._few is not None and self._few.survives(ids):
+                if may_prove and self._few is not None and self._few.survives(ids):
                     continue
                 try:
                     outcome, is_proved = self._decide_loss(ids, is_limited=is_limited)
@@ -340,6 +351,11 @@ class Losses:
 
 def failure_domains(store: Store, any_of: str) -> dict[str, list[str]]:
     """Return the ids of the nodes that are up, by the node's id or by ``LABEL=VALUE``."""
+    if not store.count("node"):
+        raise InvalidArgument(
+            "the fleet has no nodes, so the assertion would check nothing",
+            hint="pass nodes= to load(), or add them with fleet.add()",
+        )
     up = {node.id: [node.id] for node in store.nodes() if node.state is not NodeState.DOWN}
     if any_of == "node":
         return up

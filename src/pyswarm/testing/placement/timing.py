@@ -68,15 +68,15 @@ class TooManyOrders(Exception):
     """Neither a proof nor a counter-example was found."""
 
 
-def report_unproved_assertion(when: str = "") -> None:
-    """Report an assertion that is neither proved nor refuted."""
+def report_unproved_assertion(when: str = "", *, advice: str = "") -> None:
+    """Report an assertion that is neither proved nor refuted, with any further ``advice``."""
     __tracebackhide__ = True
     warn_unproved(
         f"unproved placement assertion: {when}{', ' if when else ''}the result may depend on "
         "timing. It is as expected in each order of events that was tried, but there are too many "
         "orders to try them all, and too little room to prove it for the others. Give the fleet "
         "more room, or change fewer nodes or tasks at once. To check only the order in which "
-        "everything happens at once, assert on `fleet.ignoring_timing()`."
+        f"everything happens at once, assert on `fleet.ignoring_timing()`. {advice}".rstrip()
     )
 
 

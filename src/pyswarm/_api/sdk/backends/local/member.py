@@ -22,6 +22,7 @@ from pyswarm._core.agent import Executor
 from pyswarm._core.network import Names
 from pyswarm._core.node.admission import Admission
 from pyswarm._core.node.ignored import ignored_in_network, ignored_in_service, without_nodes
+from pyswarm._core.node.label_warnings import label_warnings
 from pyswarm._core.node.listeners import Interest, Topic
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.plugins import scheduler_for
@@ -386,6 +387,7 @@ class Member(NodeBackend):
             *field_warnings(spec, self.executor),
             *(without_nodes(spec, self.store) if self.is_manager else ()),
             *(unmet_limits(spec, self.store) if self.is_manager else ()),
+            *(label_warnings(spec, list(self.store.nodes())) if self.is_manager else ()),
         )
 
     def check_driver(self, name: str) -> None:
