@@ -146,11 +146,13 @@ class TaskNamespaces:
         self._client = client
         self._holder_factory = Holders(client)
         self._holders: dict[str, str] = {}  # task → its holder
+        self._owner: tuple[int, int] | None = None
 
     @property
     def missing(self) -> str:
         """Why containers of this engine cannot join networks; "" if they can."""
-        owner = self._client.address.owner
+        # An engine that is restarting has no owner, but its tasks still need their networks.
+        owner = self._owner = self._client.address.owner or self._owner
         if owner is None:
             return "overlay networking needs an engine of this host"
         if owner[0] != 0:

@@ -39,12 +39,15 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
     by_port: dict[str, list[dict[str, str]]] = {}
     has_mesh = bool(task.host_env)  # host_env is set only if the node has a routing mesh
     for port in task.task.endpoint.ports if task.task.endpoint else ():
-        if has_mesh and port.publish_mode is PublishMode.INGRESS:
-            binding = {"HostIp": LOOPBACK, "HostPort": ""}
-        else:
-            binding = {"HostPort": str(port.published_port or "")}
-        by_port.setdefault(f"{port.target_port}/{port.protocol}", []).append(binding)
-    return by_port
+        public = by_port.setdefault(f"{port.target_port}/{port.protocol}", [])
+        if not has_mesh or port.publish_mode is not PublishMode.INGRESS:
+            public.append({"HostPort": str(port.published_port or "")})
+    # The mesh can use any binding. Docker 28 gives the same free port to all bindings of a target
+    # that ask for one, so a second would collide with the first.
+    return {
+        target: public or [{"HostIp": LOOPBACK, "HostPort": ""}]
+        for target, public in by_port.items()
+    }
 
 
 def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
