@@ -3,6 +3,12 @@
 Both need root and their programs, which ``.ci/run`` installs. A test whose engine is unavailable is
 skipped with the reason. Nothing is pulled from the internet: the only image is built from Debian's
 ``busybox-static``, and requests to registries outside loopback go to a closed port.
+
+By default, dockerd runs without its firewall and with the ``vfs`` storage driver, which also works
+inside a container. ``is_stock=True`` restores its defaults. ``PYSWARM_TEST_ENGINES`` changes
+all engines of a run: ``stock`` gives them their default storage, and the default firewall to each
+dockerd that has a network namespace to itself. ``next`` adds the image store and the minimum API
+version of Docker 29, and needs Docker 28.
 """
 
 from __future__ import annotations
@@ -34,6 +40,8 @@ IMAGE = "localhost/busybox:latest"
 NAMES = ("docker", "podman")
 NAMES_AS_PARAMS = [NAMES[0], *(pytest.param(one, marks=pytest.mark.long) for one in NAMES[1:])]
 """For fixtures: the default run uses the first engine, and the ``long`` set the others."""
+PROFILE = os.environ.get("PYSWARM_TEST_ENGINES", "")
+assert PROFILE in ("", "stock", "next"), PROFILE
 PATIENCE_S = 120.0
 NOWHERE = "http://127.0.0.1:9"
 APPLETS = (
@@ -79,6 +87,9 @@ class EngineProcess:
     """Additional command line arguments."""
     is_rootless: bool = False
     """Whether the engine runs as ``nobody``, which needs a private mount namespace. Podman only."""
+    is_stock: bool = False
+    """Whether dockerd has its default firewall, bridge and storage. Without ``has_network``, it
+    changes the caller's network namespace, which must therefore be one that the test has made."""
     _watchdog: subprocess.Popen[bytes] | None = attrs.field(default=None, init=False)
 
     @property
@@ -90,6 +101,8 @@ class EngineProcess:
         env |= {"HTTP_PROXY": NOWHERE, "HTTPS_PROXY": NOWHERE, "NO_PROXY": "127.0.0.1,localhost"}
         if self.name == "podman":
             env |= self._configure_podman()
+        elif PROFILE == "next":
+            env["DOCKER_MIN_API_VERSION"] = "1.44"
         with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 self._command(),
@@ -143,13 +156,17 @@ class EngineProcess:
 
     def _command(self) -> list[str]:
         root = self.directory
+        storage = () if self.is_stock or PROFILE else ("--storage-driver=vfs",)
         if self.name == "docker":
-            apart = ("unshare", "-n", "sh", "-c", 'ip link set lo up; exec "$@"', "sh")
+            has_firewall = self.is_stock or (self.has_network and PROFILE)
+            # dockerd sets the FORWARD policy only if it finds forwarding off, as after a boot.
+            boot = 'ip link set lo up; echo 0 > /proc/sys/net/ipv4/ip_forward; exec "$@"'
             return [
-                *(apart if self.has_network else ()),
-                *("dockerd", *(() if self.has_network else ("--bridge=none",))),
-                *("--iptables=false", "--ip6tables=false"),
-                *("--storage-driver=vfs", f"--data-root={root}/data", f"--exec-root={root}/run"),
+                *(("unshare", "-n", "sh", "-c", boot, "sh") if self.has_network else ()),
+                *("dockerd", *(() if self.has_network or self.is_stock else ("--bridge=none",))),
+                *(() if has_firewall else ("--iptables=false", "--ip6tables=false")),
+                *(("--feature=containerd-snapshotter=true",) if PROFILE == "next" else ()),
+                *(*storage, f"--data-root={root}/data", f"--exec-root={root}/run"),
                 *(f"--pidfile={root}/pid", "-H", self.address, *self.options),
             ]
         return [
@@ -157,7 +174,7 @@ class EngineProcess:
             *("podman", "--root", f"{root}/data", "--runroot", f"{root}/run"),
             # Otherwise all engines share their events.
             *(() if self.is_rootless else ("--tmpdir", f"{root}/tmp")),
-            *("--storage-driver", "vfs", "system", "service", "--time", "0", self.address),
+            *(*storage, "system", "service", "--time", "0", self.address),
         ]
 
     def _answers(self) -> bool:
@@ -284,6 +301,7 @@ def engine(
     *,
     has_network: bool = False,
     is_rootless: bool = False,
+    is_stock: bool = False,
     options: tuple[str, ...] = (),
 ) -> Iterator[EngineProcess]:
     """Yield a running engine with :data:`IMAGE`, or skip the test if it cannot run containers."""
@@ -291,7 +309,12 @@ def engine(
         pytest.skip(reason)
     with TemporaryDirectory(prefix=f"pyswarm-{name}-", ignore_cleanup_errors=True) as directory:
         one = EngineProcess(
-            name, Path(directory), has_network, options=options, is_rootless=is_rootless
+            name,
+            Path(directory),
+            has_network,
+            options=options,
+            is_rootless=is_rootless,
+            is_stock=is_stock,
         )
         try:
             if is_rootless:

@@ -16,6 +16,7 @@ from pyswarm._core.backups.writer import was_replaced
 from pyswarm._core.node.checks import NO_MAJORITY_PROBLEM
 from pyswarm._core.node.leadership import superseded_error
 from pyswarm._core.node.manager import Manager
+from pyswarm._runtime.host_check import HostCheck
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.faults import (
@@ -45,6 +46,7 @@ class SelfCheck:
 
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._node = node
+        self.host: HostCheck = HostCheck(node, executor)
         self._executor = executor if isinstance(executor, ReportsOutages) else None
         self._since: dict[Fault, float] = {}  # when each current problem was first seen
         self._logged_since: float | None = None
@@ -65,6 +67,7 @@ class SelfCheck:
             if now - since >= delays.get(code, REPORT_AFTER_S)
         ]
         lasting += self._node.certificate_check.node_faults()
+        lasting += self.host.faults
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
         return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)})
 

@@ -19,7 +19,8 @@ BACKUP_DIFFERS = "backup-differs"  # only a warning, because a rolling change ca
 CERTIFICATE = "certificate"
 CERTIFICATE_EXPIRING = "certificate-expiring"  # becomes "certificate" when little time is left
 ROTATION_STUCK = "rotation-stuck"
-WARNINGS = frozenset({BACKUP_DIFFERS, CERTIFICATE_EXPIRING, ROTATION_STUCK})
+FORWARDING_BLOCKED = "forwarding-blocked"  # becomes "host" when a task has tried to connect
+WARNINGS = frozenset({FORWARDING_BLOCKED, BACKUP_DIFFERS, CERTIFICATE_EXPIRING, ROTATION_STUCK})
 
 BACKUP_LABEL = "pyswarm.backup"
 """Marks a node that has a backup location, so that a manager without one can report that."""

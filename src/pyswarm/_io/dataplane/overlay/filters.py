@@ -7,7 +7,9 @@ script as one transaction.
 
 from __future__ import annotations
 
+import re
 import socket
+import struct
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
@@ -17,6 +19,8 @@ from pyswarm._io.ioutil.programs import run_program
 
 # The name prefix of the network interface and the nftables table that a node creates on its host.
 NAME = "pyswarm_"
+
+NETLINK_NETFILTER, NFT_GET_GENERATION, NFT_GENERATION, NLM_F_REQUEST = 12, 0x0A10, 0x0A0F, 1
 
 OVERLAY_TABLE = """
 table inet pyswarm {
@@ -93,8 +97,12 @@ def gateway(name: str, subnet: str) -> str:
 
     VXLAN and WireGuard packets between hosts (:func:`notrack_script`) bypass connection tracking:
     each connection inside has its own UDP source port, and would take an entry in the host's table.
+
+    The chains ``first`` and ``last`` count new connections before and after all other firewalls.
     """
     return f"""
+add table ip {name}
+delete table ip {name}
 table ip {name} {{
   set tunnels {{ type inet_service; }}
   chain coming {{
@@ -115,6 +123,14 @@ table ip {name} {{
     oifname "{name}" ct state established,related accept
     oifname "{name}" ct status dnat accept
     oifname "{name}" drop
+  }}
+  chain first {{
+    type filter hook forward priority -2000000000;
+    iifname "{name}" oifname != "{name}" ct status & (confirmed | dnat) == 0 counter
+  }}
+  chain last {{
+    type filter hook forward priority 2000000000;
+    iifname "{name}" ct status & (confirmed | dnat) == 0 counter
   }}
 }}
 """
@@ -153,6 +169,29 @@ def apply(script: str) -> None:
 def tables() -> list[str]:
     """Return the names of the IPv4 tables in the calling thread's namespace."""
     return [line.split()[-1] for line in _nft("list", "tables", "ip").splitlines()]
+
+
+def ruleset(only: str = "") -> dict[str, str]:
+    """Return the text of all tables, or ``only`` of one IPv4 table, by their family and name.
+    Counts and the elements of sets are left out."""
+    text = _nft("--stateless", "--terse", "list", f"table ip {only}" if only else "ruleset")
+    return dict(re.findall(r"^table (\S+ \S+) \{(.*?)^\}", text, re.MULTILINE | re.DOTALL))
+
+
+def generation() -> bytes:
+    """Return a value that changes with every transaction of nftables, without starting ``nft``."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:  # type: ignore[attr-defined, unused-ignore]
+        kernel.send(struct.pack("=IHH12x", 20, NFT_GET_GENERATION, NLM_F_REQUEST))
+        kind, number = struct.unpack_from("=4xH18x4s", kernel.recv(4096))  # its first attribute
+    if kind != NFT_GENERATION:
+        raise OSError("the kernel refuses to report changes of nftables")
+    return bytes(number)
+
+
+def count_connections(name: str) -> tuple[int, int]:
+    """Return how many connections from a node's link were tried, and how many were forwarded."""
+    counts = re.findall(r"packets (\d+)", _nft("list", "table", "ip", name)) or ["0"]
+    return int(counts[0]), int(counts[-1])
 
 
 def sweep() -> None:

@@ -23,14 +23,16 @@ RECORD = "pyswarm-forwarding"
 """The table's name is this prefix, the highest interface index, and the value of ``REDIRECTS``."""
 
 
-def enable() -> None:
-    """Enable forwarding. The node's link must exist already, so that other nodes see that this node
-    needs forwarding."""
+def enable() -> bool:
+    """Enable forwarding, and return whether it was off. The node's link must exist already, so that
+    other nodes see that this node needs forwarding."""
     if _read(FORWARDING) == "1":
-        return
-    newest = max(index for index, _, _ in _links())
-    filters.apply(filters.no_routing(f"{RECORD}-{newest}-{_read(REDIRECTS)}"))
+        return False
+    if not any(name.startswith(RECORD) for name in filters.tables()):
+        newest = max(index for index, _, _ in _links())
+        filters.apply(filters.no_routing(f"{RECORD}-{newest}-{_read(REDIRECTS)}"))
     namespaces.set_sysctls({FORWARDING: "1"})
+    return True
 
 
 def restore() -> None:

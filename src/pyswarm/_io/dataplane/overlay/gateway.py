@@ -4,8 +4,8 @@ Each task gets an interface on one bridge. The host sees only a link to that bri
 unique to the node. Over this link the host reaches the tasks, for their published ports, and they
 reach the outside with the host's address. Tasks do not reach each other over it.
 
-The link disappears with the node. Its nftables table remains after a ``kill -9``; it has the link's
-name, so the next node recognizes and removes it.
+The link disappears with the node. Its firewall rules remain after a ``kill -9``; they have the
+link's name, so the next node recognizes and removes them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 from zlib import crc32
 
 from pyroute2 import IPRoute
@@ -22,9 +22,16 @@ from pyroute2.netlink.exceptions import NetlinkError
 
 from pyswarm._core.network.overlay import mac_of
 from pyswarm._io.dataplane.dns.resolvconf import ResolvFile
-from pyswarm._io.dataplane.overlay import filters, forwarding, namespaces
+from pyswarm._io.dataplane.overlay import filters, namespaces
 from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface, dump_consistently
-from pyswarm._io.dataplane.overlay.gateway_subnet import PREFIX, configured_pools, free_subnet
+from pyswarm._io.dataplane.overlay.firewall import Firewall
+from pyswarm._io.dataplane.overlay.gateway_subnet import (
+    POOL_VARIABLE,
+    PREFIX,
+    configured_pools,
+    free_subnet,
+)
+from pyswarm._io.ioutil.host_report import HostReport
 from pyswarm.ipam import Subnet
 
 BRIDGE, UPLINK = "gateway", "uplink"
@@ -37,7 +44,6 @@ class Gateway:
     def __init__(self, fabric: Fabric, node_id: str, peers: Iterable[str] = ()) -> None:
         self._fabric = fabric
         self.name: str = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
-        self._untracked_ports: dict[int, None] = {}
         fabric.add_bridge(BRIDGE)
         with namespaces.inside(fabric.host), IPRoute() as links:
             # The kernel removes the link of this node's last run only some time after a kill.
@@ -48,14 +54,44 @@ class Gateway:
             pools = configured_pools(os.environ)
             used = _used_networks(links, peers)
             self.subnet: Subnet = Subnet(str(free_subnet(pools, used, crc32(node_id.encode()))))
-            peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
-            links.link("add", ifname=self.name, kind="veth", peer=peer)
-            index = links.link_lookup(ifname=self.name)[0]
-            links.addr("add", index=index, address=self.subnet.gateway, prefixlen=PREFIX)
-            links.link("set", index=index, state="up")
-            filters.apply(filters.gateway(self.name, self.subnet.cidr))
-            forwarding.enable()
-        fabric.adopt(UPLINK, BRIDGE)
+            self._set_up_link(links)
+            self._firewall = Firewall(self.name, self.subnet.cidr)
+
+    def _set_up_link(self, links: IPRoute) -> None:
+        """Create whatever is missing of the link, its address and its route."""
+        address = self.subnet.gateway
+        if not links.link_lookup(ifname=self.name):
+            peer = {"ifname": UPLINK, "net_ns_fd": self._fabric.namespace}
+            # With a fixed MAC address, the tasks' ARP entries stay valid for a new link.
+            links.link("add", ifname=self.name, kind="veth", peer=peer, address=mac_of(address))
+        with namespaces.inside(self._fabric.namespace):
+            self._fabric.adopt(UPLINK, BRIDGE)
+        index = links.link_lookup(ifname=self.name)[0]
+        links.addr("replace", index=index, address=address, prefixlen=PREFIX)
+        links.link("set", index=index, state="up")
+        if not self._is_routed():
+            links.route("replace", dst=self.subnet.cidr, oif=index, scope="link", prefsrc=address)
+
+    def _is_routed(self) -> bool:
+        """Return whether the host's route to the tasks uses the link. This sends no packet."""
+        with socket.socket(type=socket.SOCK_DGRAM) as sock:
+            error = sock.connect_ex((str(IPv4Address(self.subnet.gateway) + 1), 1))
+            return not error and sock.getsockname()[0] == self.subnet.gateway
+
+    def repair(self, report: HostReport) -> None:
+        """Set up again whatever has been removed from the host."""
+        with namespaces.inside(self._fabric.host):
+            if not self._is_routed():
+                with IPRoute() as links:
+                    self._set_up_link(links)
+                if self._is_routed():
+                    report.repaired.append(f"the link {self.name}")
+                else:
+                    report.problems.append(
+                        f"another route hides its tasks' addresses {self.subnet.cidr}; remove that "
+                        f"route, or set {POOL_VARIABLE} to unused ranges and restart the node"
+                    )
+            self._firewall.repair(report)
 
     def plug(
         self, name: str, address: str, *, has_default_route: bool, more: Iterable[str] = ()
@@ -69,19 +105,15 @@ class Gateway:
 
     def exempt_from_tracking(self, ports: Iterable[int]) -> None:
         """Exempt packets between hosts to these UDP ports from connection tracking."""
-        new = [port for port in dict.fromkeys(ports) if port not in self._untracked_ports]
-        if new:
-            with namespaces.inside(self._fabric.host):
-                filters.apply("\n".join(filters.notrack_script(self.name, port) for port in new))
-            self._untracked_ports.update(dict.fromkeys(new))
+        with namespaces.inside(self._fabric.host):
+            self._firewall.exempt_from_tracking(ports)
 
     def close(self) -> None:
-        """Remove the link and the table from the host, and restore its forwarding setting."""
+        """Remove the link and its rules from the host, and restore its forwarding setting."""
         with namespaces.inside(self._fabric.host), IPRoute() as links:
             for index in links.link_lookup(ifname=self.name):
                 links.link("del", index=index)
-            filters.sweep()
-            forwarding.restore()
+            self._firewall.close()
 
 
 def _used_networks(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:

@@ -19,6 +19,7 @@ from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
 from pyswarm._io.dataplane.overlay.gateway import Gateway
 from pyswarm._io.dataplane.overlay.pings import Pings
 from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.host_report import HostReport
 
 
 @contextmanager
@@ -63,6 +64,11 @@ class Kernel:
             for rule in new
             if isinstance(rule, Tunnels) or (isinstance(rule, Segment) and not rule.is_encrypted)
         )
+
+    @_raises_os_error()
+    def repair(self, report: HostReport) -> None:
+        """Repair the gateway. The fabric is out of the reach of the host's administration."""
+        self._gateway.repair(report)
 
     def plug_of(self, network_id: str, mac: str, addresses: tuple[str, ...]) -> TaskInterface:
         """Return a task's interface on a network. It gets its name when it is plugged in."""

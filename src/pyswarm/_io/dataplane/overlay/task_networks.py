@@ -27,10 +27,11 @@ from pyswarm._core.network import NetworksView, difference, overlay_rules
 from pyswarm._core.network.overlay import Rule, Segment, mac_of, with_prefix
 from pyswarm._core.network.reachability import ReachabilityTracker
 from pyswarm._core.network.topology import ChangeKey
-from pyswarm._io.dataplane.overlay import filters, keys, namespaces
+from pyswarm._io.dataplane.overlay import filters, iptables, keys, namespaces
 from pyswarm._io.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.capabilities import NAMES, can_make_namespaces, effective
+from pyswarm._io.ioutil.host_report import HostReport
 from pyswarm._io.ioutil.thread import DedicatedThread
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import TaskFailed, TaskRejected, TemporaryFailure
@@ -100,6 +101,7 @@ class TaskNetworks:
 
     def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
         configured_pools(os.environ)  # an invalid setting stops the node at its start
+        iptables.is_enabled()
         self.is_on: bool = False
         self._view = view
         self.rules: dict[ChangeKey, tuple[Rule, ...]] = {}  # the rules in force
@@ -178,6 +180,11 @@ class TaskNetworks:
                         f"its networks do not reach {peer.host} at UDP port {peer.vxlan_port}"
                     )
         return problems
+
+    async def repair_host(self, report: HostReport) -> None:
+        """Restore the link, the firewall rules and the forwarding setting on the host."""
+        if self._kernel is not None:
+            await self._thread.run(self._kernel.repair, report)
 
     def wants_host(self, task: Task) -> bool:
         """Return whether the task's service uses the host's network (``--network host``)."""
@@ -448,9 +455,11 @@ def _open(node_id: str, key: str, peers: Sequence[str]) -> Kernel:
 
 
 def _clean_up_after_killed_nodes() -> None:
-    """Remove the nftables tables of killed nodes, and restore the forwarding setting that they
+    """Remove the firewall rules of killed nodes, and restore the forwarding setting that they
     changed."""
-    filters.sweep()
+    if any(name.startswith(filters.NAME) for name in filters.tables()):
+        iptables.sweep()
+        filters.sweep()
     if any(name.startswith("pyswarm-forwarding") for name in filters.tables()):
         from pyswarm._io.dataplane.overlay import forwarding  # imports pyroute2, which takes long
 

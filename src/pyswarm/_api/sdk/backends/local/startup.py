@@ -135,9 +135,9 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
                 node.drivers.register(name, function)
             start_certificates(prepared.network, node, nursery)
             describe = partial(describe_node, settings, prepared.executor)
-            nursery.start_soon(
-                refresh_description, node, describe, SelfCheck(node, prepared.executor)
-            )
+            check = SelfCheck(node, prepared.executor)
+            nursery.start_soon(refresh_description, node, describe, check)
+            nursery.start_soon(check.host.run)
             if prepared.disk.is_persistent:
                 nursery.start_soon(save_commit_hints, node)
             if settings.ipam:
