@@ -9,132 +9,40 @@ memory are those of the manager alone.
 
 from __future__ import annotations
 
-import os
-import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Any
 
 import trio
 
 import harness
 from harness import Row, row
+from harness.light_workers import start_workers
 from harness.processes import command, memory_bytes, raise_open_files_limit
-from pyswarm import Cluster, TlsNetwork
-from pyswarm._base.env import Rng
-from pyswarm._core.agent import (
-    Agent,
-    FromManager,
-    ManagersKnown,
-    Operation,
-    OperationDone,
-    Perform,
-    Started,
-    Tick,
-    ToManager,
-)
-from pyswarm._core.node.messages import JoinReply, JoinRequest
-from pyswarm._runtime.tls import joining
-from pyswarm._runtime.tls.credentials import Credentials, joining_context
-from pyswarm.ca import JoinToken
-from pyswarm.errors import Unavailable
+from pyswarm import Cluster
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
-from pyswarm.model.session import ManagerAddress, ToAgent
 
 PROCESSES = 4
-JOINS_A_CONNECTION = 50
 RESOURCES = Resources(nano_cpus=4_000_000_000, memory_bytes=8 << 30)
 ADDR = "127.0.0.2:24477"
 LOOK_S = 0.2
 GIVE_UP_S = 900.0  # on two cores, 5,000 agents take minutes to join
-UNUSED_CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
 # -- the agents' processes
 
 
-class OneContext(Credentials):
-    """Credentials that load only the TLS context that an agent uses here, which saves most of the
-    time that it takes to start."""
-
-    def server_context(self) -> ssl.SSLContext:
-        return UNUSED_CONTEXT
-
-    def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:
-        return UNUSED_CONTEXT if for_traffic else super().client_context()
-
-
-class Player:
-    """One agent with a certificate and an endpoint of its own."""
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.description = NodeDescription(
-            hostname=f"agent-{number}", platform=Platform("linux", "x86_64"), resources=RESOURCES
-        )
-        self._network = TlsNetwork().for_node("127.0.0.3:0", None)
-        self._key_and_csr = joining.new_key_and_csr()
-
-    async def join(self, manager: joining.ManagerConnection, token: str) -> None:
-        key, csr = self._key_and_csr
-        id, addr = f"agent {os.getpid()} {self.number}", self._network.advertised
-        given = await manager.ask(JoinRequest(id, token, addr, self.description, csr), JoinReply)
-        if given.error is not None:
-            raise given.error
-        self._given = given
-        self._network.credentials = OneContext(
-            key, given.chain, given.root, given.coming, given.as_of
-        )
-
-    async def run(self) -> None:
-        given, network = self._given, self._network
-        self._agent = Agent(given.node_id, self.description, Rng(self.number))
-        self._updated = trio.Event()
-        self._door = network.attach(None, lambda: None, self._hear)
-        async with self._door.serving(lambda addr: None):
-            known = tuple(ManagerAddress(one.node_id, one.addr) for one in given.managers)
-            self._step(ManagersKnown(known))
-            while True:
-                at = self._agent.wake_at()
-                pause = GIVE_UP_S if at is None else max(0.0, at - time.monotonic())
-                with trio.move_on_after(pause):
-                    await self._updated.wait()
-                self._updated = trio.Event()
-                if at is not None and time.monotonic() >= at:
-                    self._step(Tick())
-
-    def _hear(self, identity: Any, addr: str, message: Any) -> None:
-        if identity is not None and isinstance(message, ToAgent):
-            self._step(FromManager(ManagerAddress(identity.node_id, addr), message))
-
-    def _step(self, event: Any) -> None:
-        todo = [event]
-        while todo:
-            for effect in self._agent.step(time.monotonic(), todo.pop()):
-                if isinstance(effect, ToManager):
-                    self._door.send(effect.manager.addr, effect.message, effect.manager.node_id)
-                elif isinstance(effect, Perform) and effect.operation is not Operation.WAIT:
-                    is_start = effect.operation is Operation.START
-                    result = Started(effect.task.id, 1) if is_start else None
-                    todo.append(OperationDone(effect.task.id, effect.operation, result))
-        self._updated.set()
-
-
 async def play(first: int, count: int) -> None:
     token = sys.stdin.readline().strip()
-    root, _ = await joining.pinned_root([ADDR], JoinToken.parse(token))
-    players = [Player(number) for number in range(first, first + count)]
+    platform, numbers = Platform("linux", "x86_64"), range(first, first + count)
+    descriptions = [
+        NodeDescription(hostname=f"agent-{number}", platform=platform, resources=RESOURCES)
+        for number in numbers
+    ]
     async with trio.open_nursery() as nursery:
-        while players:
-            with suppress(Unavailable):  # the manager is busy, and a retry has the same id
-                async with joining.connect_to_manager(ADDR, joining_context(root)) as manager:
-                    for player in players[:JOINS_A_CONNECTION]:
-                        await player.join(manager, token)
-                        nursery.start_soon(players.pop(0).run)
+        await start_workers(nursery, ADDR, token, descriptions)
         await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
 
