@@ -25,7 +25,7 @@ from pyswarm.scheduler.node import NodeInfo, is_invalid_node, is_up
 from pyswarm.scheduler.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.preemption import Preemption, Waiting
 from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
-from pyswarm.scheduler.shape import FITS, Needs, Shape, is_stricter, needs_of
+from pyswarm.scheduler.shape import FITS, Needs, Shape, generic_needs, is_stricter, needs_of
 from pyswarm.scheduler.state import is_job
 from pyswarm.scheduler.strategy import Strategy
 
@@ -594,7 +594,7 @@ def _shape_of(room: KeptRoom) -> Shape:
         Needs(
             nano_cpus=reserved.nano_cpus,
             memory_bytes=reserved.memory_bytes,
-            generic=reserved.generic,
+            generic=generic_needs(reserved.generic),
             ports=ports,
         )
     )

@@ -2,8 +2,8 @@
 
 import pytest
 
-from pyswarm.model import Network, NetworkSpec, TaskState
-from pyswarm.model.resources import GenericResource
+from pyswarm.model import Network, NetworkSpec, Service, ServiceSpec, TaskSpec, TaskState
+from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.states import TaskOrigin
 from support.scheduler_harness import SchedulerHarness
 
@@ -443,6 +443,25 @@ def test_successors_return_to_kept_room_that_a_reservation_overlaps(replicas, ex
             swarm.update(f"web.{slot}")
             swarm.end(f"web.{slot}")
     assert (sorted(swarm.where("web")), swarm.where("large")) == (sorted(expected), "(a)")
+
+
+def test_a_successor_that_lists_a_resource_twice_returns_to_its_kept_room():
+    swarm = SchedulerHarness(a=NODE)
+    swarm.service("large", generic={"gpu": 4})
+    swarm.now += 1
+    twice = Resources(generic=[GenericResource("gpu", 1)] * 2)
+    spec = ServiceSpec(
+        name="web", task=TaskSpec(resources=ResourceRequirements(reservations=twice))
+    )
+    swarm.services["web"] = Service("web", spec, spec_version=1)
+    swarm.scheduler.upsert_service(swarm.services["web"])
+    swarm.task("web")
+    swarm.write("web.1", state=TaskState.RUNNING)
+    swarm.task("large", created_at=1.0)
+    with swarm.batch():
+        swarm.update("web.1")
+        swarm.end("web.1")
+    assert (swarm.where("web"), swarm.where("large")) == ("a", "(a)")
 
 
 def test_a_successor_that_moves_frees_its_kept_room_for_an_earlier_task():

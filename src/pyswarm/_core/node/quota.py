@@ -21,7 +21,7 @@ from pyswarm.model.kinds import RESERVED_PREFIX
 from pyswarm.model.limits import MIB
 
 DEFAULT_BYTES = 512 * MIB
-"""A manager needs up to four times the state's size, for its log and its snapshots."""
+"""A manager needs up to five times the state's size, for its log and its snapshots."""
 
 PRESENCE_BYTES, PRESENCE_OBJECTS = 8192, 64
 """A full swarm accepts this many held objects of this size for each lease, so that processes can
