@@ -385,6 +385,9 @@ class Task(Serializable):
     incumbent: str = attrs.field(default="", metadata=since(7))
     """The id of the task that held the slot when this task was created to replace it. It is empty
     for a slot's first task, and for tasks from before storage format 7."""
+    volume_node: str = attrs.field(default="", metadata=since(9))
+    """The id of the node on which the slot last ran with one of this task's named local volumes.
+    The task is placed there if that node can take it."""
 
     @property
     def name(self) -> str:

@@ -123,8 +123,8 @@ class TaskGroup:
         self.full: tuple[tuple[str, str], ...] = ()
         """The node labels and values at which other slots have reached ``max_replicas_per``."""
         self.replaced: tuple[int, ...] = ()
-        """The node index of each active task that has a successor. Placement preferences do not
-        count these tasks."""
+        """The node index of each active task that has a successor. Spreading does not count
+        these tasks."""
         self.tasks: dict[str, Task] = {task.id: task}
         self.sorted: bool = True
         self.age: float = queue_time(task) if task.queued_at else task.created_at

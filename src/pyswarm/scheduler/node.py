@@ -91,6 +91,7 @@ class NodeInfo:
         "class_id",
         "address",
         "active_tasks",
+        "replaced",
         "nano_cpus",
         "memory_bytes",
         "units",
@@ -107,6 +108,9 @@ class NodeInfo:
         self.index: int = index
         self.tasks: dict[str, Task] = {}
         self.active_tasks: int = 0
+        self.replaced: int = 0
+        """How many active tasks of the service that is being placed have a successor. They still
+        hold their resources and count for limits, but not for spreading."""
         self.ports: dict[Port, int] | None = None
         self.set_node(node, class_id)
 

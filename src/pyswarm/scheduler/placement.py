@@ -6,7 +6,8 @@ nodes have no tasks of the service yet, and the pool that all groups of the same
 used. If that would skip too many nodes with tasks of the service, the service gets a pool of its
 own.
 
-Affinities, and plug-ins whose answers cannot be cached, need a score for every node instead.
+Affinities, and plug-ins whose answers cannot be cached, need a score for every node instead. A task
+with a ``volume_node`` goes to that node whatever its rank, if it passes the filters.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, as_filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, PluginErrors, Reads, Scope
+from pyswarm.scheduler.pools import INDEX_BITS, INDEX_MASK, Pool
 from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
+from pyswarm.scheduler.reservations import KEPT, is_reservation, without
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import (
@@ -240,6 +243,8 @@ class GroupPlacement(Rankings):
         if counts is not None and info.index in counts:
             return False
         (task,) = group.tasks.values()
+        if task.volume_node or (counts is not None and self._has_active_incumbent(task)):
+            return False
         new = self._assigned(task, info, shape, MESSAGE_ASSIGNED)
         del self.waiting[task.id]
         self.close(group)
@@ -264,25 +269,65 @@ class GroupPlacement(Rankings):
             group.shape = self._filtered(group, self.guarded_filters, self._filter_reads)
         if group.policy.max_replicas_per:
             self.note_full_labels(group)
-        if group.levels:
+        wanted = len(decisions) + len(tasks)
+        if (container := group.task.spec.container) is not None and container.mounts:
+            tasks = [task for task in tasks if not self._stay_with_volumes(group, task, decisions)]
+        if group.levels or (group.counts and any(map(self._has_active_incumbent, tasks))):
             group.replaced = self.replaced_by(tasks)
-        needs_scan = group.full and not (self.spreads and limit_levels(group))
-        if self._watches_load or group.policy.affinities or needs_scan or self._has_read_more():
-            placed = self._place_by_score(group, tasks, decisions)
-        elif self.spreads:
-            placed = self._spread(group, tasks, decisions)
-        elif self.by_shape and not group.levels and group.key[:2] not in self.failures.penalties:
-            placed = self._place_by_shape(group, tasks, decisions)
-        else:
-            placed = self._place_by_score(group, tasks, decisions)
+        for index in group.replaced:
+            self.node_at(index).replaced += 1
+        if tasks:
+            self._place_on_best_nodes(group, tasks, decisions)
+        for index in group.replaced:
+            self.node_at(index).replaced = 0
         group.shape, group.replaced = shape, ()
         if not group.counts:
             del self.services[group.key[0]]
         if not group.tasks:
             self.close(group)
-        elif placed < len(tasks):
+        elif len(decisions) < wanted:
             del self.due[group.key]
             self._keep_pending(group)
+
+    def _has_active_incumbent(self, task: Task) -> bool:
+        old = self.tasks.get(task.incumbent)
+        return old is not None and old.desired_state <= TaskState.COMPLETE
+
+    def _stay_with_volumes(self, group: TaskGroup, task: Task, decisions: list[Decision]) -> bool:
+        """Place a task on the node of its volumes, or let it wait until its predecessor has made
+        room there. Return False if it has no such node, or that node cannot take it."""
+        if (info := self.by_id.get(task.volume_node)) is None:
+            return False
+        room = self.reservations.kept.get(task.id)
+        if room is not None and room.node_id == info.id:  # kept room comes before reservations
+            info = without(info, lambda other: is_reservation(other) or other.id == KEPT + task.id)
+        if self.rejected_by(info, group) is None:
+            if not self._has_read_more():
+                self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
+            return True
+        leaving = {
+            id: None for id in (task.replaces, room.task_id if room else "") if id in info.tasks
+        }
+        if not leaving:
+            return False
+        counts, group.counts = group.counts, self.counts_without(task.service_id, leaving)
+        vacated = without(info, lambda other: other.id in leaving or is_reservation(other))
+        will_fit = self.rejected_by(vacated, group) is None
+        group.counts = counts
+        return will_fit
+
+    def _place_on_best_nodes(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> int:
+        """Place tasks with the fastest method that applies. Return how many were placed."""
+        needs_scan = group.full and not (self.spreads and limit_levels(group))
+        if self._watches_load or group.policy.affinities or needs_scan or self._has_read_more():
+            return self._place_by_score(group, tasks, decisions)
+        if self.spreads:
+            return self._spread(group, tasks, decisions)
+        if self.by_shape and not group.levels and group.key[:2] not in self.failures.penalties:
+            return self._place_by_shape(group, tasks, decisions)
+        return self._place_by_score(group, tasks, decisions)
 
     def _place_by_shape(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
@@ -358,10 +403,10 @@ class GroupPlacement(Rankings):
                 return placed
         view = self._view(group, penalties or NO_PENALTIES)
         shape = group.shape
-        if isinstance(view, Tree):
-            for index in group.replaced:
+        for index in group.replaced:
+            if isinstance(view, Tree):
                 view.count(index, -1)
-                view.refresh(index)
+            view.refresh(index)
         for task in tasks[placed:]:
             if isinstance(view, Tree) and (group.full or not group.levels):
                 full = [value for _, value in group.full]
@@ -386,12 +431,15 @@ class GroupPlacement(Rankings):
         pool, counts = self._pool(shape), group.counts
         heap = pool.heap
         skipped: list[int] = []
+        vacated = self._vacated_ranks(group, pool) if group.replaced else []
         placed, wanted = 0, len(tasks)
         while placed < wanted:
             info = pool.top()
-            if info is None or len(skipped) > SKIPPED_MAX:
+            if vacated and (info is None or vacated[-1] < heap[0]):
+                info = self.node_at(vacated.pop() & INDEX_MASK)
+            elif info is None or len(skipped) > SKIPPED_MAX:
                 break
-            if info.index in counts:
+            elif info.index in counts:
                 skipped.append(heappop(heap))
                 continue
             self._assign(tasks[placed], info, shape, MESSAGE_ASSIGNED, decisions)
@@ -400,6 +448,17 @@ class GroupPlacement(Rankings):
         for entry in skipped:
             heappush(heap, entry)
         return placed, placed == wanted or nothing_left
+
+    def _vacated_ranks(self, group: TaskGroup, pool: Pool) -> list[int]:
+        """Return the ranks of the nodes that can take a task, and on which all tasks of the service
+        are being replaced. The best comes last."""
+        ranks = (
+            pool.rank(info) - (info.replaced << INDEX_BITS)
+            for info in map(self.node_at, dict.fromkeys(group.replaced))
+            if info.replaced == group.count_on(info) < (group.max_replicas or NO_LIMIT)
+            if group.shape.admits(info) and pool.fits(info)
+        )
+        return sorted(ranks, reverse=True)
 
     def _assign(
         self, task: Task, info: NodeInfo, shape: Shape, message: str, decisions: list[Decision]

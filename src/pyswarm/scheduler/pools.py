@@ -153,6 +153,8 @@ class ServicePool(Pool):
     def rank(self, info: NodeInfo) -> int:
         index = info.index
         rank = self.counts.get(index, 0) << SERVICE_SHIFT | info.active_tasks << INDEX_BITS | index
+        if info.replaced:
+            rank -= info.replaced << SERVICE_SHIFT | info.replaced << INDEX_BITS
         if self.penalties:
             rank |= self.penalties.get(info.id, 0) << FAILURES_SHIFT
         return rank

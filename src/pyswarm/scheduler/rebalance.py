@@ -23,10 +23,10 @@ from itertools import groupby
 
 import attrs
 
+from pyswarm.model.local_volumes import is_local_volume
 from pyswarm.model.objects import Task
 from pyswarm.model.policies import untolerated
 from pyswarm.model.replace import replace
-from pyswarm.model.specs import VolumeOptions
 from pyswarm.model.states import MountType, TaskState
 from pyswarm.scheduler.explain import GroupView
 from pyswarm.scheduler.node import NodeInfo
@@ -40,9 +40,6 @@ most moves."""
 BY_SERVICE, BY_LOAD = 1 << 20, (1 << 20) + 1
 """Numbers for the criteria of the ranking. The levels of placement preferences are numbered from 0.
 After them come the criteria that concern the task's service, and then the node's total load."""
-
-NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
-"""The types of file system with which the local volume driver mounts storage of other hosts."""
 
 
 @attrs.frozen
@@ -91,14 +88,10 @@ def rebalance(
 
 def has_local_data(task: Task) -> bool:
     """Return whether a task has a volume or a writable directory that only its node can provide."""
-    for mount in task.spec.container.mounts if task.spec.container is not None else ():
-        if mount.type is MountType.BIND and not mount.read_only:
-            return True
-        options = mount.volume or VolumeOptions()
-        is_remote = options.driver_options.get("type", "").lower() in NETWORK_FILE_SYSTEMS
-        if mount.type is MountType.VOLUME and options.driver in ("", "local") and not is_remote:
-            return True
-    return False
+    return any(
+        is_local_volume(mount) or (mount.type is MountType.BIND and not mount.read_only)
+        for mount in (task.spec.container.mounts if task.spec.container is not None else ())
+    )
 
 
 def _candidates(scheduler: Scheduler, tasks: list[Task], criterion: int) -> Iterator[Task]:

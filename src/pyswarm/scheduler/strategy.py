@@ -85,7 +85,7 @@ class Spread:
     by_shape = False
 
     def score(self, node: NodeInfo, group: TaskGroup) -> Score:
-        return (group.count_on(node), node.active_tasks)
+        return (group.count_on(node) - node.replaced, node.active_tasks - node.replaced)
 
 
 class BinPack:

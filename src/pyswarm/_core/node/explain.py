@@ -20,6 +20,7 @@ from pyswarm._core.orchestrator.task import is_wanted, may_hold_node
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
+from pyswarm.model.local_volumes import left_volume_warnings
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
@@ -53,7 +54,10 @@ def _placement_explainer(
         current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
         earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
         history = failed_before(retry_note(task, now or None), earlier_failure)
-        note = "; ".join(filter(None, (current_problem, history, waits.get(task.id))))
+        volumes = left_volume_warnings([task], view.node)
+        if task.volume_node and task.volume_node == task.node_id:
+            volumes = ["it stays on the node of its volumes, whatever that node's rank"]
+        note = "; ".join(filter(None, (current_problem, history, waits.get(task.id), *volumes)))
         return attrs.evolve(
             explainer.explain(task), note=note, lacks=_attachment_problem(view, task)
         )

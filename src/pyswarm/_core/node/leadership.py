@@ -89,6 +89,7 @@ from pyswarm.model import (
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.grants import account_of
+from pyswarm.model.local_volumes import left_volume_warnings
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import (
     InternalBody,
@@ -701,6 +702,13 @@ class Leadership:
         for change in changes:
             if change.kind == "task":
                 self._times.record_task_start(change)
+                if (
+                    change.new
+                    and change.new.volume_node
+                    and not (change.old and change.old.node_id)
+                ):
+                    for reason in left_volume_warnings([change.new], self._store.node):
+                        self._out.observe("volume.left-behind", "warning", reason=reason)
             elif change.kind == "service":
                 self._schedules.note(change.id, change.new)
             elif change.kind == "swarm" and change.new is not None and self.dispatcher:

@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
 from pyswarm.model.budgets import max_unavailable, rollback_config
+from pyswarm.model.local_volumes import describe_move, left_volume_warnings, named_local_volumes
+from pyswarm.model.objects import Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Replicated, ServiceSpec, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder
@@ -14,8 +17,10 @@ from pyswarm.model.states import TaskState, UpdateOrder
 
 def unmet_limits(spec: ServiceSpec, swarm: Reader) -> Iterator[str]:
     """Yield a warning if a service's settings would block updates, rollbacks or drains, and if its
-    tasks already exceed a limit per label."""
+    tasks already exceed a limit per label, or have left their volumes."""
     policy = policy_of(spec)
+    if named_local_volumes(spec.task) and (current := swarm.by_name("service", spec.name)):
+        yield from _volume_warnings(spec, swarm.tasks_of_service(current.id), swarm)
     if policy.is_sticky and _starts_first(spec.update):
         yield (
             f"service {spec.name}: a sticky task cannot start on another node, so a start-first "
@@ -48,6 +53,16 @@ def unmet_limits(spec: ServiceSpec, swarm: Reader) -> Iterator[str]:
                     f"service {spec.name}: {count} replicas already run where {label}={value}, and "
                     "max_replicas_per stops no running task; rebalance the service"
                 )
+
+
+def _volume_warnings(spec: ServiceSpec, tasks: list[Task], swarm: Reader) -> Iterator[str]:
+    """Yield the tasks that have left their volumes, or that the constraints of ``spec`` move."""
+    yield from left_volume_warnings(tasks, swarm.node)
+    for task in () if policy_of(spec).is_sticky else tasks:
+        node = swarm.node(task.node_id) if task.slot and task.takes_traffic else None
+        must_move = node and not meets_constraints(node, spec.task.placement.constraints)
+        if node and must_move and named_local_volumes(task.spec):
+            yield describe_move(task, "must move to meet its constraints", node.hostname or node.id)
 
 
 def _starts_first(config: UpdateConfig | None) -> bool:

@@ -43,6 +43,7 @@ from pyswarm.model.draining import GRACEFUL, drained
 from pyswarm.model.keyword_rules import named_tasks
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.labels import FrozenDict
+from pyswarm.model.local_volumes import left_volume_warnings
 from pyswarm.model.objects import StoreObject
 from pyswarm.model.requests import (
     CreateService,
@@ -197,6 +198,8 @@ class WhatIf(Serializable):
     """Where each update that would not complete is stuck or paused, by service name."""
     unfinished_drains: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(5))
     """For each service that would keep tasks on a drained node, the reason, by service name."""
+    left_volumes: tuple[str, ...] = attrs.field(default=(), metadata=since(9))
+    """A warning for each task that would start on another node than its named local volumes."""
 
     @property
     def unmet(self) -> tuple[PendingTask, ...]:
@@ -229,6 +232,7 @@ class WhatIf(Serializable):
             "missing": dict(self.missing),
             "unfinished_updates": dict(self.unfinished_updates),
             "unfinished_drains": dict(self.unfinished_drains),
+            "left_volumes": list(self.left_volumes),
         }
 
     def _repr_html_(self) -> str:
@@ -250,6 +254,7 @@ class WhatIf(Serializable):
             if name in self.missing and name not in waiting:
                 lines.append(f"  {name}: {quantity(self.missing[name], 'task')} would be missing")
         lines += [f"  {name}: {reason}" for name, reason in self.unfinished_drains.items()]
+        lines += [f"  {warning}" for warning in self.left_volumes]
         return printable_lines(lines)
 
     def _note(self, service: Service) -> str:
@@ -320,6 +325,7 @@ class Prediction:
             FrozenDict(missing_tasks(store)),
             FrozenDict(unfinished_updates(store)),
             FrozenDict(unfinished_drains(store, store.nodes()) if is_at_rest else {}),
+            tuple(left_volume_warnings(preview.placed(), store.node)),
         )
 
     def immediate_result(self) -> WhatIf:

@@ -23,6 +23,7 @@ from pyswarm._core.orchestrator.fit import has_finished_update, meets_constraint
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.objects import Endpoint, KeptRoom, Service, Task
 from pyswarm.model.references import names_in, reference_parts, references, with_names
 from pyswarm.model.replace import replace
@@ -135,6 +136,10 @@ def new_task(
     log_driver = spec.log_driver
     if log_driver is None and tx.has_swarm:
         log_driver = tx.swarm.spec.default_log_driver
+    volume_node = ""
+    if spec.container is not None and spec.container.mounts and not is_pinned(service):
+        earlier = succeeds if is_job(service) else tx.tasks_of_slot(service.id, slot)
+        volume_node = _volume_node(spec, earlier)
     return Task(
         id=free_id(tx, "task", rng),
         service_id=service.id,
@@ -158,7 +163,19 @@ def new_task(
         kept_room=kept_room,
         is_in_replicated_job=is_job(service) and not is_pinned(service),
         incumbent=succeeds[0].id if succeeds else "",
+        volume_node=volume_node,
     )
+
+
+def _volume_node(spec: TaskSpec, earlier: Sequence[Task]) -> str:
+    """Return the node on which a slot last used a named local volume of ``spec``; "" if none. A
+    task that never ran passes that node on, since the slot's history is short."""
+    names = named_local_volumes(spec)
+    for task in sorted(earlier, key=lambda task: task.created_at)[::-1]:
+        node_id = task.node_id if task.running_at else task.volume_node
+        if node_id and any(name in names for name in named_local_volumes(task.spec)):
+            return node_id
+    return ""
 
 
 def with_late_admission(tx: Transaction, service: Service, task: Task) -> Task:

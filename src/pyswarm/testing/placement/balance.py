@@ -338,6 +338,8 @@ def _follows_its_preferences(service: ServiceBounds, old: ServiceBounds | None) 
         return False
     if service.policy.max_replicas_per:
         return False
+    if any(task.volume_node == task.node_id for task in service.tasks):
+        return False
     return old is None or (old.is_complete and old.wanted <= service.wanted)
 
 

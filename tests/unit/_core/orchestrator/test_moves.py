@@ -110,6 +110,7 @@ def test_drain_during_an_update_reuses_the_updates_task(comes_up: bool) -> None:
     world.run(5)
     (old,) = world.live(service_id)
     world.programs["app:2"] = Program(prepare=2.0, rejected=not comes_up)
+    world.node(old.node_id, availability=Availability.PAUSE)  # so the new task starts elsewhere
     world.change(service_id, image="app:2")
     world.run(1)
     world.node(old.node_id, availability=Availability.DRAIN)
