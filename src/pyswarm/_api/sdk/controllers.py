@@ -544,9 +544,9 @@ class Controller(Singleton):
         self, resource: Resource, error: Exception, *, is_repeat: bool = False
     ) -> None:
         self.last_error: Exception | None = error
-        if not is_repeat:
+        if not is_repeat and (more := self._repeated.fields(error, trio.current_time())):
             text = truncated(exception_text(error), ERROR_CHARACTERS_MAX)
-            self._log_call("controller.failed", resource, error=text, exc=error)
+            self._log_call("controller.failed", resource, error=text, **more)
 
     def _log_call(self, event: str, resource: Resource, **fields: object) -> None:
         object_fields = {"kind": resource.spec.kind, "object": core.objects.object_name(resource)}

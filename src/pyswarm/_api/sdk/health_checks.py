@@ -3,6 +3,9 @@
 This is the only place that decides what counts as a problem. ``cluster.health()``, ``pyswarm
 status``, the metrics and the dashboard all report the result of :func:`assess`. A node finds its
 own faults in :mod:`pyswarm._runtime.self_check`, and reports them to the others in engine labels.
+
+If several problems can have one code, each message begins with its subject, such as ``node a`` or a
+service's name. :mod:`pyswarm._api.sdk.incidents` tells them apart by that.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ from pyswarm._core.orchestrator.diagnosis import (
     service_state,
     summarize,
 )
+from pyswarm._core.orchestrator.schedules import blocks_schedule
 from pyswarm.model import Node, NodeState, Role, Service, Task
 from pyswarm.model.faults import OUTAGE_CODE, REJOINING, WARNINGS, reported_faults
 from pyswarm.model.replicas import has_stopped, replica_policy
@@ -68,6 +72,7 @@ ADVICE: Mapping[str, str] = {
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "state-quota": quota.ADVICE,
     "service": "`pyswarm explain` shows the details",
+    "job-overrun": "check its log, and give it a `time_limit`",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
     "work-failing": "the log of that process has the traceback",
     "work-stuck": "make the function end when it is cancelled, or restart that process",
@@ -95,6 +100,16 @@ class ServiceReport(NamedTuple):
     summary: ServiceSummary
     state: str
 
+    @property
+    def blocks_schedule(self) -> bool:
+        """Whether a run of the job is still active, and has caused a later one to be skipped."""
+        return blocks_schedule(self.service, self.tasks)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the service has no problem, and cannot get one unless it changes."""
+        return not (self.state in UNHEALTHY_STATES or self.summary.until or self.blocks_schedule)
+
 
 @attrs.frozen
 class Contents:
@@ -110,16 +125,18 @@ class Contents:
     @cached_property
     def service_reports(self) -> list[ServiceReport]:
         """The state of each service."""
+        return list(self.examine_services())
+
+    def examine_services(self) -> Iterator[ServiceReport]:
+        """Yield the state of one service after another."""
         nodes = {node.id: node for node in self.nodes}
         tasks: dict[str, list[Task]] = {service.id: [] for service in self.services}
         for task in self.tasks:
             tasks.setdefault(task.service_id, []).append(task)
-        reports = []
         for service in self.services:
             summary = summarize(service, tasks[service.id], self.now, nodes)
             state = service_state(service, summary)
-            reports.append(ServiceReport(service, tasks[service.id], summary, state))
-        return reports
+            yield ServiceReport(service, tasks[service.id], summary, state)
 
 
 async def stored_health(backend: StoreBackend) -> Health:
@@ -136,11 +153,7 @@ async def stored_health(backend: StoreBackend) -> Health:
         )
     )
     if suspects is not None and contents is not None:
-        healthy = [
-            report.service.id
-            for report in contents.service_reports
-            if report.state not in UNHEALTHY_STATES and not report.summary.until
-        ]
+        healthy = [report.service.id for report in contents.service_reports if report.is_settled]
         if healthy:
             backend.loop.soon(partial(suspects.clear_services, healthy, status.version))
     return assess(status, contents)
@@ -159,7 +172,10 @@ def stored_contents(backend: StoreBackend, suspects: Suspects | None = None) -> 
         services, objects, locks = suspects.services(), suspects.objects(), suspects.locks()
         tasks = [task for one in services for task in store.select("task", "service", one.id)]
     work = work_problems(store, now, locks, objects)
-    return Contents(list(store.nodes()), services, tasks, now, stuck_objects(objects, now), work)
+    nodes = suspects.nodes() if suspects is not None else []
+    if suspects is None or services or any(map(node_problem, nodes)):
+        nodes = list(store.nodes())  # for the tasks' nodes, and for host names that occur twice
+    return Contents(nodes, services, tasks, now, stuck_objects(objects, now), work)
 
 
 async def listed_contents(cluster: Cluster, status: Status) -> Contents | None:
@@ -260,11 +276,20 @@ def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
 
 def _service_problems(contents: Contents) -> Iterator[Problem]:
     hostnames = {node.id: node.hostname for node in contents.nodes}
-    for service, tasks, summary, state in contents.service_reports:
-        if state in UNHEALTHY_STATES:
-            count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
-            activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
-            yield _problem("service", service.spec.name, count, summary.problem, activity)
+    for report in contents.service_reports:
+        yield from problems_of_service(report, hostnames)
+
+
+def problems_of_service(report: ServiceReport, hostnames: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield the problems of one service. ``hostnames`` has the names of the nodes by their ids."""
+    service, tasks, summary, state = report
+    if state in UNHEALTHY_STATES:
+        count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
+        activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
+        yield _problem("service", service.spec.name, count, summary.problem, activity)
+    if report.blocks_schedule:
+        text = "scheduled runs are being skipped, because an earlier run has not ended"
+        yield attrs.evolve(_problem("job-overrun", service.spec.name, text), severity="warning")
 
 
 def _quota_problems(status: Status) -> Iterator[Problem]:

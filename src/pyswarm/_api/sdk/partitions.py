@@ -163,6 +163,11 @@ class _Share:
             if count != known.partitions and not known.owned:
                 reason = f"most processes use {count} partitions, not {known.partitions}"
                 self._owner._log("singleton.standby", "warning", reason=reason)
+            # Partitions that keep failing move all the time, and their errors are logged instead.
+            is_failing = trio.current_time() - self._failed_at < 2 * BACKOFF_MAX_S
+            if known.owned != self._lock.owned and not is_failing:
+                held = core.work_report.as_ranges(dict(known.owned)) or "none"
+                self._owner._log("partitions.assigned", "info", held=held)
             self._lock = known
             self._start_and_cancel(calls)
             self._changed.set()

@@ -32,6 +32,7 @@ from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.repeated_errors import RepeatedErrors
 from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
 from pyswarm.errors import (
     DeadlineExceeded,
@@ -114,7 +115,8 @@ class Autoscaler(ApiObject):
         self._cpu: dict[str, tuple[float, float]] = {}
         """For each task, the time of its last measurement, and its CPU seconds then."""
         self._has_no_usage = False
-        self._last_warning = ""
+        self._wait_reason = ""
+        self._repeated = RepeatedErrors()
 
     @local(may_write=True)
     async def run(self) -> None:
@@ -212,7 +214,7 @@ class Autoscaler(ApiObject):
         elif self._has_no_usage and isinstance(self._rule, core.CpuRule):
             self._record_wait("no task reports its CPU usage; if that lasts, use your own rule")
             return
-        self._last_warning = ""
+        self._wait_reason = ""
 
     def _seconds_since_change(self, load: core.Load) -> float:
         seconds = trio.current_time() - self._changed_at
@@ -232,17 +234,14 @@ class Autoscaler(ApiObject):
             self._log("autoscale.scaled", "info", before=load.replicas, after=count, reason=reason)
 
     def _record_error(self, error: Exception) -> None:
-        if self._is_new_warning(text := exception_text(error)):
-            self._log("autoscale.failed", "warning", error=text, exc=error)
+        self.last = exception_text(error)
+        if more := self._repeated.fields(error, trio.current_time()):
+            self._log("autoscale.failed", "warning", error=self.last, **more)
 
     def _record_wait(self, reason: str) -> None:
-        if self._is_new_warning(reason):
+        if reason != self._wait_reason:
             self._log("autoscale.waiting", "warning", reason=reason)
-
-    def _is_new_warning(self, text: str) -> bool:
-        is_new = text != self._last_warning
-        self.last = self._last_warning = text
-        return is_new
+        self.last = self._wait_reason = reason
 
     def _log(self, event: str, level: str, **fields: object) -> None:
         log_event(self._backend.log_name, event, level, {"service": self.service.name, **fields})

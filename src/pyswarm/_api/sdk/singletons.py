@@ -29,6 +29,7 @@ from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import virtual_clock
 from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.repeated_errors import RepeatedErrors
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -70,6 +71,7 @@ class Singleton(ApiObject):
         self._lease: Lease | None = None
         self._running = RunningCallbacks()
         self._retries, self._standby_reason = 0, ""
+        self._repeated = RepeatedErrors()
         self.name = name
         self.failures: int = 0
         """How often the function has raised an exception in this process."""
@@ -160,7 +162,8 @@ class Singleton(ApiObject):
         is_refusal = isinstance(error, LeaseLost) and error.details.get("lock") == self.name
         self.failures, self.last_error = self.failures + (not is_refusal), error
         text, level = exception_text(error), "warning" if is_refusal else "error"
-        self._log("singleton.failed", level, **fields, error=text, exc=error)
+        if more := self._repeated.fields(error, trio.current_time()):
+            self._log("singleton.failed", level, **fields, error=text, **more)
         lease._release_error = truncated(text, core.locks.ERROR_CHARACTERS_MAX)
         return lease._release_error
 

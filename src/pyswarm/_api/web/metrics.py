@@ -37,6 +37,7 @@ from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
+from pyswarm.model.label_settings import SCHEDULE
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -187,7 +188,11 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
             ("tasks_wanted", "Tasks that the service should run, or a job should complete."),
         )
     )
+    text = "Runs of the scheduled job that were due and did not take place."
+    missed = CounterMetricFamily("pyswarm_job_missed_runs", text, labels=("service",))
     for service, _, summary, state in contents.service_reports if status.leader_id else ():
+        if service.job_status is not None and SCHEDULE in service.spec.labels:
+            missed.add_metric((service.spec.name,), service.job_status.missed)
         healthy.add_metric((service.spec.name,), float(state not in UNHEALTHY_STATES))
         running.add_metric((service.spec.name,), summary.running)
         wanted.add_metric((service.spec.name,), summary.wanted)
@@ -202,7 +207,7 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
     yield _gauge(
         "pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", health.is_healthy
     )
-    yield from (healthy, running, wanted)
+    yield from (healthy, running, wanted, missed)
 
 
 def _manager_metrics(status: Status) -> Iterator[Metric]:

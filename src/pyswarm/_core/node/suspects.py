@@ -11,9 +11,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from pyswarm._core.orchestrator.diagnosis import node_problem
+from pyswarm.model.replicas import replica_policy
+
 if TYPE_CHECKING:
     from pyswarm._core.store import Commit, Store
-    from pyswarm.model import Lock, Resource, Service
+    from pyswarm.model import Lock, Node, Resource, Service
 
 
 class Suspects:
@@ -27,6 +30,7 @@ class Suspects:
             for kind in ("service", "resource", "lock")
         }
         self._ids["node"] = {}
+        self._nodes: list[Node] | None = None  # until a node changes
         self._controlled: dict[str, bool] = {}  # the kinds of which a controller has seen an object
 
     def on_commit(self, commit: Commit) -> None:
@@ -35,6 +39,8 @@ class Suspects:
             if kind == "task":
                 self._suspect_service((new or old).service_id)
             elif kind in self._ids:
+                if kind == "node":
+                    self._nodes = None
                 if new is None:
                     self._ids[kind].pop(old.id, None)
                 else:
@@ -43,6 +49,16 @@ class Suspects:
     def _suspect_service(self, id: str) -> None:
         if self._store.get("service", id) is not None:
             self._ids["service"][id] = self._store.version
+
+    def nodes(self) -> list[Node]:
+        """Return the managers, the replicas, and the nodes that have a problem."""
+        if self._nodes is None:
+            self._nodes = [
+                node
+                for node in self._store.nodes()
+                if node.manager or replica_policy(node.description) or node_problem(node)
+            ]
+        return self._nodes
 
     def services(self) -> list[Service]:
         """Return the suspect services, oldest first. Examining their tasks takes long, so the

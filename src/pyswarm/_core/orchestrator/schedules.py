@@ -18,13 +18,17 @@ from pyswarm._core.orchestrator.conditions import handled_until, has_ended, next
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model.label_settings import SCHEDULE, overlap_of, schedule_of
-from pyswarm.model.objects import JobStatus, Service
+from pyswarm.model.objects import JobStatus, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 
 CHECKS_PER_STEP_MAX = 10
 """The maximum number of jobs that are checked in one step. After a long time without a leader, many
 jobs are due at once, and each check can take about ten milliseconds."""
+
+CLOCK_MARGIN_S = 30.0
+"""Runs are due by the wall clock, but their starts are recorded in cluster time. This is half of
+the shortest interval between two runs."""
 
 CONCURRENT_RUNS_MAX = {"skip": 1, "allow": 50}
 """How many runs of a job may be in progress at once, for each value of its ``overlap`` setting.
@@ -125,9 +129,24 @@ def run_due(tx: Transaction, service_id: str, wall: float) -> None:
 
 def runs_in_progress(reader: Reader, service: Service) -> int:
     """Return the number of runs with a task that runs, or waits for a node or for its restart."""
+    return _active_runs(reader.tasks_of_service(service.id))
+
+
+def blocks_schedule(service: Service, tasks: Iterable[Task]) -> bool:
+    """Return whether a job has skipped a run since its latest start, and would skip another."""
+    status = service.job_status
+    if status is None or not status.missed or (schedule := schedule_of(service.spec)) is None:
+        return False
+    due = schedule.after(status.last_execution + CLOCK_MARGIN_S)
+    if due is None or due > status.scheduled_until:
+        return False
+    return _active_runs(tasks) >= CONCURRENT_RUNS_MAX.get(overlap_of(service.spec), inf)
+
+
+def _active_runs(tasks: Iterable[Task]) -> int:
     runs = {
         task.job_iteration: None
-        for task in reader.tasks_of_service(service.id)
+        for task in tasks
         if task.desired_state <= TaskState.COMPLETE and not has_ended(task)
     }
     return len(runs)

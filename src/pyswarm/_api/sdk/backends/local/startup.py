@@ -16,6 +16,7 @@ import trio
 from pyswarm._api.sdk.backends.local.limited import serve_limited_callers
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.backends.local.readiness import POLL_S, wait_joined, wait_ready, wait_upgraded
+from pyswarm._api.sdk.incidents import log_incidents
 from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.node import FromExecutor
@@ -149,6 +150,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
                 node_tasks.start_soon(stream.run)
                 nursery.start_soon(stream.follow)
             member = Member(node, trio_loop(), nursery, prepared.disk)
+            nursery.start_soon(log_incidents, member)
             node_tasks.start_soon(serve_limited_callers, member, is_replica)
             try:
                 yield member

@@ -17,7 +17,8 @@ from pyswarm.raft import Role as RaftRole, Status as RaftStatus
 
 
 def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
-    """Return a node's current status. Only for use in the node's loop."""
+    """Return a node's current status. Only for use in the node's loop. Without ``counts_tasks``,
+    neither tasks nor nodes are counted, and the cost does not depend on the swarm's size."""
     machine = node.machine
     manager, agent = machine.manager, machine.agent
     counts: dict[str, dict[str, int]] = {"node": {}, "task": {}}
@@ -30,7 +31,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
     if manager is not None:
         store = manager.store
         version, services = store.version, store.count("service")
-        for kind in counts if counts_tasks else ("node",):
+        for kind in counts if counts_tasks else ():
             states = Counter(obj.state for obj in store.all(kind))
             counts[kind] = {str(state): count for state, count in states.items()}
         objects = {kind: store.count(kind) for kind in ("network", "secret", "config")}
@@ -105,7 +106,6 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     """Return the managers of the swarm, as this node sees them."""
     manager = node.machine.manager
     assert manager is not None
-    store = manager.store
     leader_id = manager.leader.node_id if manager.leader is not None else ""
     raft = manager.replica.status()
     reachability_by_id = {
@@ -127,7 +127,7 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
             for id in raft.configuration.voters
         }
     managers = []
-    for other in store.nodes():
+    for other in manager.suspects.nodes():
         if other.manager is not None:
             reachability = reachability_by_id.get(other.manager.member_id, "unknown")
             addr, is_voter = other.manager.addr, other.manager.is_voter

@@ -1,0 +1,152 @@
+"""Logs when each problem of ``health()`` begins and ends.
+
+Every node examines its own view at intervals, so the log of any manager has the whole incident,
+also across elections and without a quorum. A check reads only the suspects
+(:mod:`pyswarm._core.node.suspects`), and so costs the same in a quiet swarm of any size.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from pyswarm._api.sdk.health import Problem
+from pyswarm._api.sdk.health_checks import assess, problems_of_service, stored_contents
+from pyswarm.errors import exception_text
+from pyswarm.model.strings import abridged
+
+if TYPE_CHECKING:
+    from pyswarm._api.sdk.backends.local.member import Member
+
+CHECK_EVERY_S = 2.0
+TASKS_PER_SECOND = 2000  # checks that examine more tasks are spaced out accordingly
+
+STEADY_S = 4.0
+"""How long a problem must be present to begin, and absent to end. An election or a restart causes
+shorter ones, which are no incidents."""
+
+LINES_MAX = 3  # if more problems of one kind change in one check, they share a line
+NAMES_MAX = 10  # the subjects that such a line names
+
+_SWARM_CODES = ("no-leader", "quorum-lost", "few-voters", "state-quota")
+_SUBJECT = re.compile(r".*?(?=[:;] | is | has |$)")
+
+Key = tuple[str, str]  # a code and a subject
+LogEvent = tuple[str, str, dict[str, object]]  # a name, a level and fields
+
+
+def key_of(problem: Problem) -> Key:
+    """Return what identifies a problem, whose message can change while it lasts."""
+    match = _SUBJECT.match(problem.message)
+    subject = match[0] if match and problem.code not in _SWARM_CODES else "the swarm"
+    if problem.code == "manager-unreachable":  # only a leader uses this code for a lost manager
+        return "node-down", subject.replace("manager", "node", 1)
+    return problem.code, subject
+
+
+@attrs.define
+class _Incident:
+    subject: str
+    problem: Problem
+    began_at: float
+    seen_at: float
+    logged_severity: str = ""
+
+
+class Incidents:
+    """Turns a series of assessments into log events."""
+
+    def __init__(self) -> None:
+        self._open: dict[Key, _Incident] = {}
+
+    def update(
+        self, now: float, problems: Iterable[Problem], starting: Iterable[Problem] = ()
+    ) -> list[LogEvent]:
+        """Return the events for the current ``problems``. Those of services that are merely
+        ``starting`` begin no incident, but keep one from ending."""
+        began, ended = [], []
+        for key, problem in {key_of(problem): problem for problem in problems}.items():
+            incident = self._open.setdefault(key, _Incident(key[1], problem, now, now))
+            incident.seen_at = now
+            is_news = incident.logged_severity not in ("error", problem.severity)
+            if is_news and now - incident.began_at >= STEADY_S:
+                incident.problem, incident.logged_severity = problem, problem.severity
+                began.append(incident)
+        for key in map(key_of, starting):
+            if key in self._open:
+                self._open[key].seen_at = now
+        for key, incident in list(self._open.items()):
+            if now - incident.seen_at > STEADY_S:
+                del self._open[key]
+                if incident.logged_severity:
+                    ended.append(incident)
+        return [*map(_began_event, _lines(began)), *map(_ended_event, _lines(ended))]
+
+
+def _lines(incidents: Iterable[_Incident]) -> Iterator[list[_Incident]]:
+    by_code: dict[str, list[_Incident]] = {}
+    for incident in incidents:
+        by_code.setdefault(incident.problem.code, []).append(incident)
+    for alike in by_code.values():
+        yield from [alike] if len(alike) > LINES_MAX else ([incident] for incident in alike)
+
+
+def _fields(line: Sequence[_Incident]) -> dict[str, object]:
+    subject = abridged([incident.subject for incident in line], NAMES_MAX)
+    fields: dict[str, object] = {"code": line[0].problem.code, "subject": subject}
+    return {**fields, "count": len(line)} if len(line) > 1 else fields
+
+
+def _began_event(line: Sequence[_Incident]) -> LogEvent:
+    problem = line[0].problem
+    details = {"severity": problem.severity, "reason": problem.message}
+    return "problem.began", "warning", {**_fields(line), **details}
+
+
+def _ended_event(line: Sequence[_Incident]) -> LogEvent:
+    seconds = max(incident.seen_at - incident.began_at for incident in line)
+    return "problem.ended", "info", {**_fields(line), "duration_s": round(seconds)}
+
+
+@trio.lowlevel.enable_ki_protection
+async def log_incidents(member: Member) -> None:
+    """Log the incidents that a node sees, until it halts."""
+    node, incidents, last_error = member.node, Incidents(), ""
+    await trio.sleep(CHECK_EVERY_S)
+    while node.halted is None:
+        tasks = 0
+        try:
+            problems, starting, tasks = await _examine(member)
+        except Exception as error:  # a bug in a check must not stop the node
+            if (text := exception_text(error)) != last_error:
+                last_error = text
+                node.observe("health.failed", "error", {"error": text, "exc": error})
+        else:
+            for event in incidents.update(trio.current_time(), problems, starting):
+                node.observe(*event)
+        await trio.sleep(max(CHECK_EVERY_S, tasks / TASKS_PER_SECOND))
+
+
+async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
+    """Return the arguments of :meth:`Incidents.update`, and the number of examined tasks. The
+    node's other work continues between two services."""
+    status, suspects = member.current_status(counts_tasks=False), member.suspects
+    if suspects is None or (contents := stored_contents(member, suspects)) is None:
+        return list(assess(status, None).problems), [], 0
+    problems = list(assess(status, attrs.evolve(contents, services=(), tasks=())).problems)
+    starting: list[Problem] = []
+    hostnames, settled = {node.id: node.hostname for node in contents.nodes}, []
+    for report in contents.examine_services():
+        if report.is_settled:
+            settled.append(report.service.id)
+        elif report.state == "incomplete":
+            starting += problems_of_service(report, hostnames)
+        else:
+            problems += problems_of_service(report, hostnames)
+        await trio.lowlevel.checkpoint()
+    suspects.clear_services(settled, status.version)
+    return problems, starting, len(contents.tasks)
