@@ -34,7 +34,7 @@ from harness.processes import Child, answer, free_ports, raise_open_files_limit
 from pyswarm import Cluster
 from pyswarm._runtime.driver import Driver
 from pyswarm._runtime.tls import wire
-from pyswarm.errors import AlreadyExists, LeaseLost, Unavailable
+from pyswarm.errors import AlreadyExists, DeadlineExceeded, LeaseLost, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
 from pyswarm.model.session import Assignments, NetworkNews, Traffic
@@ -208,7 +208,7 @@ class Application:
     def _start_for_each(self, count: int, call: Any) -> None:
         async def caller(number: int) -> None:
             while number < count:
-                with suppress(Unavailable):
+                with suppress(Unavailable, DeadlineExceeded):
                     await call(number)
                     number += CALLERS
 

@@ -276,24 +276,21 @@ def raises_in_a_reconciler(patch: Patch) -> None:
 @planted(a_service_on_a_network_shrinks, finds="published ports")
 def leads_connections_to_ended_tasks(patch: Patch) -> None:
     """Nodes are not told of the tasks that take no more connections."""
-    difference = TrafficTable.difference
-
-    def careless(self: TrafficTable) -> Any:
-        delta = difference(self)
-        return delta and attrs.evolve(delta, removed_backends=())
-
-    patch.setattr(TrafficTable, "difference", careless)
+    update = TrafficTable._update
+    patch.setattr(
+        TrafficTable, "_update", lambda *rows: attrs.evolve(update(*rows), removed_backends=())
+    )
 
 
 @planted(a_service_on_a_network_shrinks, finds="networks: ")
 def forgets_who_moved_on_a_network(patch: Patch) -> None:
     """Nodes hear of new tasks on their networks, and never of those that have left."""
-    between = NetworkTable._difference
+    between = NetworkTable._update
 
     def careless(self: NetworkTable, *about: Any) -> Any:
         return attrs.evolve(between(self, *about), removed_members=())
 
-    patch.setattr(NetworkTable, "_difference", careless)
+    patch.setattr(NetworkTable, "_update", careless)
 
 
 @scenario("mixed", format=1)

@@ -166,7 +166,7 @@ class RunningNode:
             perform=self._perform,
             on_lag=self._note_lag,
             gather=take_next_input,
-            after_batch=self._loop.deliver_answers,
+            after_batch=self._after_batch,
         )
         self._messages = NodeMessages(self, network, addr)
         self.endpoint: Endpoint = self._messages.endpoint
@@ -273,6 +273,10 @@ class RunningNode:
     def _wake(self) -> Wake:
         self.calls.fail_overdue()
         return Wake(self.clock.realtime())
+
+    def _after_batch(self) -> None:
+        self._messages.follow_agent()
+        self._loop.deliver_answers()
 
     def _perform(self, effect: Effect) -> None:
         match effect:

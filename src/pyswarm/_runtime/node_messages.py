@@ -21,7 +21,7 @@ from pyswarm._runtime.plugin_faults import PluginFaults
 from pyswarm._runtime.revocations import Revocations
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.model import Sealed
-from pyswarm.model.session import Assignments, Driven, Plain, SessionChanged, SessionOpened
+from pyswarm.model.session import Assignments, Driven, Plain
 
 
 class AttachedNode(Protocol):
@@ -45,6 +45,7 @@ class NodeMessages:
         self._node, self._machine = node, node.machine
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
         self._revocations: Revocations | None = None
+        self._agent_trust = node.machine.agent.trust
         self.endpoint: Endpoint = network.attach(addr, lambda: node.machine.identity, self._receive)
         if isinstance(self.endpoint, TlsEndpoint):
             self._revocations = Revocations(node.disk, self.endpoint.restrict)
@@ -57,6 +58,12 @@ class NodeMessages:
         """Make a manager's endpoint refuse the certificates that its store has revoked."""
         if self._revocations is not None and self._machine.manager is not None:
             self._revocations.follow(self._machine.manager.store)
+
+    def follow_agent(self) -> None:
+        """Make the endpoint refuse the certificates that the leader has reported as revoked."""
+        if self._revocations is not None and self._machine.agent.trust is not self._agent_trust:
+            self._agent_trust = self._machine.agent.trust
+            self._revocations.learn(self._agent_trust)
 
     def on_broken(self, broken: SessionBroken) -> None:
         """Tell the machine that a connection has broken.
@@ -74,8 +81,6 @@ class NodeMessages:
         self._node.driver.post(broken)
 
     def _receive(self, identity: Any, addr: str, message: Any) -> None:
-        if type(message) in (SessionOpened, SessionChanged) and self._revocations is not None:
-            self._revocations.learn(message.trust)
         handler = self._node.message_handlers.get(type(message))
         if handler is not None:
             handler(identity, addr, message)

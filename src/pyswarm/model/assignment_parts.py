@@ -8,7 +8,9 @@ it never sees a task without its secrets, or a full set that lacks a running tas
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
 from typing import Any
 
 import attrs
@@ -16,6 +18,7 @@ import attrs
 from pyswarm.model.limits import size_of
 from pyswarm.model.objects import Sealed, Task
 from pyswarm.model.session import Assignments, Dependency, NetworkNews, Plain, Traffic
+from pyswarm.model.shared_rows import EncodedRows
 
 PARTS_FORMAT = 3  # the first format whose agents join parts
 
@@ -26,6 +29,7 @@ Mbit/s."""
 
 ITEM_BYTES = 256  # an item's ids, addresses and other small fields
 PORT_BYTES = 24
+ROW_BYTES = 96  # is added to an encoded row, for the work of decoding it
 
 _Item = tuple[Any, str, Any]
 """One item of a message, as (owner, field name, item). The owner is the assignments, the traffic,
@@ -42,17 +46,13 @@ _FIELDS: dict[type, tuple[str, ...]] = {
 def split(message: Assignments) -> list[Assignments]:
     """Return the parts of ``message``, with sequence numbers that start at the message's number."""
     groups: list[list[_Item]] = [[]]
-    known: dict[int, int] = {}
     total = 0
-    for owner in _owners(message):
-        for field in _FIELDS[owner.__class__]:
-            for item in getattr(owner, field):
-                size = _size(item, known)
-                if total and total + size > PART_BYTES_MAX:
-                    groups.append([])
-                    total = 0
-                groups[-1].append((owner, field, item))
-                total += size
+    for item, size in _sized_items(message):
+        if total and total + size > PART_BYTES_MAX:
+            groups.append([])
+            total = 0
+        groups[-1].append(item)
+        total += size
     if len(groups) == 1:
         return [message]
     return [
@@ -84,6 +84,34 @@ def join_parts(parts: Sequence[Assignments]) -> Assignments:
     return joined
 
 
+def estimated_bytes(message: Assignments) -> int:
+    """Return the size by which ``message`` is split."""
+    return sum(size for _, size in _sized_items(message))
+
+
+def _sized_items(message: Assignments) -> Iterator[tuple[_Item, int]]:
+    known: dict[int, int] = {}
+    for owner in _owners(message):
+        for field in _FIELDS[owner.__class__]:
+            if items := getattr(owner, field):
+                for item in _pieces(items) if isinstance(items, EncodedRows) else items:
+                    yield (owner, field, item), _size(item, known)
+
+
+def _pieces(rows: EncodedRows) -> list[EncodedRows]:
+    """Divide shared rows into items that each fill a part, so that no part has two of them."""
+    if len(rows) == 1 or _size(rows, {}) <= PART_BYTES_MAX:
+        return [rows]
+    if rows.pieces is None:
+        totals = [0, *accumulate(map(ROW_BYTES.__add__, map(len, rows.encoded)))]
+        rows.pieces, start = [], 0
+        while start < len(rows):
+            end = max(start + 1, bisect_right(totals, totals[start] + PART_BYTES_MAX) - 1)
+            rows.pieces.append(EncodedRows.of(rows[start:end], rows.encoded[start:end]))
+            start = end
+    return rows.pieces
+
+
 def _owners(message: Assignments) -> Iterator[Any]:
     yield message
     if message.traffic is not None:
@@ -93,6 +121,8 @@ def _owners(message: Assignments) -> Iterator[Any]:
 
 def _size(item: Any, known: dict[int, int]) -> int:
     """Estimate an item's size. ``known`` has the sizes of values that tasks share, by identity."""
+    if item.__class__ is EncodedRows:
+        return len(item.data) + ROW_BYTES * len(item)
     if item.__class__ is Task:
         size = ITEM_BYTES + len(item.err) + PORT_BYTES * len(item.port_status)
         for shared in (item.spec, item.endpoint, item.log_driver):
@@ -112,9 +142,12 @@ def _size(item: Any, known: dict[int, int]) -> int:
 
 def _part(message: Assignments, items: list[_Item], *, is_first: bool) -> Assignments:
     """Return the part of ``message`` that has these items."""
-    contents: dict[int, dict[str, list[Any]]] = {}
+    contents: dict[int, dict[str, Any]] = {}
     for owner, field, item in items:
-        contents.setdefault(id(owner), {}).setdefault(field, []).append(item)
+        if item.__class__ is EncodedRows:
+            contents.setdefault(id(owner), {})[field] = item
+        else:
+            contents.setdefault(id(owner), {}).setdefault(field, []).append(item)
 
     def share(owner: Any, empty: Any) -> Any:
         content = contents.get(id(owner), {})

@@ -55,6 +55,9 @@ TUNNEL_LABEL = "pyswarm.overlay.key"
 """The label of nodes whose kernel encrypts networks: the public key that the node uses until it
 restarts, in Base64."""
 
+DIGESTS_FORMAT = 9  # the first format in which nodes keep their tables from session to session
+MESH_TABLE = ""  # the name of the routing mesh's table; a network's table has the network's id
+
 WAITS_FOR_DRIVER = ": waiting for a secret driver"
 """The end of the status message of a task that waits for payloads. It makes the leader fetch them,
 so it is part of the protocol."""
@@ -87,6 +90,10 @@ class Trust:
     """The id and ``Demotion.covers_until`` of each former manager."""
     format: int = attrs.field(default=0, metadata=since(6))
     """The swarm's format, or 0 if it is older than this field."""
+    base: int = attrs.field(default=0, metadata=since(9))
+    """If set, the two lists continue those with this digest; see ``trust_changes``."""
+    dropped: tuple[int, ...] = attrs.field(default=(), metadata=since(9))
+    """The positions of the entries that have left those lists."""
 
     def newer(self, news: Trust) -> Trust:
         """Return the newer of this value and ``news``, because a deposed leader's message may
@@ -139,6 +146,10 @@ class OpenSession:
     session_id: str
     description: NodeDescription
     position: str = attrs.field(default="", repr=False, metadata=since(6))
+    tables: tuple[tuple[str, int], ...] = attrs.field(default=(), metadata=since(9))
+    """The name and digest of each table that the node has, so that it only gets the changes."""
+    deny_lists: int = attrs.field(default=0, metadata=since(9))
+    """The digest of the node's deny lists, for the same purpose."""
 
 
 @value
@@ -328,6 +339,9 @@ class Assignments:
     networks: tuple[NetworkNews, ...] = attrs.field(default=(), metadata=since(2))
     more: bool = attrs.field(default=False, metadata=since(3))
     """Whether this is a part that the next message continues; see ``assignment_parts``."""
+    digests: tuple[tuple[str, int, int], ...] = attrs.field(default=(), metadata=since(9))
+    """The name of each updated table, with its digest before and after. The first digest is 0 if
+    the update has the whole table, and the second if the node no longer needs it."""
 
 
 @value

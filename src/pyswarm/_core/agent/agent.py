@@ -202,7 +202,7 @@ class Agent:
                     self._reporter.restart(self._worker.statuses())
                 return out
             case SessionChanged():
-                session.changed(message)
+                return session.changed(now, message)
             case SessionRefused():
                 return session.on_refused(now, message, manager)
         return []
@@ -215,6 +215,8 @@ class Agent:
         message = self._session.on_assignments(part)
         if message is None:
             return self._session.send_heartbeat(now)
+        if not self._session.advance_tables(message):
+            return self._session.reopen(now, "changes of the networks are missing")
         effects: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
         if message.networks or message.full:
             leader_sends_networks = message.traffic is not None

@@ -21,6 +21,8 @@ from __future__ import annotations
 
 from enum import Enum
 
+import attrs
+
 from pyswarm._base.backoff import backoff
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
@@ -31,6 +33,7 @@ from pyswarm.model.assignment_parts import join_parts
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription
 from pyswarm.model.session import (
+    DIGESTS_FORMAT,
     Assignments,
     Heartbeat,
     HeartbeatAnswer,
@@ -41,6 +44,7 @@ from pyswarm.model.session import (
     SessionRefused,
     Trust,
 )
+from pyswarm.model.trust_changes import apply_changes, lists_digest
 
 BACKOFF_FIRST_SECONDS = 0.1
 BACKOFF_MAX_SECONDS = 8.0
@@ -57,6 +61,9 @@ ROUND_PERIODS = 1.5
 An agent must reach a new leader within 6 periods. Finishing the current round, backing off and
 running another round takes at most 4. Waiting for a heartbeat to time out, backing off and running
 a round takes at most 5.6."""
+PLAIN_REQUEST_ROUNDS = 8
+"""Every so many rounds, the requests have no digests. The managers may have been restored with an
+earlier release, which cannot read them."""
 
 
 class Phase(Enum):
@@ -100,6 +107,8 @@ class AgentSession:
         self._parts: list[Assignments] = []  # the received parts of incomplete assignments
         self._was_behind = False
         self._changes = 0  # the number of the last `SessionChanged` received
+        self._tables: dict[str, int] = {}  # the digests of this node's tables
+        self._received_trust = Trust()  # the next changes apply to it, even if `trust` is newer
 
     # -- state for others to read
 
@@ -169,7 +178,9 @@ class AgentSession:
         self.remotes.replace(message.managers or [manager])
         self.remotes.observe(manager.addr, GOOD)
         self.phase, self.id, self.node = Phase.OPEN, message.session_id, message.node
-        self.trust, self.networks = self.trust.newer(message.trust), message.networks
+        self.networks = message.networks
+        if not self._learn_trust(message.trust):
+            return self.reopen(now, "revocations are missing")
         self.reason = ""
         was_missed = self.outage.warning is not None
         self.outage.reset()
@@ -222,14 +233,38 @@ class AgentSession:
         self._was_behind = behind
         return []
 
-    def changed(self, message: SessionChanged) -> None:
+    def changed(self, now: float, message: SessionChanged) -> list[Effect]:
         """Apply a change of the node's own object or of the list of managers."""
         if not self.is_open or message.session_id != self.id or message.number <= self._changes:
-            return
+            return []
         self.node, self._changes = message.node, message.number
-        self.trust, self.networks = self.trust.newer(message.trust), message.networks
+        self.networks = message.networks
+        if not self._learn_trust(message.trust):
+            return self.reopen(now, "revocations are missing")
         if message.managers:
             self.remotes.replace(message.managers)
+        return []
+
+    def _learn_trust(self, changes: Trust) -> bool:
+        """Apply changes to the deny lists, or return False if they are meant for other lists."""
+        if (trust := apply_changes(self._received_trust, changes)) is None:
+            return False
+        self._received_trust, self.trust = trust, self.trust.newer(trust)
+        return True
+
+    def advance_tables(self, message: Assignments) -> bool:
+        """Note the digests that complete assignments lead to, or return False if their changes are
+        meant for other tables. A delayed request for a session can cause that."""
+        if any(base and base != self._tables.get(name) for name, base, _ in message.digests):
+            return False
+        if message.full:
+            self._tables.clear()
+        for name, _, digest in message.digests:
+            if digest:
+                self._tables[name] = digest
+            else:
+                self._tables.pop(name, None)
+        return True
 
     def accepts(self, message: Assignments) -> bool:
         """Return whether these are the next assignments of this session, and not a repetition."""
@@ -296,7 +331,11 @@ class AgentSession:
         self._deadline = self._heartbeat_at = None
         share = ROUND_PERIODS * self._period / max(len(self.remotes), len(self._tried))
         self._answer_deadline = now + min(ANSWER_SECONDS, share)
-        return [ToManager(manager, OpenSession(self.id, introduced(self.description)))]
+        request = OpenSession(self.id, introduced(self.description))
+        if self.trust.format >= DIGESTS_FORMAT and (self._failed_rounds + 1) % PLAIN_REQUEST_ROUNDS:
+            tables, lists = tuple(self._tables.items()), lists_digest(self._received_trust)
+            request = attrs.evolve(request, tables=tables, deny_lists=lists)
+        return [ToManager(manager, request)]
 
     def _fail(self, now: float, reason: str) -> list[Effect]:
         """Record a manager's failure to open or keep a session, and continue."""

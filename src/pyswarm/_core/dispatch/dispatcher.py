@@ -14,6 +14,9 @@ deadlines are extended by the time lost.
 sessions at once, and then three in eight seconds, evenly spaced (a leaky bucket). The count starts
 over when a node restarts after a session that worked. It also does when the swarm's roots change,
 because every node must then register again to report its new certificate or root.
+
+**Pacing.** One step serves a limited number of sessions and bytes, so that the leader's heartbeats
+are never late. The other sessions wait in order, and get all that has changed meanwhile at once.
 """
 
 from __future__ import annotations
@@ -28,18 +31,20 @@ from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._base.ids import new_id
 from pyswarm._base.machine import frozen
-from pyswarm._core.dispatch.network_table import NetworkTable
 from pyswarm._core.dispatch.session import Session
-from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable
+from pyswarm._core.dispatch.tables import Tables
+from pyswarm._core.dispatch.trust import TrustVersions, trust_of
 from pyswarm._core.store import Change, Reader
 from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
-from pyswarm.model.assignment_parts import PORT_BYTES
+from pyswarm.model.assignment_parts import PORT_BYTES, estimated_bytes
 from pyswarm.model.formats import FORMAT, format_of, within
 from pyswarm.model.limits import storable
 from pyswarm.model.session import (
+    DIGESTS_FORMAT,
     Dependency,
     HeartbeatAnswer,
     ManagerAddress,
+    OpenSession,
     SessionChanged,
     SessionOpened,
     SessionRefused,
@@ -67,6 +72,12 @@ single heartbeat costs the leader more than answering it."""
 RATE_WINDOW_S = 8.0
 RATE_COUNT = 3
 """After the first registration, a node may register this many times more in each window."""
+STEP_BYTES_MAX = 8 * 1024 * 1024
+MESSAGE_BYTES = 64 * 1024
+TASK_BYTES = 8 * 1024
+"""The budget of one step. Building a message, and encoding one of its tasks, count as many bytes as
+can be sent in that time. The budget then takes some tens of milliseconds."""
+REMOVED_NODE_BYTES = 64
 
 
 @frozen
@@ -94,9 +105,14 @@ class _Report:
 
 
 class Dispatcher:
-    """The leader's sessions. The node machine calls the methods; :meth:`take` returns messages."""
+    """The leader's sessions. The node machine calls the methods; :meth:`take` returns messages.
 
-    def __init__(self, view: Reader, now: float, rng: Rng, *, period: float) -> None:
+    If it ``is_paced``, the caller must call :meth:`resume` for as long as it :attr:`has_backlog`.
+    """
+
+    def __init__(
+        self, view: Reader, now: float, rng: Rng, *, period: float, is_paced: bool = False
+    ) -> None:
         self._rng = rng
         self._period = period
         self._sessions: dict[str, Session] = {}
@@ -107,9 +123,19 @@ class Dispatcher:
         self._deadline_of: dict[str, tuple[float, float]] = {}
         """Node id → its deadline, and the value of ``_overslept_s`` when it was set."""
         self._deadlines: Deadlines[str] = Deadlines()
-        self._trust = trust_of(view)
-        self._traffic = TrafficTable(view)
-        self._networks = NetworkTable(view)
+        self._trust = TrustVersions(trust_of(view))
+        self._tables = Tables()
+        self._managers: tuple[ManagerAddress, ...] = ()
+        self._backlog: dict[str, None] = {}  # the nodes that wait to be served, in order
+        self._opening: dict[str, tuple[str, OpenSession | None]] = {}
+        """The address and request of those that wait for a new session."""
+        self._bytes_left = self._step_bytes = STEP_BYTES_MAX if is_paced else inf
+        self._loading = self._tables.load(view)
+        self.is_loading: bool = True
+        """Whether the tables are incomplete. The store must not change until they are."""
+        self.resume(view, now)
+        while self.is_loading and not is_paced:
+            self.resume(view, now)
         self._local_networks = _node_local(view)
         for node in view.nodes():
             if node.state is not NodeState.DOWN:
@@ -143,9 +169,22 @@ class Dispatcher:
         return True
 
     def opened(
-        self, node: Node, addr: str, view: Reader, managers: Iterable[ManagerAddress], now: float
+        self,
+        node: Node,
+        addr: str,
+        view: Reader,
+        managers: Iterable[ManagerAddress],
+        now: float,
+        request: OpenSession | None = None,
     ) -> None:
         """Begin the session of a registered node and send it all its assignments."""
+        self._managers = tuple(managers)
+        self._opening[node.id], self._backlog[node.id] = (addr, request), None
+        self._serve_backlog(view, now)
+
+    def _open(
+        self, node: Node, addr: str, request: OpenSession | None, view: Reader, now: float
+    ) -> None:
         old = self._sessions.get(node.id)
         period = self._next_period(now)
         session = Session(
@@ -160,16 +199,13 @@ class Dispatcher:
             self._reports.pop(node.id, None)
         self._sessions[node.id] = session
         self._set_deadline(node.id, session.deadline)
-        known_managers, networks = tuple(managers), self._networks_of(view, node)
-        trust = self._current_trust(view)
-        opened = SessionOpened(session.id, period, node, known_managers, trust, networks, FORMAT)
+        if request is not None and session.format >= DIGESTS_FORMAT:
+            session.tables, session.deny_lists = dict(request.tables), request.deny_lists
+        trust, networks = self._trust_for(session, view), self._networks_of(view, node)
+        opened = SessionOpened(session.id, period, node, self._managers, trust, networks, FORMAT)
         self._send(session, opened)
-        network_state = (
-            (self._traffic.full(), self._networks.full(node, view))
-            if session.format >= TRAFFIC_FORMAT
-            else (None, ())
-        )
-        session.queue(session.full(view.tasks_of_node(node.id), view, *network_state))
+        tables = self._tables.updates(node, session.tables, session.format, is_first=True)
+        session.queue(session.full(view.tasks_of_node(node.id), view, *tables))
         if old is not None:
             session.inherit_calls(old)
         self._send_assignments(session)
@@ -228,9 +264,7 @@ class Dispatcher:
         if task is None or (session := self._sessions.get(task.node_id)) is None:
             return
         session.supply(task, answers)
-        if (difference := session.difference(view)) is not None:
-            session.queue(difference)
-            self._send_assignments(session)
+        self._send_changes(session, view)
 
     # -- the leader's turns -----------------------------------------------------------------
 
@@ -276,50 +310,45 @@ class Dispatcher:
         now: float,
     ) -> None:
         """Send changes to the nodes that they concern; published ports concern all nodes."""
-        touched: dict[str, Session] = {}
-        known_managers = tuple(managers)
+        self._managers = tuple(managers)
+        mesh_digest = self._tables.mesh.digest
         for change in changes:
             if change.kind == "request":
                 continue  # most commits have one, and it concerns no node
-            if change.kind == "swarm" and (trust := trust_of(view)) != self._trust:
-                if (trust.root, trust.coming) != (self._trust.root, self._trust.coming):
+            if change.kind == "swarm" and (trust := trust_of(view)) != (old := self._trust.current):
+                if (trust.root, trust.coming) != (old.root, old.coming):
                     self._attempts.clear()
-                self._trust = trust
-                self.managers_changed(view, known_managers)
+                self._trust.advance(trust)
+                self._notify(self._sessions.values())
             elif change.kind == "task":
-                self._task_changed(change, touched)
+                self._task_changed(change)
             elif change.kind == "node":
-                self._node_changed(change, view, known_managers, now)
+                self._node_changed(change, view, now)
             elif change.kind == "network" and (change.new or change.old).is_node_local:
                 self._local_networks = _node_local(view)
-                self.managers_changed(view, known_managers)
-            self._traffic.note(change, view)
-            self._networks.note(change, view)
-        networks = self._networks.take_updates(view)
-        for id in networks:
-            if id in self._sessions:
-                touched[id] = self._sessions[id]
-        traffic = self._traffic.difference()
-        if traffic is not None:
-            touched = self._sessions
-        for session in touched.values():
-            gets_traffic = session.format >= TRAFFIC_FORMAT
-            difference = session.difference(
-                view,
-                traffic if gets_traffic else None,
-                networks.get(session.node_id, ()) if gets_traffic else (),
-            )
-            if difference is not None:
-                session.queue(difference)
-                self._send_assignments(session)
+                self._notify(self._sessions.values())
+            self._tables.note(change.kind, change.old, change.new, view)
+        self._backlog |= self._tables.take_affected_nodes()
+        if self._tables.mesh.digest != mesh_digest:
+            self._backlog |= dict.fromkeys(self._sessions)
+        self._serve_backlog(view, now)
 
     def managers_changed(self, view: Reader, managers: Iterable[ManagerAddress]) -> None:
         """Send all agents the managers, the roots that they may trust, and their networks."""
-        known_managers = tuple(managers)
-        for session in self._sessions.values():
-            node = view.node(session.node_id)
-            if node is not None:
-                self._notify(session, node, view, known_managers)
+        self._managers = tuple(managers)
+        self._notify(self._sessions.values())
+        self._serve_backlog(view, None)
+
+    @property
+    def has_backlog(self) -> bool:
+        return self.is_loading or bool(self._backlog)
+
+    def resume(self, view: Reader, now: float) -> None:
+        """Do the next step's share of the work that is left."""
+        self._bytes_left = self._step_bytes
+        if self.is_loading:
+            self.is_loading = next(self._loading, False)
+        self._serve_backlog(view, now)
 
     def set_period(self, period: float) -> None:
         """Change the heartbeat period; agents learn it with their next answer."""
@@ -341,6 +370,7 @@ class Dispatcher:
                 self._set_deadline(node_id, now + min(lost, GRACE_PERIODS * self._period))
                 continue
             self._sessions.pop(node_id, None)
+            self._opening.pop(node_id, None)
             self._reports.pop(node_id, None)
             node = view.node(node_id)
             if node is not None and node.state is not NodeState.DOWN:
@@ -354,6 +384,7 @@ class Dispatcher:
     def take(self) -> list[ToNode]:
         """Return the messages since the last call."""
         out, self.out = self.out, []
+        self._bytes_left = self._step_bytes
         return out
 
     def session_ids(self) -> dict[str, str]:
@@ -361,23 +392,48 @@ class Dispatcher:
 
     # -- internals --------------------------------------------------------------------------
 
-    def _task_changed(self, change: Change, touched: dict[str, Session]) -> None:
+    def _serve_backlog(self, view: Reader, now: float | None) -> None:
+        """Serve waiting nodes until the budget is used. Opening a session needs the time."""
+        while self._backlog and self._bytes_left > 0 and (now is not None or not self._opening):
+            del self._backlog[node_id := next(iter(self._backlog))]
+            if now is not None and (opening := self._opening.pop(node_id, None)):
+                node = view.node(node_id)
+                if node is not None and node.state is not NodeState.DISCONNECTED:
+                    self._open(node, *opening, view, now)
+            elif (session := self._sessions.get(node_id)) is not None:
+                self._send_changes(session, view)
+
+    def _send_changes(self, session: Session, view: Reader) -> None:
+        if (node := view.node(session.node_id)) is None:
+            return
+        if session.is_notice_due:
+            session.is_notice_due = False
+            session.changes += 1
+            trust, networks = self._trust_for(session, view), self._networks_of(view, node)
+            self._send(
+                session,
+                SessionChanged(session.id, node, self._managers, session.changes, trust, networks),
+            )
+        tables = self._tables.updates(node, session.tables, session.format)
+        if (difference := session.difference(view, *tables)) is not None:
+            session.queue(difference)
+            self._send_assignments(session)
+
+    def _task_changed(self, change: Change) -> None:
         old: Task | None = change.old
         new: Task | None = change.new
         if old is not None and (new is None or new.node_id != old.node_id):
             session = self._sessions.get(old.node_id)
             if session is not None:
                 session.removed(old.id)
-                touched[session.node_id] = session
+                self._backlog[session.node_id] = None
         if new is not None and new.state >= TaskState.ASSIGNED:
             session = self._sessions.get(new.node_id)
             if session is not None:
                 session.changed(old, new)
-                touched[session.node_id] = session
+                self._backlog[session.node_id] = None
 
-    def _node_changed(
-        self, change: Change, view: Reader, managers: tuple[ManagerAddress, ...], now: float
-    ) -> None:
+    def _node_changed(self, change: Change, view: Reader, now: float) -> None:
         node: Node | None = change.new
         session = self._sessions.get(change.id)
         if node is None:
@@ -400,7 +456,7 @@ class Dispatcher:
             del self._sessions[node.id]
             self._refuse(node.id, session.addr, "unavailable", "the node has stopped", session.id)
         elif session is not None and _concerns_agent(change.old, node):
-            self._notify(session, node, view, managers)
+            self._notify([session])
 
     def _wait_for_ending_tasks(self, node: Node, view: Reader, now: float) -> None:
         """Do not declare a stopping node down while its tasks may be using their grace periods, or
@@ -410,23 +466,21 @@ class Dispatcher:
             grace = max(map(grace_period_of, tasks), default=0.0)
             self._set_deadline(node.id, max(known[0], now + grace + self._period))
 
-    def _notify(
-        self, session: Session, node: Node, view: Reader, managers: tuple[ManagerAddress, ...]
-    ) -> None:
-        session.changes += 1
-        networks = self._networks_of(view, node)
-        update = SessionChanged(
-            session.id, node, managers, session.changes, self._current_trust(view), networks
-        )
-        self._send(session, update)
+    def _notify(self, sessions: Iterable[Session]) -> None:
+        for session in sessions:
+            session.is_notice_due, self._backlog[session.node_id] = True, None
 
     def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
         """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
         networks = [view.network(attachment.network_id) for attachment in node.attachments]
         return (*[network for network in networks if network is not None], *self._local_networks)
 
-    def _current_trust(self, view: Reader) -> Trust:
-        return attrs.evolve(self._trust, as_of=view.as_of)
+    def _trust_for(self, session: Session, view: Reader) -> Trust:
+        trust = self._trust.update_for(session.deny_lists)
+        if session.format >= DIGESTS_FORMAT:
+            session.deny_lists = self._trust.digest
+        self._bytes_left -= REMOVED_NODE_BYTES * len(trust.removed)
+        return attrs.evolve(trust, as_of=view.as_of)
 
     def _session_for(self, node_id: str, addr: str, session_id: str) -> Session | None:
         session = self._sessions.get(node_id)
@@ -442,9 +496,11 @@ class Dispatcher:
 
     def _send_assignments(self, session: Session) -> None:
         for message in session.take_sendable():
+            self._bytes_left -= estimated_bytes(message) + TASK_BYTES * len(message.tasks)
             self._send(session, message)
 
     def _send(self, session: Session, message: ToAgent) -> None:
+        self._bytes_left -= MESSAGE_BYTES
         downgraded = within(message, session.format)
         self.out.append(ToNode(session.node_id, session.addr, downgraded))
 
@@ -461,17 +517,6 @@ class Dispatcher:
     def _set_deadline(self, node_id: str, deadline: float) -> None:
         self._deadline_of[node_id] = deadline, self._overslept_s
         self._deadlines.set(node_id, deadline)
-
-
-def trust_of(view: Reader) -> Trust:
-    """Return the root certificates by which nodes recognise their peers, and the deny lists."""
-    if not view.has_swarm:
-        return Trust()
-    swarm = view.swarm
-    removed = tuple([revoked.node_id for revoked in swarm.revoked])
-    demoted = [(one.node_id, one.covers_until) for one in swarm.demoted if not one.is_lifted]
-    trust = Trust(*swarm.root_ca.trusted, removed, demoted=tuple(demoted), format=swarm.format)
-    return within(trust, swarm.format)
 
 
 def _node_local(view: Reader) -> tuple[Network, ...]:

@@ -1,9 +1,8 @@
 """Computes the network state that a node needs for its tasks: the services and addresses on each
 network.
 
-All of it is derived from the store. :class:`NetworkTable` remembers only which nodes are on which
-network, and what changed since the last update. A node is only sent its own networks, so the cost
-of a change grows with the nodes on that network alone. The network ``ingress`` is left out:
+All of it is derived from the store. A node is only sent its own networks, so the cost of a change
+grows with the nodes on that network alone. The network ``ingress`` is left out:
 published ports are forwarded by :mod:`pyswarm._core.dispatch.traffic`.
 """
 
@@ -11,14 +10,14 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Iterable
 from contextlib import suppress
 from zlib import crc32
 
 import attrs
 
+from pyswarm._core.dispatch.shared_table import Rows, SharedTable
 from pyswarm._core.dispatch.traffic import traffic_addr
-from pyswarm._core.store import Change, Reader
+from pyswarm._core.store import Reader
 from pyswarm.model import Network, Node, Service, Task, TaskState
 from pyswarm.model.session import (
     OVERLAY_LABEL,
@@ -29,9 +28,6 @@ from pyswarm.model.session import (
     is_loopback,
 )
 from pyswarm.templating import TemplateError, expand, task_context
-
-Key = tuple[str, str]  # (kind, id) of an object that changed on a network
-
 
 LOCAL_PORTS = range(10_000, 30_000, 2)
 """UDP ports of nodes at loopback addresses. Several nodes share such a host, so each needs its own
@@ -142,152 +138,37 @@ def without_prefix(address: str) -> str:
     return address.partition("/")[0]
 
 
-class NetworkTable:
-    """The nodes on each network, and what changed there since the last update."""
+class NetworkTable(SharedTable[NetworkNews]):
+    """The services and members of one network. The network itself and its secret are one more row,
+    so that the digest covers them."""
 
-    def __init__(self, view: Reader) -> None:
-        self._nodes: dict[str, dict[str, None]] = {}
-        """Network → the nodes that have an address there."""
-        self._changed: dict[str, dict[Key, None]] = {}
-        self._moved: dict[str, dict[str, None]] = {}
-        """Node → the networks that it joined or left."""
-        self._full_states: dict[str, NetworkNews] = {}
-        """Network → its full state, cached until it changes, because a new leader sends it to every
-        node."""
-        for node in view.nodes():
-            self._on_node_changed(None, node, view)
-        self._changed.clear()
-        self._moved.clear()
+    def __init__(self, network_id: str) -> None:
+        super().__init__(NetworkNews, NetworkService, NetworkMember)
+        self._id = network_id
+        self.nodes: dict[str, None] = {}
+        """The nodes that have an address on the network."""
 
-    def note(self, change: Change, view: Reader) -> None:
-        """Apply one change of a commit; ``view`` is the store after the commit."""
-        old, new = change.old, change.new
-        if change.kind == "task":
-            attachments = (old.networks if old else ()) + (new.networks if new else ())
-            if not attachments:
-                return
-            for id in dict.fromkeys([attachment.network_id for attachment in attachments]):
-                if id in self._nodes and task_on(id, old, view) != task_on(id, new, view):
-                    self._note(id, "task", change.id)
-        elif change.kind == "service":
-            before = old.spec.task.networks if old else ()
-            after = new.spec.task.networks if new else ()
-            for id in dict.fromkeys([config.target for config in before + after]):
-                if id in self._nodes and service_on(id, old) != service_on(id, new):
-                    self._note(id, "service", change.id)
-        elif change.kind == "node":
-            self._on_node_changed(old, new, view)
-        elif change.kind == "swarm":
-            self._full_states.clear()
-            if old and (
-                old.network_key_clock != new.network_key_clock
-                or old.keys_version != new.keys_version
-            ):
-                for id in self._nodes:
-                    if secret_of(view.network(id), view):
-                        self._note(id, "network", id)
+    def note(self, kind: str, id: str, view: Reader) -> bool:
+        """Read the row of an object again, and return whether it has changed."""
+        if kind == "task":
+            return self.put(NetworkMember, id, task_on(self._id, view.task(id), view))
+        if kind == "service":
+            return self.put(NetworkService, id, service_on(self._id, view.service(id)))
+        if kind == "node":
+            if (member := node_on(self._id, view.node(id), view)) is None:
+                self.nodes.pop(id, None)
+            else:
+                self.nodes[id] = None
+            return self.put(NetworkMember, id, member)
+        old, network = self.get(NetworkNews, id), view.network(id)
+        new = NetworkNews(id, network, secret=secret_of(network, view))
+        has_changed = self.put(NetworkNews, id, new)
+        if old is None or old.network != network:  # only a full update has the network
+            self.forget_changes()
+        return has_changed
 
-    def take_updates(self, view: Reader) -> dict[str, tuple[NetworkNews, ...]]:
-        """Return the update for each node, with the changes since the last call."""
-        if not (self._changed or self._moved):
-            return {}
-        changed, self._changed = self._changed, {}
-        moved, self._moved = self._moved, {}
-        by_node: dict[str, list[NetworkNews]] = {}
-        for node_id, networks in moved.items():
-            for id in networks:
-                is_member = node_id in self._nodes.get(id, {})
-                update = self.full_state(id, view) if is_member else NetworkNews(id, is_gone=True)
-                by_node.setdefault(node_id, []).append(update)
-        for id, keys in changed.items():
-            difference: NetworkNews | None = None
-            for node_id in self._nodes.get(id, {}):
-                if id not in moved.get(node_id, {}):
-                    difference = difference or self._difference(id, keys, view)
-                    by_node.setdefault(node_id, []).append(difference)
-        return {node_id: tuple(updates) for node_id, updates in by_node.items()}
-
-    def full(self, node: Node, view: Reader) -> tuple[NetworkNews, ...]:
-        """Return the full network state for a node's new session."""
-        ids = [id for id in _networks(node) if node.id in self._nodes.get(id, {})]
-        return tuple([self.full_state(id, view) for id in ids])
-
-    def full_state(self, network_id: str, view: Reader) -> NetworkNews:
-        """Return a network with all its services, tasks and nodes."""
-        state = self._full_states.get(network_id)
-        if state is None or state.network is not view.network(network_id):
-            state = self._full_states[network_id] = self._build_full_state(network_id, view)
-        return state
-
-    def _build_full_state(self, network_id: str, view: Reader) -> NetworkNews:
-        tasks = [task_on(network_id, task, view) for task in view.tasks_using_network(network_id)]
-        nodes = [node_on(network_id, view.node(id), view) for id in self._nodes.get(network_id, {})]
-        services = [
-            service_on(network_id, service)
-            for service in view.services_using("network", network_id)
-        ]
-        return NetworkNews(
-            network_id,
-            view.network(network_id),
-            services=tuple([service for service in services if service is not None]),
-            members=tuple([member for member in (*nodes, *tasks) if member is not None]),
-            secret=secret_of(view.network(network_id), view),
-        )
-
-    def _difference(self, network_id: str, keys: Iterable[Key], view: Reader) -> NetworkNews:
-        ids: dict[str, list[str]] = {"network": [], "service": [], "task": [], "node": []}
-        for kind, id in keys:
-            ids[kind].append(id)
-        services = {id: service_on(network_id, view.service(id)) for id in ids["service"]}
-        members = {id: task_on(network_id, view.task(id), view) for id in ids["task"]}
-        members |= {id: node_on(network_id, view.node(id), view) for id in ids["node"]}
-        return NetworkNews(
-            network_id,
-            services=tuple([service for service in services.values() if service is not None]),
-            removed_services=tuple([id for id, service in services.items() if service is None]),
-            members=tuple([member for member in members.values() if member is not None]),
-            removed_members=tuple([id for id, member in members.items() if member is None]),
-            secret=secret_of(view.network(network_id), view),
-        )
-
-    def _on_node_changed(self, old: Node | None, new: Node | None, view: Reader) -> None:
-        """Note the networks that a node joined or left and, if its address changed, its tasks."""
-        node = new if new is not None else old
-        assert node is not None
-        before = [id for id in _networks(old) if node.id in self._nodes.get(id, {})]
-        after = [id for id in _networks(new) if not _is_ingress(view.network(id))]
-        for id in dict.fromkeys([*before, *after]):
-            if id not in after:
-                del self._nodes[id][node.id]
-                if not self._nodes[id]:
-                    del self._nodes[id]
-            elif id not in before:
-                self._nodes.setdefault(id, {})[node.id] = None
-            if id not in before or id not in after:
-                self._moved.setdefault(node.id, {})[id] = None
-            if node_on(id, old, view) != node_on(id, new, view):
-                self._note(id, "node", node.id)
-        if old is not None and (new is None or _has_moved(old, new, view)):
-            for task in view.tasks_of_node(node.id):
-                for attachment in task.networks:
-                    if attachment.network_id in self._nodes:
-                        self._note(attachment.network_id, "task", task.id)
-
-    def _note(self, network_id: str, kind: str, id: str) -> None:
-        self._full_states.pop(network_id, None)
-        self._changed.setdefault(network_id, {})[kind, id] = None
-
-
-def _has_moved(old: Node, new: Node, view: Reader) -> bool:
-    """Return whether the tasks of a node are now reached elsewhere."""
-    has_new_tunnel = tunnel_endpoint(old, view) != tunnel_endpoint(new, view)
-    return has_new_tunnel or traffic_addr(old) != traffic_addr(new)
-
-
-def _networks(node: Node | None) -> list[str]:
-    """Return the networks that a node has an address on."""
-    return [attachment.network_id for attachment in node.attachments] if node is not None else []
-
-
-def _is_ingress(network: Network | None) -> bool:
-    return network is not None and network.spec.ingress
+    def _update(self, is_full: bool, rows: list[Rows]) -> NetworkNews:
+        _, services, members = rows
+        own = self.get(NetworkNews, self._id)
+        network = own.network if is_full else None
+        return NetworkNews(self._id, network, False, *services, *members, own.secret)

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from pyswarm._core.dispatch.driven import DependencyKey, DrivenTasks
+from pyswarm._core.dispatch.tables import Digests
 from pyswarm._core.store import Reader
 from pyswarm.model import Config, Secret, Task, TaskState, TaskStatus
 from pyswarm.model.assignment_parts import PARTS_FORMAT, split
@@ -77,6 +78,9 @@ class Session:
         "addr",
         "changes",
         "deadline",
+        "deny_lists",
+        "is_notice_due",
+        "tables",
         "format",
         "id",
         "node_id",
@@ -108,6 +112,9 @@ class Session:
         self.changes: int = 0
         """The number of ``SessionChanged`` messages sent to the node, for changes to its own object
         or to the list of managers."""
+        self.is_notice_due: bool = False  # whether another such message is to be sent
+        self.deny_lists: int = 0  # the digest of the lists that the node has, if it takes changes
+        self.tables: dict[str, int] = {}  # the digests of the tables that the node has
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
         """Task id → its dependencies; empty once the task has ended."""
         self._ref_counts: dict[DependencyKey, int] = {}
@@ -127,6 +134,7 @@ class Session:
         reader: Reader,
         traffic: Traffic | None = None,
         networks: tuple[NetworkNews, ...] = (),
+        digests: Digests = (),
     ) -> Assignments:
         """Return all assignments of the node: the first message of a session."""
         self._tasks.clear()
@@ -135,7 +143,7 @@ class Session:
         for task in tasks:
             if task.state >= TaskState.ASSIGNED:
                 self._note(task)
-        return self._message(reader, traffic, networks, full=True)
+        return self._message(reader, traffic, networks, digests, full=True)
 
     def changed(self, old: Task | None, new: Task) -> None:
         """Note that a task was written; ``old`` is its previous version on this node."""
@@ -181,7 +189,11 @@ class Session:
         self._driven.asked = {id: None for id in earlier._driven.asked if self._tasks.get(id)}
 
     def difference(
-        self, reader: Reader, traffic: Traffic | None = None, networks: tuple[NetworkNews, ...] = ()
+        self,
+        reader: Reader,
+        traffic: Traffic | None = None,
+        networks: tuple[NetworkNews, ...] = (),
+        digests: Digests = (),
     ) -> Assignments | None:
         """Return the changes since the last message; None if there are none."""
         has_updates = traffic is not None or networks
@@ -193,7 +205,7 @@ class Session:
             or self._removed_dependencies
         ):
             return None
-        return self._message(reader, traffic, networks, full=False)
+        return self._message(reader, traffic, networks, digests, full=False)
 
     def queue(self, message: Assignments) -> None:
         """Queue the latest assignments for :meth:`take_sendable`, in parts if the agent can join
@@ -254,6 +266,7 @@ class Session:
         reader: Reader,
         traffic: Traffic | None,
         networks: tuple[NetworkNews, ...],
+        digests: Digests,
         *,
         full: bool,
     ) -> Assignments:
@@ -273,6 +286,7 @@ class Session:
             removed_dependencies=tuple(self._removed_dependencies),
             traffic=traffic,
             networks=networks,
+            digests=digests,
         )
         self._forget_changes()
         return message

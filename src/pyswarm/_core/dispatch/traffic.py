@@ -1,22 +1,20 @@
 """The routing state that every node needs to forward connections to published ports.
 
 All of it is derived from the store. A *frontend* is a service with ingress ports, a *backend* a
-task of such a service that accepts connections. :class:`TrafficTable` keeps the full state for new
-sessions, and collects the changes of each commit for the existing ones. A change that concerns no
-published service costs one check, whatever the size of the swarm.
+task of such a service that accepts connections. A change that concerns no published service costs
+one check, whatever the size of the swarm.
 """
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Any
 
-from pyswarm._core.store import Change, Reader
+from pyswarm._core.dispatch.shared_table import Rows, SharedTable
+from pyswarm._core.store import Reader
 from pyswarm.model import Node, PortConfig, PublishMode, Service, Task
 from pyswarm.model.formats import format_of
 from pyswarm.model.label_settings import PROXY_LABEL
 from pyswarm.model.session import Backend, Frontend, Traffic
-
-T = TypeVar("T")
 
 TRAFFIC_FORMAT = 2
 """The first message format with traffic. Nodes that read only older ones forward nothing."""
@@ -58,60 +56,19 @@ def traffic_addr(node: Node) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-class TrafficTable:
-    """All frontends and backends, and what changed since the last difference."""
+class TrafficTable(SharedTable[Traffic]):
+    """All frontends and backends."""
 
-    def __init__(self, view: Reader) -> None:
-        self._frontends: dict[str, Frontend] = {}
-        self._backends: dict[str, Backend] = {}
-        self._changed: dict[tuple[str, str], None] = {}
-        for service in view.services():
-            self._put("service", self._frontends, service.id, frontend_of(service))
-        for task in view.tasks():
-            self._put("task", self._backends, task.id, backend_of(task, view))
-        self._changed.clear()
+    def __init__(self) -> None:
+        super().__init__(Frontend, Backend)
 
-    def note(self, change: Change, view: Reader) -> None:
+    def note(self, kind: str, old: Any, new: Any, view: Reader) -> None:
         """Apply one change of a commit; ``view`` is the store after the commit."""
-        if change.kind == "task":
-            self._put("task", self._backends, change.id, backend_of(change.new, view))
-        elif change.kind == "service":
-            self._put("service", self._frontends, change.id, frontend_of(change.new))
-        elif change.kind == "node" and _has_moved(change.old, change.new):
-            for task in view.tasks_of_node(change.id):
-                self._put("task", self._backends, task.id, backend_of(task, view))
+        if kind == "task":
+            self.put(Backend, (new or old).id, backend_of(new, view))
+        elif kind == "service":
+            self.put(Frontend, (new or old).id, frontend_of(new))
 
-    def difference(self) -> Traffic | None:
-        """Return the changes since the last call; None if there are none."""
-        if not self._changed:
-            return None
-        changed, self._changed = self._changed, {}
-        services = [id for kind, id in changed if kind == "service"]
-        tasks = [id for kind, id in changed if kind == "task"]
-        return Traffic(
-            frontends=tuple([self._frontends[id] for id in services if id in self._frontends]),
-            removed_frontends=tuple([id for id in services if id not in self._frontends]),
-            backends=tuple([self._backends[id] for id in tasks if id in self._backends]),
-            removed_backends=tuple([id for id in tasks if id not in self._backends]),
-        )
-
-    def full(self) -> Traffic:
-        """Return all frontends and backends, for a new session."""
-        frontends, backends = tuple(self._frontends.values()), tuple(self._backends.values())
-        return Traffic(full=True, frontends=frontends, backends=backends)
-
-    def _put(self, kind: str, table: dict[str, T], id: str, new: T | None) -> None:
-        if table.get(id) != new:
-            self._changed[kind, id] = None
-            if new is None:
-                del table[id]
-            else:
-                table[id] = new
-
-
-def _has_moved(old: Node | None, new: Node | None) -> bool:
-    """Return whether the tasks of a node are now reached at another address, or not at all."""
-    if old is None or new is None:
-        return True
-    has_new_description = old.description is not new.description
-    return has_new_description or traffic_addr(old) != traffic_addr(new)
+    def _update(self, is_full: bool, rows: list[Rows]) -> Traffic:
+        frontends, backends = rows
+        return Traffic(is_full, *frontends, *backends)

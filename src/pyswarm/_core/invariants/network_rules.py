@@ -10,7 +10,8 @@ from typing import Any
 import attrs
 
 from pyswarm._core.agent import NetworksChanged, TrafficChanged
-from pyswarm._core.dispatch.network_table import NetworkTable, without_prefix
+from pyswarm._core.dispatch.network_table import without_prefix
+from pyswarm._core.dispatch.tables import Tables
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.network import NetworksView, TrafficView, data_plane, overlay_rules
 from pyswarm._core.network.overlay import LoadBalancingRule, Rule
@@ -46,7 +47,9 @@ class ForwardingRuleChecker:
 
     def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
         """Yield each difference between a node's rules and the rules that follow from the store."""
-        ports, table = _published(store), NetworkTable(store)
+        ports, table = _published(store), Tables()
+        for _ in table.load(store):
+            pass
         for host in hosts:
             node = store.node(host.node_id)
             if node is None:
@@ -88,10 +91,10 @@ def _published(store: Store) -> dict[tuple[str, int], list[str]]:
 
 
 def _network_differences(
-    received: _NodeView, table: NetworkTable, node: Node, store: Store
+    received: _NodeView, table: Tables, node: Node, store: Store
 ) -> Iterator[Violation]:
     fresh_view = NetworksView()
-    fresh_view.learn(table.full(node, store), full=True)
+    fresh_view.learn(table.updates(node, {}).networks, full=True)
     rules, wanted = _nonempty(received.rules), _nonempty(overlay_rules(fresh_view, node.id))
     if difference := _difference(rules, wanted):
         yield Violation("networks", f"{node.hostname} has {difference}")

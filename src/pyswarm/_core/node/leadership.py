@@ -103,7 +103,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateNode,
 )
-from pyswarm.model.session import ManagerAddress
+from pyswarm.model.session import ManagerAddress, OpenSession
 from pyswarm.raft import Probe, PromoteMember, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
@@ -262,7 +262,9 @@ class Leadership:
         self._rebuild_reconcilers(now)
         self._built_in_this_step = bool(self._supervisor.unbuilt)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
-        self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
+        self.dispatcher = Dispatcher(
+            self._store, now, self._rng.child("dispatch"), period=period, is_paced=True
+        )
         self.members = RaftMembership(self._store)
         node_ids = [node.id for node in self._store.nodes()]
         for start in range(0, len(node_ids), UNKNOWN_NODES_PER_TURN):
@@ -431,7 +433,9 @@ class Leadership:
             self._queue.append(Work(partial(_supersede, epoch)))
         self.is_superseded = is_superseded
 
-    def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
+    def register(
+        self, identity: Identity, addr: str, body: RegisterNode, now: float, opening: OpenSession
+    ) -> None:
         """Register the node of an agent that opens a session. The node is ready once the turn is
         committed."""
         assert self.dispatcher is not None
@@ -459,7 +463,7 @@ class Leadership:
             # lacks the turn's other changes.
             node = self._store.node(node_id)
             if node is not None and error is None and node.state is not NodeState.DISCONNECTED:
-                dispatcher.opened(node, addr, self._store, self.managers(), self._now)
+                dispatcher.opened(node, addr, self._store, self.managers(), self._now, opening)
 
         self.submit_internal(body, done)
 
@@ -500,6 +504,8 @@ class Leadership:
             self._submit_confirmed_demotions()
         if self._turn is not None or not self.clock.is_set:
             return
+        if self.dispatcher is not None and self.dispatcher.is_loading:
+            return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.submit_internal(SetNodeStates(silent))
         if self._supervisor.unbuilt:
@@ -524,6 +530,11 @@ class Leadership:
                 continue
             if not self._advance_turn(now):
                 break
+
+    def on_wake(self, now: float) -> None:
+        """Let the dispatcher continue. If every input did so, a queue of them would take long."""
+        if self.dispatcher is not None and self.dispatcher.has_backlog:
+            self.dispatcher.resume(self._store, now)
 
     def send_to_agents(self) -> None:
         """Send the dispatcher's pending messages to the agents."""
@@ -809,6 +820,8 @@ class Leadership:
 
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next deadline of a reconciler or a session."""
+        if self.dispatcher is not None and self.dispatcher.has_backlog:
+            return self._now
         if not self.clock.is_set:
             return None
         is_deciding = self._deciding is not None and self._replica.transferee is None

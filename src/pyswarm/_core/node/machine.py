@@ -250,6 +250,8 @@ class NodeMachine:
                 self._seed_known_managers()
                 if self.manager is not None:
                     self.manager.set_wall_clock(wall, self._now)
+                    if self.manager.leadership is not None:
+                        self.manager.leadership.on_wake(self._now)
             case CallBatch(calls):
                 for call in calls:
                     self._handle_input(call)
@@ -469,7 +471,7 @@ class NodeMachine:
             kept = FrozenDict((key, labels[key]) for key in labels if key != CLAIM_LABEL)
             description = attrs.evolve(description, engine_labels=kept)
         body = RegisterNode(identity.node_id, description, addr, request.session_id)
-        self.manager.leadership.register(identity, addr, body, self._now)
+        self.manager.leadership.register(identity, addr, body, self._now, request)
 
     def _from_leader(self, peer: ManagerAddress, message: object) -> None:
         if isinstance(message, (SessionOpened, SessionChanged)):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from pyswarm._core.agent import DescriptionChanged
-from pyswarm._core.dispatch.dispatcher import trust_of
+from pyswarm._core.dispatch.trust import trust_of
 from pyswarm._core.node import FromExecutor, FromPeer
 from pyswarm._core.node.certificate_policy import (
     needs_new_certificate,

@@ -34,6 +34,7 @@ from pyswarm.errors import Internal, InvalidArgument, SwarmError, decode_error, 
 from pyswarm.model import session, wire
 from pyswarm.model.objects import KINDS as OBJECTS
 from pyswarm.model.requests import Request
+from pyswarm.model.shared_rows import packed_pieces
 from pyswarm.raft import message, wire as raft_wire
 
 WIRE_VERSION = 1  # the first element of every message; other versions are refused
@@ -128,6 +129,9 @@ def kind_of(cls: type) -> Kind:
 def encode(message: Any) -> bytes:
     """Return the bytes of a message."""
     kind = kind_of(type(message))
+    if kind.cls is session.Assignments and (message.traffic or message.networks):
+        envelope = wire.pack((WIRE_VERSION, kind.number, None))[:-1]
+        return b"".join([envelope, *packed_pieces(message)])
     return wire.pack((WIRE_VERSION, kind.number, kind.encode(message)))
 
 

@@ -1,0 +1,130 @@
+"""All shared tables of a leader: keeps them equal to the store, and selects each node's updates."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from pyswarm._core.dispatch.network_table import NetworkTable, tunnel_endpoint
+from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable, traffic_addr
+from pyswarm._core.store import Reader
+from pyswarm.model import Node
+from pyswarm.model.formats import FORMAT, format_of
+from pyswarm.model.session import DIGESTS_FORMAT, MESH_TABLE, NetworkNews, Traffic
+
+OBJECTS_PER_STEP = 1_000  # a task on a network takes about 20 µs
+
+Digests = tuple[tuple[str, int, int], ...]
+
+
+class Updates(NamedTuple):
+    """The fields of these names in a node's assignments."""
+
+    traffic: Traffic | None = None
+    networks: tuple[NetworkNews, ...] = ()
+    digests: Digests = ()
+
+
+class Tables:
+    """The routing mesh's table, and one for each network."""
+
+    def __init__(self) -> None:
+        self.mesh: TrafficTable = TrafficTable()
+        self._networks: dict[str, NetworkTable] = {}
+        self._changed: dict[NetworkTable, None] = {}
+        self._changed_nodes: dict[str, None] = {}  # they may have left a network
+
+    def load(self, view: Reader) -> Iterator[bool]:
+        """Read the whole store, and yield True after each step's share."""
+        objects = ((kind, obj) for kind in ("node", "service", "task") for obj in view.all(kind))
+        for count, (kind, obj) in enumerate(objects, 1):
+            self._update_rows(kind, None, obj, view)
+            if count % OBJECTS_PER_STEP == 0:
+                yield True
+        for table in (self.mesh, *self._networks.values()):
+            table.forget_changes()
+        self.take_affected_nodes()
+
+    def note(self, kind: str, old: Any, new: Any, view: Reader) -> None:
+        """Apply one change of a commit; ``view`` is the store after the commit."""
+        if kind in ("task", "service", "node"):
+            self._update_rows(kind, old, new, view)
+            if kind == "node" and _shown_in_tasks(old, view) != _shown_in_tasks(new, view):
+                for task in view.tasks_of_node((new or old).id):
+                    self._update_rows("task", None, task, view)
+        elif kind == "network" and new is None:
+            if (table := self._networks.pop(old.id, None)) is not None:
+                self._changed[table] = None
+        elif kind in ("network", "swarm"):  # the swarm has the keys of encrypted networks
+            for id in self._networks if kind == "swarm" else [new.id]:
+                if id in self._networks and self._networks[id].note("network", id, view):
+                    self._changed[self._networks[id]] = None
+
+    def take_affected_nodes(self) -> dict[str, None]:
+        """Return the nodes whose networks have changed since the last call."""
+        nodes, self._changed_nodes = self._changed_nodes, {}
+        for table in self._changed:
+            nodes |= table.nodes
+        self._changed.clear()
+        return nodes
+
+    def updates(
+        self, node: Node, known: dict[str, int], format: int = FORMAT, *, is_first: bool = False
+    ) -> Updates:
+        """Return the updates for a node whose tables have the digests in ``known``, and advance
+        those. A session's first assignments name every table that the node is to keep."""
+        if format < TRAFFIC_FORMAT:
+            return Updates()
+        tables: dict[str, TrafficTable | NetworkTable] = {MESH_TABLE: self.mesh}
+        for attachment in node.attachments:
+            if attachment.network_id in self._networks:
+                tables[attachment.network_id] = self._networks[attachment.network_id]
+        updates: dict[str, Any] = {}
+        digests = []
+        for name in [name for name in known if name not in tables]:
+            del known[name]
+            if not is_first:
+                updates[name] = NetworkNews(name, is_gone=True)
+                digests.append((name, 0, 0))
+        for name, table in tables.items():
+            if is_first or known.get(name) != table.digest:
+                base, updates[name] = table.update_for(known.get(name, 0))
+                known[name] = table.digest
+                digests.append((name, base, table.digest))
+        sent = tuple(digests) if format >= DIGESTS_FORMAT else ()
+        return Updates(updates.pop(MESH_TABLE, None), tuple(updates.values()), sent)
+
+    def _update_rows(self, kind: str, old: Any, new: Any, view: Reader) -> None:
+        self.mesh.note(kind, old, new, view)
+        id = (new or old).id
+        for network_id in dict.fromkeys(_network_ids(kind, old) + _network_ids(kind, new)):
+            table = self._networks.get(network_id) or self._add_table(network_id, view)
+            if table is not None and table.note(kind, id, view):
+                self._changed[table] = None
+                if kind == "node":
+                    self._changed_nodes[id] = None
+
+    def _add_table(self, network_id: str, view: Reader) -> NetworkTable | None:
+        network = view.network(network_id)
+        if network is None or network.spec.ingress:
+            return None
+        table = self._networks[network_id] = NetworkTable(network_id)
+        table.note("network", network_id, view)
+        return table
+
+
+def _network_ids(kind: str, obj: Any) -> list[str]:
+    if obj is None:
+        return []
+    if kind == "service":
+        return [config.target for config in obj.spec.task.networks]
+    return [one.network_id for one in (obj.networks if kind == "task" else obj.attachments)]
+
+
+def _shown_in_tasks(node: Node | None, view: Reader) -> object:
+    """Return all properties of a node on which the rows of its tasks depend."""
+    if node is None:
+        return None
+    description = node.description
+    in_templates = description and (description.hostname, description.platform)
+    return traffic_addr(node), tunnel_endpoint(node, view), format_of(description), in_templates
