@@ -38,7 +38,7 @@ from pyswarm.model import (
 from pyswarm.model.build import KEYWORDS, Duration, Size
 from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
 from pyswarm.model.keyword_rules import CAPABILITIES
-from pyswarm.model.parse import parse_duration, parse_healthcheck
+from pyswarm.model.parse import expand_mount, parse_duration, parse_healthcheck, short_port
 from pyswarm.model.spec_paths import value_at
 
 RENAMED = {
@@ -63,10 +63,10 @@ SYNTAX: dict[str, Callable[[str], object]] = {
     "env_add": docker_syntax.variable,
     "host_add": docker_syntax.host_entry,
     "host_rm": docker_syntax.host_entry,
-    "mount_add": docker_syntax.mount,
-    "mount_rm": docker_syntax.mount,
-    "publish_add": docker_syntax.port,
-    "publish_rm": docker_syntax.port,
+    "mount_add": expand_mount,
+    "mount_rm": expand_mount,
+    "publish_add": short_port,
+    "publish_rm": short_port,
 }
 """Converts each value of a repeatable flag."""
 

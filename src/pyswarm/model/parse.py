@@ -6,9 +6,10 @@ are accepted too. Errors are :class:`~pyswarm.errors.InvalidArgument` with the t
 
 from __future__ import annotations
 
+import csv
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from math import isfinite
@@ -18,7 +19,15 @@ from pyswarm._base.seconds import parse_duration as parse_duration
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.limits import PORTS
 from pyswarm.model.resources import NANO, Platform
-from pyswarm.model.specs import Healthcheck, Mount, PortConfig, Preference
+from pyswarm.model.specs import (
+    BindOptions,
+    Healthcheck,
+    Mount,
+    PortConfig,
+    Preference,
+    TmpfsOptions,
+    VolumeOptions,
+)
 from pyswarm.model.states import MountType, Protocol, PublishMode
 from pyswarm.model.value import INT_MAX
 
@@ -68,10 +77,11 @@ def parse_cpus(amount: float | str) -> int:
 
 
 def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
-    """Parse ``"8080:80"``, or a range such as ``"8000-8003:80-83/udp"``."""
+    """Parse ``"8080:80"``, ``"published=8080,target=80"``, or a range such as
+    ``"8000-8003:80-83/udp"``."""
     if isinstance(text, PortConfig):
         return (text,)
-    match = _port.fullmatch(str(text)) if not isinstance(text, bool) else None
+    match = _port.fullmatch(short_port(str(text))) if not isinstance(text, bool) else None
     if match is None:
         raise InvalidArgument(
             f"invalid port: {shown(text)}", hint='write it like "8080:80", "53/udp" or "80:80@host"'
@@ -93,7 +103,7 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
 
 def count_ports(text: object) -> int:
     """Return how many ports a port or range stands for, without creating them."""
-    match = _port.fullmatch(text) if isinstance(text, str) and "-" in text else None
+    match = _port.fullmatch(short_port(text)) if isinstance(text, str) and "-" in text else None
     if match is None:
         return 1
     ranges = match.group("published", "published_to"), match.group("target", "target_to")
@@ -128,14 +138,93 @@ def _word(kind: type[W], name: str, word: str) -> W:
 
 _MOUNT_HINT = 'write it like "data:/var/lib:ro", or pass a Mount'
 
+_ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
+_MOUNT_FIELDS = (
+    *("type", "source", "target", "readonly", "bind-propagation", "tmpfs-size"),
+    *("volume-driver", "volume-opt", "volume-label", "volume-nocopy", "volume-subpath"),
+)
+
+
+def _long_form(text: str, what: str, known: Collection[str]) -> list[tuple[str, str]]:
+    """Parse Docker's ``key=value,…``, which must include a ``target``. A key alone is true, and a
+    field with a comma is quoted as in CSV. Errors show no values, since options hold passwords."""
+    try:
+        (parts,) = csv.reader([text], strict=True)
+    except csv.Error as error:
+        raise InvalidArgument(f"invalid {what}: {error}", hint="quote fields as in CSV") from None
+    fields = []
+    for part in parts:
+        key, sign, value = part.partition("=")
+        key = _ALIASES.get(key.lower(), key.lower())
+        if key not in known:
+            hint = f"the fields are {', '.join(known)}"
+            raise InvalidArgument(f"a {what} has no field {shown(key)}", hint=hint)
+        fields.append((key, value if sign else "true"))
+    if not dict(fields).get("target"):
+        raise InvalidArgument(f"the {what} has no target", hint="add the field target=")
+    return fields
+
+
+def _is_true(fields: Mapping[str, str], key: str) -> bool:
+    value = fields.get(key, "false").lower()
+    if value not in ("true", "1", "false", "0"):
+        raise InvalidArgument(f"{key} must be true or false, not {shown(value)}")
+    return value in ("true", "1")
+
+
+def short_port(text: str) -> str:
+    """Convert ``published=8080,target=80,protocol=udp,mode=host`` to ``8080:80/udp@host``."""
+    if "=" not in text:
+        return text
+    fields = dict(_long_form(text, "port", ("published", "target", "protocol", "mode")))
+    published = f"{fields['published']}:" if "published" in fields else ""
+    mode = f"@{fields['mode']}" if "mode" in fields else ""
+    return f"{published}{fields['target']}/{fields.get('protocol', 'tcp')}{mode}"
+
+
+def expand_mount(text: str) -> Mount | str:
+    """Parse ``type=bind,source=…,target=…``. The short form is returned unchanged."""
+    if "=" not in text.partition(":")[0] or text.startswith("/"):
+        return text
+    pairs = _long_form(text, "mount", _MOUNT_FIELDS)
+    fields = dict(pairs)
+    kind = fields.get("type", "volume")
+    if kind not in ("volume", "bind", "tmpfs"):
+        raise InvalidArgument(f"a mount's type is volume, bind or tmpfs, not {shown(kind)}")
+    groups = {key.partition("-")[0] for key in fields if "-" in key}
+    if other := sorted(groups - {kind}):
+        raise InvalidArgument(f"a mount of type {kind} cannot have {other[0]}-… fields")
+
+    def repeated(field: str) -> dict[str, str]:
+        entries = (entry.partition("=") for key, entry in pairs if key == field)
+        return {name: value for name, _, value in entries}
+
+    volume = VolumeOptions(
+        no_copy=_is_true(fields, "volume-nocopy"),
+        labels=repeated("volume-label"),
+        driver=fields.get("volume-driver", ""),
+        driver_options=repeated("volume-opt"),
+        subpath=fields.get("volume-subpath", ""),
+    )
+    return Mount(
+        target=fields["target"],
+        source=fields.get("source", ""),
+        type=MountType(kind),
+        read_only=_is_true(fields, "readonly"),
+        bind=BindOptions(fields["bind-propagation"]) if "bind" in groups else None,
+        volume=volume if "volume" in groups else None,
+        tmpfs=TmpfsOptions(parse_bytes(fields["tmpfs-size"])) if "tmpfs" in groups else None,
+    )
+
 
 def parse_mount(text: str | Mount) -> Mount:
-    """Parse ``"source:target"`` or ``"source:target:ro"``; a source without a path is a volume."""
+    """Parse ``"source:target"`` or ``"source:target:ro"``; a source without a path is a volume.
+    The syntax of Docker's ``--mount`` is accepted too."""
+    if isinstance(text, str):
+        text = expand_mount(text)
     if isinstance(text, Mount):
         return text
     parts = text.split(":") if isinstance(text, str) else []
-    if parts and "=" in parts[0]:  # the syntax of docker's --mount
-        raise InvalidArgument(f"invalid mount: {shown(text)}", hint=_MOUNT_HINT)
     if len(parts) == 1 and parts[0]:
         return Mount(target=parts[0])
     if len(parts) not in (2, 3) or not parts[1] or parts[2:] not in ([], ["ro"], ["rw"]):

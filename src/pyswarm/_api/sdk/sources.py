@@ -25,7 +25,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.commands import command_words, program_words, text_variables
 from pyswarm.model.images import HOST_IMAGE
-from pyswarm.model.parse import parse_mount
+from pyswarm.model.parse import expand_mount, parse_mount
 from pyswarm.model.references import with_container
 
 
@@ -144,6 +144,7 @@ def _absolute_workdir(path: str, image: object) -> str:
 
 
 def _with_absolute_source(value: str | Mount) -> str | Mount:
+    value = expand_mount(value) if isinstance(value, str) else value
     if isinstance(value, str) and not value.startswith((".", "~")):
         return value
     mount = parse_mount(value)
