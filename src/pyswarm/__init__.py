@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     )
     from pyswarm._api.sdk.backends.local.restoring import restore as restore
     from pyswarm._api.sdk.code_files import list_code as list_code
+    from pyswarm._api.sdk.completed_runs import CompletedRun as CompletedRun
     from pyswarm._api.sdk.controllers import (
         Controller as Controller,
         ControllerMetrics as ControllerMetrics,
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from pyswarm._api.sdk.events import Event as Event, Position as Position
     from pyswarm._api.sdk.handles import Collection as Collection, Handle as Handle
     from pyswarm._api.sdk.health import Health as Health, Problem as Problem
-    from pyswarm._api.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
+    from pyswarm._api.sdk.jobs import FunctionCaller as FunctionCaller
     from pyswarm._api.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm._api.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
     from pyswarm._api.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
@@ -85,6 +86,7 @@ if TYPE_CHECKING:
         ServiceWrites as ServiceWrites,
     )
     from pyswarm._api.sdk.update_status import SlotStep as SlotStep, UpdateStep as UpdateStep
+    from pyswarm._api.sdk.volumes import Volumes as Volumes
     from pyswarm._base.durations import Histogram as Histogram
     from pyswarm._base.machine import Caller as Caller, Reason as Reason
     from pyswarm._core.backups.policy import BackupPolicy as BackupPolicy
@@ -310,7 +312,9 @@ _NAMES_BY_MODULE = {
     "pyswarm._api.sdk.events": "Event Position",
     "pyswarm._api.sdk.handles": "Collection Handle",
     "pyswarm._api.sdk.health": "Health Problem",
-    "pyswarm._api.sdk.jobs": "CompletedRun FunctionCaller",
+    "pyswarm._api.sdk.jobs": "FunctionCaller",
+    "pyswarm._api.sdk.completed_runs": "CompletedRun",
+    "pyswarm._api.sdk.volumes": "Volumes",
     "pyswarm._api.sdk.locks": "Lease Locks",
     "pyswarm._api.sdk.logs": "LogOptions TaskLine",
     "pyswarm._api.sdk.networks": "NetworkHandle Networks",

@@ -139,6 +139,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """The swarm's credentials with limited rights."""
         return pyswarm.Credentials(self._backend)
 
+    @cached_property
+    def volumes(self) -> pyswarm.Volumes:
+        """The volumes of this node."""
+        return pyswarm.Volumes(self._backend)
+
     # -- constructors
 
     @classmethod

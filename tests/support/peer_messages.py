@@ -18,7 +18,14 @@ from pyswarm._core.node.messages import (
     RaftPacket,
     StopNotice,
 )
-from pyswarm._runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
+from pyswarm._runtime.log_broker import (
+    CommandQuery,
+    CommandRequest,
+    LogQuery,
+    LogsCancel,
+    LogsRequest,
+    LogsResponse,
+)
 from pyswarm._runtime.relay import FromTask, ToTask
 from pyswarm._runtime.tls.exchange import (
     CertificateRequest,
@@ -99,6 +106,7 @@ MANAGERS: list[Any] = [
     StatusRecorded("s", 1),
     LogsRequest(1, 1, WISH),
     LogsCancel(1),
+    CommandRequest(1, 1, CommandQuery("task", "", ("true",))),
     UsageRequest(1, ("task",)),
     ToTask(1, read=1),
 ]

@@ -63,7 +63,7 @@ HINTS: dict[str, dict[str, str]] = {
         "returncode": "Use `exit_code`",
         "stdout stderr communicate": "Use `logs()`",
         "stop kill terminate": "Use `remove()`",
-        "exec exec_run": "Use the command 'pyswarm exec', or `pyswarm.Cluster.run()` for a job",
+        "exec exec_run": "Use `pyswarm.TaskHandle.run()`, or `pyswarm.Cluster.run()` for a job",
     },
     "NodeHandle": {
         "cordon": "Use `update(availability='pause')`",

@@ -1,35 +1,45 @@
-"""Streams the log lines of tasks from their nodes to a manager.
+"""Streams the logs of tasks, and the output of commands in them, from their nodes to a manager.
 
 The manager requests the log from the task's node batch by batch, with numbered requests
 (``LogsRequest``). The node waits a little for lines and answers (``LogsResponse``); a repeated
 request gets the same answer. So the reader sets the pace, a lost message costs a repeated request,
 and the stream of a reader that disappears times out. Only runtimes exchange these messages; the
 machines do not see them. Nodes answer only requests from managers.
+
+A command must never run twice. Its first request therefore only opens the stream, and its second
+starts it. A node that has forgotten the stream, as after a restart, refuses all but the first.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import attrs
 import trio
 
 from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import LogLine, TaskGone
+from pyswarm._core.agent.executor import Stream
 from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._runtime.callers import current_caller
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import wire
 from pyswarm.errors import (
+    FailedPrecondition,
     Internal,
     InvalidArgument,
+    ResourceExhausted,
     SwarmError,
+    TaskFailed,
     Unavailable,
     exception_text,
     from_wire,
 )
+from pyswarm.executors.task_commands import running_command
+from pyswarm.model import Task
 
 # The maximum lines in one message: about ten kilobytes, so that a reader can stop soon.
 BATCH_LINES_MAX = 256
@@ -39,6 +49,7 @@ RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time, the request was lost or th
 ATTEMPTS_MAX = 3  # attempts at one request before the node counts as gone
 IDLE_S = 30.0  # a node stops reading a log after this long without a further request
 STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
+CHUNKS_AHEAD = 16  # how much of a command's output waits for its reader: about one message
 Lines = tuple[LogLine, ...]
 LineSink = Callable[[Lines], Awaitable[None]]
 
@@ -68,6 +79,28 @@ class LogsRequest:
     stream: int
     question: int
     query: LogQuery
+
+
+@attrs.frozen
+class CommandQuery:
+    """A command to run in a task. Its "lines" are raw chunks of output. The last one has the
+    stream ``exit``, and the exit code in decimal digits."""
+
+    task_id: str
+    container_id: str
+    argv: tuple[str, ...] = attrs.field(repr=False)
+
+
+@attrs.frozen
+class CommandRequest:
+    """Like :class:`LogsRequest`, for the output of a command."""
+
+    stream: int
+    question: int
+    query: CommandQuery
+
+
+Request = LogsRequest | CommandRequest
 
 
 @attrs.frozen
@@ -124,19 +157,25 @@ class Broker:
         raise AssertionError("abstract")
 
 
+@attrs.frozen
+class _Served:
+    """A stream that this node serves."""
+
+    requests: trio.MemorySendChannel[Request]
+    scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+
+
 class LogBroker(Broker):
     """Sends the logs of this node's tasks, and fetches the logs of tasks on other nodes."""
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
-        super().__init__(node, nursery, LogsRequest, LogsCancel, LogsResponse)
-        self._serving: dict[tuple[str, int], trio.MemorySendChannel[LogsRequest]] = {}
+        super().__init__(node, nursery, LogsRequest, CommandRequest, LogsCancel, LogsResponse)
+        self._serving: dict[tuple[str, int], _Served] = {}
         self._reading: dict[int, tuple[str, trio.MemorySendChannel[LogsResponse]]] = {}
         """For each stream, the id of the node that has the log and the channel for its
         responses."""
 
-    def _take(
-        self, sender: str, addr: str, message: LogsRequest | LogsCancel | LogsResponse
-    ) -> None:
+    def _take(self, sender: str, addr: str, message: Request | LogsCancel | LogsResponse) -> None:
         if isinstance(message, LogsResponse):
             source_node, reader = self._reading.get(message.stream, ("", None))
             if reader is not None and source_node == sender:
@@ -144,17 +183,32 @@ class LogBroker(Broker):
                     reader.send_nowait(message)
             return
         key = (sender, message.stream)
-        channel = self._serving.get(key)
+        served = self._serving.get(key)
         if isinstance(message, LogsCancel):
-            if channel is not None:
-                channel.close()
-        elif channel is not None:
-            with suppress(trio.WouldBlock, trio.ClosedResourceError):
-                channel.send_nowait(message)
+            if served is not None:
+                served.scope.cancel()
+        elif served is not None:
+            with suppress(trio.WouldBlock):
+                served.requests.send_nowait(message)
+        elif isinstance(message, CommandRequest) and (error := self._refusal(message)):
+            response = LogsResponse(message.stream, message.question, (), True, error.to_wire())
+            self._node.send(addr, response, sender)
         elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
-            self._serving[key], requests = trio.open_memory_channel[LogsRequest](2)
-            self._serving[key].send_nowait(message)
+            send, requests = trio.open_memory_channel[Request](2)
+            send.send_nowait(message)
+            self._serving[key] = _Served(send)
             self._nursery.start_soon(self._serve, key, addr, message.query, requests)
+
+    def _refusal(self, request: CommandRequest) -> SwarmError | None:
+        """Return why a request cannot open a new stream, if it cannot."""
+        if request.question != 1:
+            return Unavailable("the task's node has restarted, or lost contact with the caller")
+        if len(self._serving) >= STREAMS_MAX:
+            return ResourceExhausted(
+                f"the task's node already serves {STREAMS_MAX} logs and commands",
+                hint="run fewer at a time",
+            )
+        return None
 
     # -- serving
 
@@ -162,38 +216,71 @@ class LogBroker(Broker):
         self,
         key: tuple[str, int],
         addr: str,
-        query: LogQuery,
-        requests: trio.MemoryReceiveChannel[LogsRequest],
+        query: LogQuery | CommandQuery,
+        requests: trio.MemoryReceiveChannel[Request],
     ) -> None:
-        response = LogsResponse(key[1], 0)
+        is_command = isinstance(query, CommandQuery)
+        response = LogsResponse(key[1], 1 if is_command else 0)
+
+        async def next_new_request() -> Request | None:
+            while request := await _next_request(requests):
+                if request.question > response.question:
+                    return request
+                self._node.send(addr, response, key[0])
+            return None
+
         try:
-            async with self._batches(query) as batches:
-                while not response.ended:
-                    request = await _next_request(requests)
-                    if request is None:
-                        return
-                    if request.question != response.question:
+            with self._serving[key].scope:
+                if (request := await next_new_request()) is None:
+                    return
+                async with self._batches(query) as batches:
+                    while request is not None:  # even the last response may have to be repeated
                         response = await _answer(batches, request)
-                    self._node.send(addr, response, key[0])
+                        self._node.send(addr, response, key[0])
+                        request = await next_new_request()
         finally:
             del self._serving[key]
 
+    async def _command_output(self, query: CommandQuery) -> AsyncGenerator[LogLine, None]:
+        executor, task_id = self._node.bridge.executor, query.task_id
+        try:
+            async with running_command(
+                executor, task_id, query.container_id, query.argv
+            ) as running:
+                while (chunk := await running.read()) is not None:
+                    yield LogLine(cast("Stream", chunk[0]), 0.0, chunk[1])
+                    await trio.lowlevel.checkpoint()
+                code = await running.wait()
+                if error := getattr(running, "error", None):
+                    raise Unavailable(f"the engine did not report an exit code: {error}")
+        except trio.TooSlowError:
+            raise Unavailable("the executor did not start the command in time") from None
+        except (TaskFailed, TaskGone) as error:
+            if not (code := getattr(error, "exit_code", 0)):
+                raise FailedPrecondition(f"the task cannot run a command: {error}") from None
+            yield LogLine("stderr", 0.0, f"{error}\n".encode(errors="replace"))
+        yield LogLine(cast("Stream", "exit"), 0.0, b"%d" % code)
+
     @asynccontextmanager
-    async def _batches(self, query: LogQuery) -> AsyncIterator[_Batches]:
-        """Yield the log of a task on this node, in batches."""
-        send, receive = trio.open_memory_channel[LogLine](BATCH_LINES_MAX)
+    async def _batches(self, query: LogQuery | CommandQuery) -> AsyncIterator[_Batches]:
+        """Yield a log or a command's output on this node, in batches."""
+        ahead = BATCH_LINES_MAX if isinstance(query, LogQuery) else CHUNKS_AHEAD
+        send, receive = trio.open_memory_channel[LogLine](ahead)
         batches = _Batches(receive)
         executor = self._node.bridge.executor
 
         async def pump() -> None:
-            lines = executor.logs(
-                query.task_id, since=query.since, follow=query.follow, tail=query.tail
-            )
+            if isinstance(query, LogQuery):
+                lines = executor.logs(
+                    query.task_id, since=query.since, follow=query.follow, tail=query.tail
+                )
+            else:
+                lines = self._command_output(query)
             async with send:
                 try:
                     async with aclosing(lines) as open_lines:
                         async for line in open_lines:
-                            if not query.includes(line):
+                            if isinstance(query, LogQuery) and not query.includes(line):
                                 continue
                             try:  # a checkpoint after each line would make batches of one
                                 send.send_nowait(line)
@@ -211,7 +298,17 @@ class LogBroker(Broker):
 
     # -- fetching
 
-    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
+    async def run(self, task: Task, addr: str, argv: tuple[str, ...], put: LineSink) -> None:
+        """Run a command in a task whose node is at ``addr``, and :meth:`fetch` its output."""
+        caller = current_caller(self._node.machine)
+        # The arguments are not logged, since they may contain a secret.
+        fields = {"task": task.name, "program": argv[0], "caller": str(caller)}
+        self._node.observe("task.command", "info", fields)
+        await self.fetch(task.node_id, addr, CommandQuery(task.id, task.container_id, argv), put)
+
+    async def fetch(
+        self, node_id: str, addr: str, query: LogQuery | CommandQuery, put: LineSink
+    ) -> None:
         """Call ``await put(lines)`` for every batch, from this node or from the node at ``addr``.
 
         Raises ``Unavailable`` if that node does not answer, and the errors of its executor.
@@ -228,7 +325,11 @@ class LogBroker(Broker):
         self._reading[stream] = node_id, send
         try:
             for number in itertools.count(1):
-                request = LogsRequest(stream, number, query)
+                request: Request = (
+                    LogsRequest(stream, number, query)
+                    if isinstance(query, LogQuery)
+                    else CommandRequest(stream, number, query)
+                )
                 response = await self._request_batch(node_id, addr, request, responses)
                 if response.lines:
                     await put(response.lines)
@@ -244,7 +345,7 @@ class LogBroker(Broker):
         self,
         node_id: str,
         addr: str,
-        request: LogsRequest,
+        request: Request,
         responses: trio.MemoryReceiveChannel[LogsResponse],
     ) -> LogsResponse:
         for _ in range(ATTEMPTS_MAX):
@@ -255,7 +356,7 @@ class LogBroker(Broker):
                     response = await responses.receive()
                     if response.question == request.question:
                         return response
-        raise Unavailable(f"the node at {addr} does not answer: its logs cannot be read")
+        raise Unavailable(f"the node at {addr} does not answer")
 
 
 class _Batches:
@@ -282,14 +383,14 @@ class _Batches:
         return tuple(lines)
 
 
-async def _next_request(requests: trio.MemoryReceiveChannel[LogsRequest]) -> LogsRequest | None:
+async def _next_request(requests: trio.MemoryReceiveChannel[Request]) -> Request | None:
     """Return the reader's next request; None if it has finished or disappeared."""
     with trio.move_on_after(IDLE_S), suppress(trio.EndOfChannel):
         return await requests.receive()
     return None
 
 
-async def _answer(batches: _Batches, request: LogsRequest) -> LogsResponse:
+async def _answer(batches: _Batches, request: Request) -> LogsResponse:
     """Return the next lines or the end of the log, or an empty response after ``POLL_S``."""
     with trio.move_on_after(POLL_S):
         lines = await batches.take()
@@ -302,7 +403,7 @@ async def _answer(batches: _Batches, request: LogsRequest) -> LogsResponse:
 
 # -- the wire form of the messages
 
-_STREAMS = ("stdout", "stderr")
+_STREAMS = ("stdout", "stderr", "exit")
 
 
 def _encode_response(response: LogsResponse) -> Any:
@@ -345,13 +446,22 @@ def _decode_request(content: Any) -> LogsRequest:
     return LogsRequest(check(stream, int), check(question, int), query)
 
 
+def _decode_command(content: Any) -> CommandRequest:
+    stream, question, task_id, container_id, argv = content
+    check = wire.check_plain
+    words = tuple([check(word, str) for word in argv])
+    query = CommandQuery(check(task_id, str), check(container_id, str), words)
+    return CommandRequest(check(stream, int), check(question, int), query)
+
+
+def _encode_request(request: Request) -> Any:
+    return (request.stream, request.question, *attrs.astuple(request.query))
+
+
 wire.register(
-    40,
-    LogsRequest,
-    wire.Sender.MANAGER,
-    encode=lambda request: (request.stream, request.question, *attrs.astuple(request.query)),
-    decode=_decode_request,
+    47, CommandRequest, wire.Sender.MANAGER, encode=_encode_request, decode=_decode_command
 )
+wire.register(40, LogsRequest, wire.Sender.MANAGER, encode=_encode_request, decode=_decode_request)
 wire.register(41, LogsCancel, wire.Sender.MANAGER)
 wire.register(
     42,

@@ -1,7 +1,7 @@
 """The commands about one node's own tasks and volumes: ``exec``, ``inspect`` and ``volume``.
 
 They use the node's Engine API, as the docker CLI does. So they work on workers, without a quorum,
-and on a Docker engine.
+and on a Docker engine. On a manager, ``exec`` also reaches the tasks of other nodes.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote
 
 import click
@@ -118,15 +119,19 @@ def execute(
     user: str | None,
     workdir: str | None,
 ) -> None:
-    """Run a command inside a task on this node, and exit with its exit code.
+    """Run a command inside a task, and exit with its exit code.
 
     The task is given by its service, its slot (web.2), its name or its id. Options go before it.
-    The command's output is passed on unchanged.
+    The command's output is passed on unchanged. A task on this node is preferred. A manager also
+    reaches the tasks of other nodes, but without -i, -t, -e, -u and -w.
 
     \b
       pyswarm exec web cat /run/secrets/password
       pyswarm exec -it web.2 sh
     """
+    needs_own_node = bool(interactive or tty or env or user or workdir)
+    if chosen_address().startswith("pyswarm://") and not needs_own_node:
+        sys.exit(_run_through_manager(reference, (program, *arguments)))
     require_unix("`pyswarm exec`")
     from pyswarm.cli.docker_syntax import variable
     from pyswarm.executors.container import execs
@@ -148,8 +153,8 @@ def execute(
         stderr=True,
     )
 
-    async def run(client: EngineClient) -> int:
-        execution = await execs.execute(client, await _container_id(client, reference), command)
+    async def run(container_id: str, client: EngineClient) -> int:
+        execution = await execs.execute(client, container_id, command)
         waiting_for("")
         with _raw_terminal() if tty and interactive else nullcontext():
             code = await _relay(execution, command)
@@ -158,8 +163,45 @@ def execute(
             raise Unavailable(message, hint=execution.error.hint, outcome="unknown")
         return code
 
-    with _naming_other_nodes(reference):
-        sys.exit(_with_engine(run))
+    try:
+        with _naming_other_nodes(reference):
+            container_id = _with_engine(partial(_container_id, reference=reference))
+    except NotFound:
+        if needs_own_node or not _reaches_other_nodes():
+            raise
+        sys.exit(_run_through_manager(reference, command.argv))
+    sys.exit(_with_engine(partial(run, container_id)))
+
+
+def _reaches_other_nodes() -> bool:
+    from pyswarm._api.sdk.backends.protocols import supports
+    from pyswarm._api.sdk.sync import to_async
+
+    with suppress(SwarmError), connected() as cluster:
+        return cluster.is_manager and supports(to_async(cluster)._backend, "task_commands")
+    return False
+
+
+def _run_through_manager(reference: str, argv: tuple[str, ...]) -> int:
+    """Run a command in a task on any node, and return its exit code."""
+    with connected(write=True) as cluster:
+        tasks = sorted(cluster.tasks.running(), key=lambda task: task.name)
+        named = [task for task in tasks if f"{task.name}.".startswith(f"{reference}.")]
+        matches = named[:1] or [task for task in tasks if abbreviates(reference, task.id)]
+        if not matches:
+            raise NotFound(f"no task of {reference} is running", hint="`pyswarm ps` lists tasks")
+        if len(matches) > 1:
+            names = ", ".join(task.name for task in matches)
+            raise InvalidArgument(f"{reference} is ambiguous", hint=f"choose one of {names}")
+        waiting_for("")
+        code: int = cast("Any", matches[0])._run_into(argv, _write_output)
+        return code
+
+
+def _write_output(stream: str, data: bytes) -> None:
+    output = (sys.stderr if stream == "stderr" else sys.stdout).buffer
+    output.write(data)
+    output.flush()
 
 
 def _terminal_size() -> tuple[int, int]:
@@ -206,9 +248,7 @@ async def _relay(execution: Execution, command: Command) -> int:
         if command.tty:
             nursery.start_soon(pass_size)
         while (part := await execution.read()) is not None:
-            output = (sys.stderr if part[0] == "stderr" else sys.stdout).buffer
-            output.write(part[1])
-            output.flush()
+            _write_output(*part)
         nursery.cancel_scope.cancel()
     execution.close()
     return await execution.wait()

@@ -27,6 +27,7 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm._api.sdk.code import with_uploaded_code
+from pyswarm._api.sdk.completed_runs import CompletedRun as CompletedRun, OutputTail
 from pyswarm._api.sdk.locks import RETRY_S, Lease, hold_lease, hold_lock, release
 from pyswarm._api.sdk.object_requests import check_not_worker
 from pyswarm._api.sdk.operations import ApiObject, local, writes
@@ -54,7 +55,7 @@ from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.commands import program_words
 from pyswarm.model.functions import RUNNER, function_name
-from pyswarm.model.limits import KEEP_OUTPUT, KIB, OUTPUT_BYTES_MAX, Limit
+from pyswarm.model.limits import KEEP_OUTPUT, KIB, Limit
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import (
@@ -65,7 +66,6 @@ from pyswarm.model.requests import (
     Step,
     Together,
 )
-from pyswarm.model.serializable import Serializable
 from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, MARK, extract_reply
 from pyswarm.runner.packing import unpack
 
@@ -98,34 +98,6 @@ _RESERVED_KEYWORDS = (
     *("command", "function", "restart", "update", "rollback", "log_driver"),
 )
 """Keywords, and prefixes of keywords, that a single job sets itself or has no use for."""
-
-
-@exported_by("pyswarm")
-@attrs.frozen
-class CompletedRun(Serializable):
-    """The result of :meth:`Cluster.run`.
-
-    The output is decoded as UTF-8, and every line ends with a newline, including the last.
-    """
-
-    exit_code: int
-    """As in a shell: 128 + n after signal n, and 127 if the program does not exist."""
-    stdout: str
-    """What the program wrote to standard output."""
-    stderr: str
-    """What it wrote to standard error."""
-    node: str
-    """The host name of the node that ran the job."""
-    node_id: str
-    """The id of that node."""
-    error: str = ""
-    """The swarm's description of a failure, such as why the program could not start."""
-    stdout_truncated: bool = False
-    """Whether the beginning of ``stdout`` is missing, because it was longer than 16 MiB. With your
-    own ``max-size`` or ``max-file`` in ``log_options``, it is true if the log may have reached
-    those limits."""
-    stderr_truncated: bool = False
-    """The same for ``stderr``."""
 
 
 @attrs.frozen
@@ -415,24 +387,15 @@ def _rotation_threshold(task: Task) -> float:
         return 0
 
 
-class _Tail:
-    """The last lines of a stream."""
+class _Tail(OutputTail):
+    """The last lines of a stream in a log."""
 
-    def __init__(self) -> None:
-        self._data = bytearray()
-        self.is_truncated = False
-        self.logged_bytes = 0
-        """An upper bound for the bytes that the stream's lines occupy in a log file."""
+    logged_bytes = 0
+    """An upper bound for the bytes that the stream's lines occupy in a log file."""
 
     def add(self, line: bytes) -> None:
-        self._data += line + b"\n"
+        self.write(line + b"\n")
         self.logged_bytes += RECORD_BYTES_MAX + ESCAPE_BYTES_MAX * len(line)
-        if (excess := len(self._data) - OUTPUT_BYTES_MAX) > 0:
-            del self._data[: self._data.index(b"\n", excess - 1) + 1]
-            self.is_truncated = True
-
-    def text(self) -> str:
-        return self._data.decode(errors="replace")
 
 
 @exported_by("pyswarm")

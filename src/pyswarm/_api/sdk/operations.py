@@ -52,6 +52,7 @@ TARGETS: dict[str, type[ApiObject]] = {}
 _TARGET_MODULES = (
     *("nodes", "tasks", "services", "networks", "payloads", "locks", "object_requests"),
     *("transactions", "authority", "stacks", "jobs", "scaling", "rescue", "credentials", "code"),
+    *("task_commands", "volumes"),
 )
 
 
@@ -327,14 +328,14 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
             with tracked:
                 result = await run(functools.partial(function, self, *args, **kwargs))
             if is_public and not tracked.has_written and self._is_fenced:
-                await run(functools.partial(_check_fences, self._store_backend))
+                await run(functools.partial(check_fences, self._store_backend))
             return result
         return await run(functools.partial(function, self, *args, **kwargs))
 
     return _declared(method, operation)
 
 
-async def _check_fences(backend: StoreBackend) -> None:
+async def check_fences(backend: StoreBackend) -> None:
     """Raise ``LeaseLost`` as the leader would, for a write that had nothing to send to it."""
     if (scope := backend.scope) is not None and backend.is_manager and not backend.has_stopped:
         await backend.read(lambda store: core.locks.check_fences(store, scope))

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping
+import os
+from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from typing import TYPE_CHECKING, ClassVar, Unpack
 
 from pyswarm._api.sdk import core
+from pyswarm._api.sdk.completed_runs import CompletedRun, OutputTail
 from pyswarm._api.sdk.handles import Collection, Handle
 from pyswarm._api.sdk.last_lines import with_last_lines
 from pyswarm._api.sdk.logs import LogOptions, TaskLine, read_logs
-from pyswarm._api.sdk.operations import reads, streams, writes
+from pyswarm._api.sdk.operations import local, reads, streams, writes
 from pyswarm._api.sdk.options import TaskFilters
 from pyswarm._api.sdk.streams import Stream
+from pyswarm._api.sdk.task_commands import TaskCommands
 from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.model import (
     Endpoint,
     GenericResource,
@@ -107,6 +112,45 @@ class TaskHandle(Handle[Task], target="task"):
             return [] if task is None else [task]
 
         return read_logs(self._store_backend, select_task, options, task_id=self.id)
+
+    @local(may_write=True)
+    async def run(
+        self,
+        command: str | Sequence[str | os.PathLike[str]],
+        /,
+        *,
+        timeout: float | str | timedelta | None = None,
+    ) -> CompletedRun:
+        """Run a command inside the task, on whichever node, and return its exit code and output.
+
+        The command has the task's user, environment and sandbox, and no input. It runs at most
+        once, and is killed if this call is cancelled or times out, or its caller dies.
+
+        Raises ``FailedPrecondition`` if the task does not run, ``Unimplemented`` for a function
+        task or a Docker swarm, ``Unavailable`` if contact is lost, and ``DeadlineExceeded``.
+        """
+        stdout, stderr = OutputTail(), OutputTail()
+
+        def write(stream: str, data: bytes) -> None:
+            (stderr if stream == "stderr" else stdout).write(data)
+
+        commands = TaskCommands(self._backend)
+        code, node = await commands._run(self.id, command, write, optional_timeout(timeout))
+        return CompletedRun(
+            code,
+            stdout.text(),
+            stderr.text(),
+            node.hostname,
+            node.id,
+            stdout_truncated=stdout.is_truncated,
+            stderr_truncated=stderr.is_truncated,
+        )
+
+    @local(may_write=True)
+    async def _run_into(self, argv: Sequence[str], write: Callable[[str, bytes], None]) -> int:
+        """Like :meth:`run`, but pass the output on unchanged, and return only the exit code."""
+        code, _ = await TaskCommands(self._backend)._run(self.id, argv, write)
+        return code
 
     @writes(in_any_loop=True)
     async def remove(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 
+from pyswarm._base.env import Entropy
 from pyswarm._core.store import Reader
 
 ADJECTIVES = (
@@ -42,3 +43,10 @@ def free_name(reader: Reader, node_id: str, attempt: int) -> str:
         if reader.by_name("service", name) is None:
             return name
         number += 1
+
+
+def random_name(entropy: Entropy) -> str:
+    """Return a name whose suffix makes it unique without a look at the swarm."""
+    data = entropy(5)
+    adjective, surname = ADJECTIVES[data[0] % len(ADJECTIVES)], SURNAMES[data[1] % len(SURNAMES)]
+    return f"{adjective}_{surname}_{data[2:].hex()}"

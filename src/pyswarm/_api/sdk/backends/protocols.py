@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from pyswarm._io.dataplane.mesh import Mesh
     from pyswarm._io.ioutil.startable import StartedBlocks
     from pyswarm._runtime.backup import Image
-    from pyswarm._runtime.log_broker import LogSource
+    from pyswarm._runtime.log_broker import LogBroker, LogSource
     from pyswarm._runtime.secret_drivers import SecretDrivers
     from pyswarm._runtime.tls.cfssl_settings import Signers
     from pyswarm._runtime.usage import UsageBroker
@@ -398,6 +398,7 @@ class StoreBackend(Backend, Protocol):
 class NodeBackend(StoreBackend, Protocol):
     """A backend with a running node, for the methods that need more than a store."""
 
+    log_broker: LogBroker
     usage_broker: UsageBroker
 
     @property

@@ -33,8 +33,10 @@ Feature = Literal[
     "reschedule",
     "resolve",
     "state_quota",
+    "task_commands",
     "transactions",
     "usage",
+    "volumes",
     "wait_stopped",
     # The backend has a running node, and so implements ``NodeBackend``.
     "node",
@@ -95,6 +97,11 @@ NETWORK: Unsupported = {
     **REMOTE,
     "crash": _not_for_clients("crash", _CALL_IT_THERE),
     "leave": _not_for_clients("leave", "to disconnect, leave the block of Cluster.connect"),
+    "volumes": Refusal(
+        "volumes belong to one node, and a client of pyswarm:// is not tied to any",
+        "connect to that node's daemon",
+        FailedPrecondition,
+    ),
     "wait_stopped": _not_for_clients("wait_stopped", _CALL_IT_THERE),
 }
 
@@ -154,6 +161,8 @@ DOCKER: Unsupported = {
     ),
     "resolve": _not_on_docker("resolve()", _NEEDS_A_NODE),
     "state_quota": _not_on_docker("state_quota", "Docker's managers do not limit their state"),
+    "task_commands": _not_on_docker("task.run()", "use `docker exec` on the task's node"),
+    "volumes": _not_on_docker("volumes", "use `docker volume` on the node"),
     "transactions": _not_on_docker("transaction()", "make the changes one by one"),
     "usage": _not_on_docker("usage()", _NEEDS_A_NODE),
     "wait_stopped": _not_on_docker(
