@@ -24,7 +24,10 @@ class HostCheck:
 
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._observe = node.observe
-        self._parts: list[Callable[[HostReport], Awaitable[None]]] = [node.overlay.repair_host]
+        self._parts: list[Callable[[HostReport], Awaitable[None]]] = [
+            node.overlay.repair_host,
+            node.names.repair_host,
+        ]
         if repair_tasks := getattr(executor, "_repair_host", None):
             self._parts.append(repair_tasks)
         self.faults: list[tuple[str, str]] = []

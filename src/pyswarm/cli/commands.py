@@ -197,6 +197,8 @@ def demo() -> None:
 )
 @click.option("--hostname", help="The node's host name (default: that of this system).")
 @click.option("--label", multiple=True, metavar="K=V", help="A label of the engine (repeatable).")
+@click.option("--cpus", metavar="N", help="The CPUs that tasks can reserve (default: all).")
+@click.option("--memory", metavar="SIZE", help="The memory that tasks can reserve (default: all).")
 @click.option(
     "--generic-resource",
     multiple=True,

@@ -29,6 +29,8 @@ from pyswarm.cli.options import pairs
 from pyswarm.cluster import Cluster
 from pyswarm.executors import Image
 from pyswarm.model import GenericResource
+from pyswarm.model.parse import parse_bytes, parse_cpus
+from pyswarm.model.resources import NANO
 from pyswarm.model.strings import trimmed
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
@@ -123,12 +125,24 @@ def tls_files(options: Mapping[str, Any]) -> TlsFiles | None:
     return TlsFiles(ca=options["tlscacert"], certificate=options["tlscert"], key=options["tlskey"])
 
 
+def capacity(options: Mapping[str, Any]) -> tuple[float | None, int | None]:
+    """Return the CPUs and the bytes of memory that the node offers, where the options set them."""
+    cpus = None if options["cpus"] is None else parse_cpus(options["cpus"]) / NANO
+    memory = None if options["memory"] is None else parse_bytes(options["memory"])
+    for option, amount in (("--cpus", cpus), ("--memory", memory)):
+        if amount is not None and amount <= 0:
+            raise click.BadParameter("it must be greater than 0", param_hint=option)
+    return cpus, memory
+
+
 def executor_maker(
     state_dir: Path,
     generic: tuple[GenericResource, ...],
     images: Mapping[str, Image],
     engine: str = "",
     live_restore: bool = False,
+    cpus: float | None = None,
+    memory_bytes: int | None = None,
 ) -> Callable[[], Executor]:
     """Return a function that creates the executor of each of the daemon's nodes."""
     if engine and live_restore:
@@ -140,13 +154,20 @@ def executor_maker(
         from pyswarm.executors.container import ContainerExecutor
 
         address = find_engine(engine)
-        return lambda: ContainerExecutor(address, generic=generic)
+        return lambda: ContainerExecutor(
+            address, cpus=cpus, memory_bytes=memory_bytes, generic=generic
+        )
 
     def make() -> Executor:
         from pyswarm.executors import ProcessExecutor
 
         return ProcessExecutor(
-            state_dir / "tasks", generic=generic, images=images, live_restore=live_restore
+            state_dir / "tasks",
+            cpus=cpus,
+            memory_bytes=memory_bytes,
+            generic=generic,
+            images=images,
+            live_restore=live_restore,
         )
 
     return make
@@ -169,7 +190,9 @@ def run(options: dict[str, Any]) -> None:
     engine, named_images = options["engine"] or "", images(options["image"])
     host = HostConfig(
         state_dir=state_dir,
-        executor=executor_maker(state_dir, generic, named_images, engine, options["live_restore"]),
+        executor=executor_maker(
+            state_dir, generic, named_images, engine, options["live_restore"], *capacity(options)
+        ),
         name=name,
         labels=pairs(options["label"], "--label"),
         tune_gc=True,

@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from pyswarm.compose.entry import OWN_PREFIX
+from pyswarm.compose.normalize import DROPPED_BY_DOCKER
 
 VERSION = "3.9"  # the newest schema of Docker 20.10, which requires a version
 
@@ -43,7 +44,7 @@ def docker_form(
     notes: list[str] = []
     for kind, rejected in NOT_IN_SCHEMA.items():
         for name, definition in data.get(kind, {}).items():
-            dropped: list[str] = []
+            dropped = [key for key in DROPPED_BY_DOCKER if key in definition]
             written[kind] = {**written[kind], name: _definition(definition, rejected, dropped)}
             if dropped:
                 keys = ", ".join(dict.fromkeys(dropped))

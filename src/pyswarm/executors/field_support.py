@@ -6,7 +6,7 @@ Tests compare these tables with the model's fields, and with ``docs/reference/ex
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from enum import Enum
 from typing import Any
 
@@ -214,19 +214,24 @@ def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
     prefix, who = f"service {spec.name}:", f"this node's {type(executor).__name__}"
     if requested := [name for name in rejected if is_requested(container, name)]:
         yield f"{prefix} {who} rejects tasks that set {', '.join(requested)}; {SEE_TABLE}"
-    for name in ignored:
+    enforced: Container[str] = getattr(executor, "_cgroup_fields", ())  # possible without root
+    for name in (name for name in ignored if name not in enforced):
         owner = spec.task if name.startswith("resources.") else container
         if name.startswith(("resources.", "privileges.")) and is_requested(owner, name):
             yield f"{prefix} {name} is not enforced by {who}; {SEE_TABLE}"
     if declared in _UNPRIVILEGED_PROCESSES:
-        yield from (f"{prefix} {who} {text}" for text in _lacks_without_root(container, spec.task))
+        yield from (
+            f"{prefix} {who} {text}" for text in _lacks_without_root(container, spec.task, enforced)
+        )
     if hasattr(executor, "_differences"):  # the built-in executors that run programs
         for kind in (mount.type for mount in container.mounts if mount.type in UNKNOWN_MOUNTS):
             yield f"{prefix} {who} rejects mounts of type {kind}; {SEE_TABLE}"
         yield from (f"{prefix} {who} {text}" for text in executor._differences(container, spec))
 
 
-def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[str]:
+def _lacks_without_root(
+    container: ContainerSpec, task: TaskSpec, enforced: Container[str]
+) -> Iterator[str]:
     """Yield what the executor of an unprivileged node cannot do with fields that it accepts."""
     check = container.healthcheck.test if container.healthcheck else ()
     words = (*container.command, *container.args, *container.env, *check)
@@ -234,7 +239,8 @@ def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[st
         yield "cannot mount at a target; its tasks find their mounts in $PYSWARM_MOUNT_1 and so on"
     if container.hostname:
         yield "cannot set the hostname; its tasks find it in $HOSTNAME"
-    if container.pids_limit or task.resources.limits.pids:
+    has_process_limit = container.pids_limit or task.resources.limits.pids
+    if has_process_limit and "resources.limits.pids" not in enforced:
         yield "may count all processes of its user against a task's process limit"
     if container.oom_score_adj < 0:
         yield "cannot lower oom_score_adj below its own, so such tasks fail to start"

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import timedelta
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -99,6 +100,8 @@ def serve(name: str) -> int:
         return stopping.wait(optional_seconds(seconds))
 
     def stop(*_: object) -> None:
+        # Both systemd and the node may send the signal, and the second must not end the cleanup.
+        signal.signal(signal_number, lambda *_: None)
         # The interrupted code may hold the event's lock.
         threading.Thread(target=stopping.set).start()
         if not is_listening:
@@ -124,7 +127,7 @@ def _under_asyncio(
 
     async def main() -> object:
         task = asyncio.create_task(work)
-        asyncio.get_running_loop().add_signal_handler(signal_number, task.cancel)
+        asyncio.get_running_loop().add_signal_handler(signal_number, cache(task.cancel))  # once
         try:
             return await task
         except asyncio.CancelledError:

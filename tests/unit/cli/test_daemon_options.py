@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm.cli.commands import pyswarm
-from pyswarm.cli.daemon import executor_maker, images, resources
+from pyswarm.cli.daemon import capacity, executor_maker, images, resources
 from pyswarm.cli.options import pairs
 from pyswarm.model import GenericResource
 
@@ -47,6 +47,8 @@ def test_executor_reports_the_configured_generic_resources(tmp_path: Path) -> No
         (["--host", "nothing"], "cannot listen at 'nothing'"),
         (["--label", "=x"], "has no key"),
         (["--executor", "nothing"], "'nothing' is not"),
+        (["--cpus", "0"], "greater than 0"),
+        (["--memory", "much"], "invalid size"),
         (["--hostname", ""], "must not be empty"),
         (["--control", "x" * 200], "AF_UNIX path too long"),
         (["--state-dir", f"{__file__}/a"], f"cannot write the state directory {__file__}/a: Not"),
@@ -69,3 +71,9 @@ def test_image_options_map_names_to_commands() -> None:
     for wrong in ("nginx", "=sleep", "nginx=sleep 'a"):
         with pytest.raises(click.BadParameter):
             images((wrong,))
+
+
+def test_executor_offers_the_configured_capacity(tmp_path: Path) -> None:
+    amounts = capacity({"cpus": "1.5", "memory": "2G"})
+    offered = executor_maker(tmp_path, (), {}, "", False, *amounts)().describe().resources
+    assert (offered.nano_cpus, offered.memory_bytes) == (1_500_000_000, 2 << 30)

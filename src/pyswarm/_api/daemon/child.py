@@ -49,9 +49,9 @@ LINGER_S = 10.0
 """How long a shared node waits for a new worker after the last one has ended, while their server
 runs. A server that reloads may end all its workers before a new one has started."""
 
-TERMINATED_S = 5.0
-"""How long clients may take to leave after SIGTERM. A service manager sends it to all processes at
-once, and the application may still need the node while it stops."""
+TERMINATED_S = 300.0
+"""How long clients may take to leave after SIGTERM, unless a second signal follows. A service
+manager sends it to all processes at once, and the application needs the node while it stops."""
 
 ABANDONED_S = 1.5
 """How long an unshared node may take to stop after its application was killed. The application may
@@ -93,7 +93,7 @@ class NodeProcess:
         self._known_workers: set[int] = set()  # the server's workers when a client last connected
         self._unused_until = -math.inf  # when to stop if there is no client
         self._is_abandoned = True  # whether the client that left last was killed
-        self._is_terminated = False
+        self._signals = 0  # how often the process was asked to end
         self._is_stopping = False
         self._has_stopped = False
         self._failure: dict[str, Any] | None = None
@@ -104,7 +104,7 @@ class NodeProcess:
 
     def terminate(self, *_: object) -> None:
         """Handle a signal that asks the process to end."""
-        self._is_terminated = True
+        self._signals += 1
 
     async def run(self) -> None:
         """Run the node until it fails or is no longer needed."""
@@ -197,18 +197,20 @@ class NodeProcess:
 
     async def _wait_unneeded(self) -> None:
         deadline = math.inf
-        while (now := trio.current_time()) < deadline:
-            if self._is_terminated:
+        while (now := trio.current_time()) < deadline and self._signals < 2:
+            if self._signals:
                 deadline = min(deadline, now + TERMINATED_S)
             is_server_gone = bool(self._server_pid) and not _exists(self._server_pid)
             if not self._clients:
                 is_unused = now >= self._unused_until and not self._awaits_worker()
-                if is_unused or is_server_gone or self._is_terminated:
+                if is_unused or is_server_gone or self._signals:
                     break
             await self._wait_changed(POLL_S)
         self._is_stopping = True
         self._changed.unpark_all()
-        if self.launch.is_temporary and self._is_abandoned and not self._clients:
+        # A service manager that has sent a signal waits for this process before a restart.
+        is_awaited = bool(self._clients or self._signals)
+        if self.launch.is_temporary and self._is_abandoned and not is_awaited:
             timer = threading.Timer(ABANDONED_S, self.exit)
             timer.daemon = True
             timer.start()

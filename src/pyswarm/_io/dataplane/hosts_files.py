@@ -19,6 +19,7 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import lru_cache, partial
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -40,6 +41,7 @@ from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm._io.dataplane.port_discovery import PortWatcher
 from pyswarm._io.ioutil.clock import virtual_clock
+from pyswarm._io.ioutil.host_report import HostReport
 from pyswarm._io.ioutil.temporary import PREFIX, TemporaryDirectory, temporary_place
 from pyswarm.model import PortConfig, Task
 
@@ -56,6 +58,8 @@ OWN_FILES_MAX = 16
 """A task with a host name needs a line that no other task has, and so a file of its own. Beyond
 this many, such tasks get the shared file, and their ``/etc/hosts`` leaves other names to DNS."""
 
+HOST_FILE = Path("/etc/hosts")
+HOST_LINES_MAX = 2000  # a longer file is a block list, which would slow down every update
 
 LOOPBACK_HOSTS = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 
@@ -90,13 +94,31 @@ def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
     return "\n".join(lines) + "\n"
 
 
+def read_host_entries() -> str:
+    """Return the host's own hosts file, or "" if it has none."""
+    with suppress(OSError), HOST_FILE.open(encoding="utf-8-sig", errors="replace") as file:
+        return "".join(islice(file, HOST_LINES_MAX))
+    return ""
+
+
+def with_host_entries(text: str, entries: str) -> str:
+    """Append the host's ``entries`` to a task's hosts file, except for names that the file has."""
+    taken = set(text.lower().split())
+    for line in entries.splitlines():
+        words = line.partition("#")[0].split()
+        if names := [name for name in words[1:] if name.lower() not in taken]:
+            text += f"{words[0]}\t{' '.join(names)}\n"
+    return text
+
+
 @attrs.define(eq=False)
 class _HostsFile:
-    """One hosts file: the fixed lines ``head``, followed by those of ``table``."""
+    """One hosts file: the fixed lines ``head``, followed by those of ``table`` and the host."""
 
     name: str
     head: str
     table: HostsTable
+    host_entries: str
     users: int = 0
     written: str | None = None
     descriptors: list[int] = attrs.field(factory=list)
@@ -127,7 +149,7 @@ class _HostsFile:
         text = self.table.text()
         if text == self.written:
             return
-        data = (self.head + text).encode()
+        data = with_host_entries(self.head + text, self.host_entries).encode()
         with suppress(OSError):  # on a full disk, the DNS server still answers
             for fd in self.descriptors:
                 os.pwrite(fd, data, 0)
@@ -165,7 +187,9 @@ class HostsFiles:
                 self._clients.setdefault(id, set()).add(client)
         table = self._tables[client]
         name = task.id if is_own else f"{task.id}.shared"
-        file = self._files[client].setdefault(head, _HostsFile(name, head, table))
+        if head not in self._files[client]:
+            self._files[client][head] = _HostsFile(name, head, table, read_host_entries())
+        file = self._files[client][head]
         file.users += 1
         self._by_task[task.id] = client, file
         if is_own:
@@ -204,6 +228,17 @@ class HostsFiles:
             for client in self._clients.get(key[0], ()):
                 self._tables[client].invalidate(key, self._names.of(key))
                 self._stale.add(client)
+
+    def follow_host(self) -> None:
+        """Mark the files as stale that have an earlier version of the host's entries, or that a
+        cleaner has deleted."""
+        entries = read_host_entries() if self._files else ""
+        for client, files in self._files.items():
+            for file in files.values():
+                exists = any(os.fstat(fd).st_nlink for fd in file.descriptors)
+                if file.host_entries != entries or not exists:
+                    file.host_entries, file.written = entries, None
+                    self._stale.add(client)
 
     async def write(self) -> None:
         """Write the files whose names have changed, one in each step of the event loop."""
@@ -262,6 +297,11 @@ class TaskNames:
         if self._server is not None:
             self._server.changed()
         self._changed.set()
+
+    async def repair_host(self, report: HostReport) -> None:
+        """Bring the tasks' hosts files up to date with the host."""
+        self._hosts.follow_host()
+        await self._hosts.write()
 
     @property
     def server(self) -> NameServer:

@@ -1,13 +1,14 @@
 """Ensures that the engine has the images that tasks need.
 
-An existing image is used without asking a registry if its name has a digest, or if Podman built it
-locally (``localhost/…``). Any other tag may have moved, so the registry is asked; if it does not
-answer, the node uses the image that it has.
+An existing image is used without asking a registry if its name is an ID or has a digest, or if
+Podman built it locally (``localhost/…``). Any other tag may have moved, so the registry is asked;
+if it does not answer, the node uses the image that it has.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -26,6 +27,7 @@ from pyswarm.model.images import ImageReference
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 LOCAL_REGISTRY = "localhost"
+IMAGE_ID = re.compile(r"sha256:[0-9a-f]{12,64}")
 
 
 class EngineImages:
@@ -48,7 +50,8 @@ class EngineImages:
         image = await self._find(reference)
         problem = ""
         is_built_locally = self._client.is_podman and reference.domain == LOCAL_REGISTRY
-        if image is None or not (reference.digest or is_built_locally):
+        is_current = image is not None and (reference.digest or is_built_locally)
+        if not is_current and not IMAGE_ID.fullmatch(name):
             is_present = image is not None
             problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
             if image is None or not problem:

@@ -9,6 +9,9 @@ another pid namespace is alive.
 In version 2, a group with limited children must have no processes itself. While tasks need limits,
 the processes of the node's own group are therefore moved to its child ``pyswarm.host``.
 
+systemd allows a service to create groups only with ``Delegate=yes``. Otherwise it would stop the
+whole service when the kernel kills a task for its memory limit.
+
 A task's groups are created before it starts. Its supervisor removes them after it has ended, even
 if the node was killed.
 """
@@ -19,6 +22,7 @@ import errno
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 
 from pyswarm._io.ioutil.paths import make_directory
@@ -34,15 +38,29 @@ PERIOD_US = 100_000  # the kernel's default period of CPU time
 QUOTA_MIN_US = 1_000  # the smallest quota that the kernel accepts
 ATTEMPTS = 100  # how often to try a step that fails only if another process interferes
 CONTROLLERS = ("cpu", "memory", "pids")
+LIMIT_FILES = {
+    (1, "cpu"): ("cpu.cfs_quota_us", "cpu.cfs_period_us"),
+    (1, "memory"): ("memory.limit_in_bytes",),
+    (2, "cpu"): ("cpu.max",),
+    (2, "memory"): ("memory.max",),
+}
+FALLBACKS = {
+    "cpu": "ignores CPU limits",
+    "memory": "enforces memory limits by polling",
+    "pids": "counts processes by user",
+}
+UNITS = (".service", ".scope")
 
 
 class Cgroups:
     """The control groups of one node: ``version`` 1 or 2, or 0 if none are usable.
 
-    ``own`` has the node's own group for each controller.
+    ``own`` has the node's own group for each usable controller. ``advice`` tells an administrator
+    how to make the other controllers usable.
     """
 
-    def __init__(self, version: int, own: dict[str, Path] | None = None) -> None:
+    def __init__(self, version: int, own: dict[str, Path] | None = None, advice: str = "") -> None:
+        self.advice = advice
         self.version = version
         self._own = own or {}
         # the parent directories of the tasks' groups, by the node's own group
@@ -52,23 +70,37 @@ class Cgroups:
     def find(cls, root: Path = ROOT, membership: Path = MEMBERSHIP) -> Cgroups:
         """Find the control groups that this process may use. This changes nothing."""
         with suppress(OSError):
-            lines = (os.fsdecode(line) for line in membership.read_bytes().splitlines())
-            rows = (line.split(":", 2) for line in lines)
-            paths = {name: path for _, names, path in rows for name in names.split(",")}
-            if (root / "cgroup.controllers").exists():
-                version, available = 2, _read_words(root, "controllers")
-                own_groups = dict.fromkeys(CONTROLLERS, _own_group(root, paths.get("", "/")))
-            else:
-                version, available = 1, list(paths)
-                own_groups = {
-                    name: _own_group(root / name, paths.get(name, "/")) for name in CONTROLLERS
-                }
-            if all(
-                name in available and os.access(own_groups[name] / "cgroup.procs", os.W_OK)
-                for name in own_groups
-            ):
-                return cls(version, own_groups)
+            version, groups = _own_groups(root, membership)
+            if version == 2 and groups:
+                group = next(iter(groups.values()))
+                unit = next(
+                    (path for path in (group, *group.parents) if path.suffix in UNITS), root
+                )
+                if unit.suffix == ".service" and not _is_delegated(unit):
+                    return cls(0, advice=f"set Delegate=yes in {unit.name}")
+                if os.geteuid():
+                    given = _read_words(group, "controllers") if _is_delegated(unit) else []
+                    groups = {name: group for name in groups if name in given}
+            elif os.geteuid():
+                return cls(0)
+            usable = {
+                name: path
+                for name, path in groups.items()
+                if os.access(path / "cgroup.procs", os.W_OK)
+            }
+            return cls(version, usable, "enable the missing controllers") if usable else cls(0)
         return cls(0)
+
+    def has(self, controller: str) -> bool:
+        """Return whether this controller's limit can be enforced."""
+        return controller in self._own
+
+    def warning(self, wanted: ResourceRequirements) -> str:
+        """Describe what becomes of the limits that lack a controller, if there is ``advice``."""
+        effects = [FALLBACKS[name] for name in self._limit_files(wanted) if not self.has(name)]
+        if not effects or not self.advice:
+            return ""
+        return f"cannot use cgroups, so it {' and '.join(effects)}; {self.advice}"
 
     def make(self, task_id: str, wanted: ResourceRequirements) -> tuple[str, ...]:
         """Create the groups for a task with these limits. Return their directories, none without a
@@ -79,6 +111,8 @@ class Cgroups:
         directories: list[str] = []
         try:
             for controller, files in self._limit_files(wanted).items():
+                if not self.has(controller):
+                    continue
                 directory = self._parent(self._own[controller]) / task_id
                 make_directory(directory, 0o755)
                 directories.append(str(directory))
@@ -108,7 +142,7 @@ class Cgroups:
     def _delegate(self, own_group: Path, parent: Path) -> None:
         """Enable the controllers for the tasks' groups."""
         wanted = " ".join(f"+{name}" for name in self._own)
-        # A systemd unit without Delegate=yes lacks the controllers.
+        # The scope of a login session may lack the controllers.
         if not set(self._own) <= set(_read_words(own_group, "controllers")):
             for above in reversed(own_group.parents):
                 if (above / "cgroup.controllers").exists():
@@ -183,6 +217,39 @@ class Cgroups:
                     lock = FileLock(parent)
                     _remove_group(parent)
                     lock.close()
+
+
+def own_limits(root: Path = ROOT, membership: Path = MEMBERSHIP) -> tuple[float, float]:
+    """Return the CPUs and the bytes of memory to which this process's group and the groups above it
+    are limited. Each is infinite if there is no limit."""
+    lowest = {"cpu": inf, "memory": inf}
+    with suppress(OSError):
+        version, groups = _own_groups(root, membership)
+        for name in lowest.keys() & groups.keys():
+            for group in (groups[name], *groups[name].parents):
+                with suppress(OSError, ValueError):  # the group has no such file, or says "max"
+                    texts = [(group / file).read_bytes() for file in LIMIT_FILES[version, name]]
+                    amount, divisor, *_ = *map(int, b" ".join(texts).split()), 1
+                    if amount > 0:
+                        lowest[name] = min(lowest[name], amount / divisor)
+    return lowest["cpu"], lowest["memory"]
+
+
+def _own_groups(root: Path, membership: Path) -> tuple[int, dict[str, Path]]:
+    """Return the version, and this process's group for each controller that the kernel has."""
+    rows = (os.fsdecode(line).split(":", 2) for line in membership.read_bytes().splitlines())
+    paths = {name: path for _, names, path in rows for name in names.split(",")}
+    if (root / "cgroup.controllers").exists():
+        names = [name for name in CONTROLLERS if name in _read_words(root, "controllers")]
+        return 2, dict.fromkeys(names, _own_group(root, paths.get("", "/")))
+    return 1, {name: _own_group(root / name, paths[name]) for name in CONTROLLERS if name in paths}
+
+
+def _is_delegated(unit: Path) -> bool:
+    """Return whether systemd has marked a unit's group as delegated, or given it to its user."""
+    marks = os.listxattr(unit)  # type: ignore[attr-defined, unused-ignore]
+    is_given = unit.stat().st_uid != unit.parent.stat().st_uid
+    return is_given or "trusted.delegate" in marks or "user.delegate" in marks
 
 
 def _own_group(mount: Path, path: str) -> Path:

@@ -29,6 +29,8 @@ from pyswarm.executors.process.execution import encode_frame
 from pyswarm.executors.process.isolation import run_helper
 
 ZYGOTE = "pyswarm.executors.process.zygote"
+LOADER = "import os; exec(os.environ.pop('PYSWARM_SUPERVISOR'))"
+"""Takes the zygote's source from the environment, which keeps it out of the output of ``ps``."""
 PROGRAMS = (
     "pyswarm.executors.process.logwriter",
     "pyswarm.executors.process.supervisor",
@@ -56,7 +58,7 @@ class ZygoteClient:
     """One zygote process. Methods block for a few milliseconds."""
 
     def __init__(self, python: Interpreter) -> None:
-        command = python.helper_command("-c", source(ZYGOTE), str(os.getpid()))
+        command = python.helper_command("-c", LOADER, str(os.getpid()))
         start = partial(ReapedProcess, python) if os.getpid() == 1 else subprocess.Popen
         ours, theirs = fork.socket_pair()
         try:
@@ -67,7 +69,7 @@ class ZygoteClient:
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
                     cwd="/",
-                    env=python.environment(),
+                    env={**python.environment(), "PYSWARM_SUPERVISOR": source(ZYGOTE)},
                 )
         except BaseException:
             ours.close()

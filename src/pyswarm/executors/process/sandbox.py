@@ -160,6 +160,9 @@ class _Tree:
         if os.path.exists(path):
             if os.path.isdir(path) != is_directory:
                 raise SandboxError(f"{target}: not a {'directory' if is_directory else 'file'}")
+            if os.path.dirname(path) in self.covers:
+                # A mount on the cover's own entry survives when the host replaces its file.
+                libc.umount2(os.fsencode(path), MNT_DETACH)
             return path
         parent = os.path.dirname(path)
         while not os.path.isdir(parent):
@@ -495,5 +498,31 @@ def hide_sockets(pid: int, text: str) -> None:
         for path in plan["hide"]:
             if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode):
                 mount(os.devnull, path, "", MS_BIND)
+    finally:
+        os._exit(0)
+
+
+def remount(pid: int, text: str, number: int, device: int, inode: int) -> None:
+    """Create a mount of a running task again, in a child process that the caller reaps. The node
+    checks the result (:mod:`.upkeep`)."""
+    try:
+        if os.fork():
+            return
+    except OSError:
+        return
+    try:
+        plan = json.loads(text)
+        user, mounts = (os.open(f"/proc/{pid}/ns/{name}", os.O_RDONLY) for name in ("user", "mnt"))
+        if "user" in plan:  # an ordinary user can only copy the mounts of a namespace that it owns
+            check_call("setns", libc.setns(user, CLONE_NEWUSER))
+        check_call("unshare", libc.unshare(CLONE_NEWNS))
+        mount("", "/", "", MS_REC | MS_PRIVATE)
+        planned = plan["mounts"][number]
+        source = open_source(planned, [])
+        check_call("setns", libc.setns(mounts, CLONE_NEWNS))
+        info = os.fstat(source)  # the task may have replaced the source with a symbolic link
+        is_mounted = os.path.samestat(info, os.stat(planned["target"]))
+        if (info.st_dev, info.st_ino) == (device, inode) and not is_mounted:
+            apply_mount(_Tree(""), planned, source)
     finally:
         os._exit(0)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TypeAlias
@@ -17,7 +18,7 @@ from typing import TypeAlias
 import attrs
 
 from pyswarm._core.agent.executor import TaskContext
-from pyswarm._io.dataplane.hosts_files import hosts_file
+from pyswarm._io.dataplane.hosts_files import hosts_file, read_host_entries, with_host_entries
 from pyswarm._io.ioutil.capabilities import capabilities_to_drop, capability_numbers
 from pyswarm._io.ioutil.paths import make_directory, native_path
 from pyswarm._io.ioutil.task_identity import SOCKET_TARGET
@@ -47,6 +48,9 @@ NET_SYSCTLS = ("net.",)
 
 PRIVATE_PROPAGATIONS = ("", "rprivate", "private")
 FOLLOWING_PROPAGATIONS = ("slave", "rslave", "shared", "rshared")
+
+NSSWITCH = Path("/etc/nsswitch.conf")
+_NSS_RESOLVE = re.compile(r"^([ \t]*hosts:[^#\n]*?)\bresolve\b(?:[ \t]*\[.*?\])?(.*)", re.MULTILINE)
 
 MOUNTED_MAX = 200
 """How many volumes of one task may need a file system mounted. Each takes a thread and a
@@ -294,6 +298,7 @@ def _plan_etc_files(task: TaskContext, directory: Path) -> list[PlannedMount]:
     network: it resolves other tasks' names through these files
     (:mod:`pyswarm._io.dataplane.hosts_files`)."""
     container, planned = task.container, []
+    texts: dict[str, str] = {}
     dns = container.dns
     server, _, port = task.env.get("PYSWARM_DNS", "").rpartition(":")
     dns_server = server if port == "53" else ""  # resolv.conf cannot name another port
@@ -302,16 +307,32 @@ def _plan_etc_files(task: TaskContext, directory: Path) -> list[PlannedMount]:
     if shared_hosts and not (dns_server and lacks_hostname):
         planned.append(_bind(shared_hosts, "/etc/hosts", read_only=True))  # other tasks share it
     elif container.hosts or container.hostname:
-        path = directory / "hosts"
-        path.write_text(hosts_file(task), encoding="utf-8")
-        path.chmod(0o644)
-        planned.append(_bind(str(path), "/etc/hosts"))
+        entries = "" if dns_server else read_host_entries()  # they could hide a service's name
+        texts["hosts"] = with_host_entries(hosts_file(task), entries)
     if dns_server or (dns is not None and (dns.nameservers or dns.search or dns.options)):
-        path = directory / "resolv.conf"
-        path.write_text(resolver_file(container, dns_server), encoding="utf-8")
+        texts["resolv.conf"] = resolver_file(container, dns_server)
+        targets = (*task.files, *(mount.target for mount in container.mounts))
+        if str(NSSWITCH) not in targets and (text := nsswitch_file()):
+            texts[NSSWITCH.name] = text
+    for name, text in texts.items():
+        path = directory / name
+        path.write_text(text, encoding="utf-8")
         path.chmod(0o644)
-        planned.append(_bind(str(path), "/etc/resolv.conf"))
+        planned.append(_bind(str(path), f"/etc/{name}"))
     return planned
+
+
+def nsswitch_file() -> str:
+    """Return the host's ``nsswitch.conf`` with DNS in place of nss-resolve, or "" if the host does
+    not use that module. It asks systemd-resolved directly, and ignores a task's ``resolv.conf``."""
+    try:
+        text = NSSWITCH.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""
+    if (match := _NSS_RESOLVE.search(text)) is None:
+        return ""
+    has_dns = re.search(r"\bdns\b", match[0].partition("#")[0])
+    return _NSS_RESOLVE.sub(r"\1\2" if has_dns else r"\1dns\2", text)
 
 
 def resolver_file(container: ContainerSpec, server: str = "") -> str:

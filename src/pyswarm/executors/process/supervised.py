@@ -11,7 +11,7 @@ import re
 import signal
 import socket
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 
@@ -280,6 +280,10 @@ class SupervisedTask:
         """Hide the sockets that a restarted node has recreated from the task."""
         self._send_command("hide\n")
 
+    def remount(self, number: int, device: int, inode: int) -> None:
+        """Create a mount of the task's plan again, if its source is still the given file."""
+        self._send_command(f"remount {number} {device} {inode}\n")
+
     def notify_beyond(self, position: tuple[int, int]) -> trio.Event:
         """Return an event that is set when the log grows beyond ``position``, or ends."""
         if self._log_grew.is_set():
@@ -390,6 +394,9 @@ class ProcessTask:
     process: SupervisedTask | None = None
     address: str = ""  # where the host reaches a task with a network namespace of its own
     begun: trio.Event = attrs.field(factory=trio.Event)
+    host_mounts: Mapping[str, Sequence[int]] = attrs.field(factory=dict)
+    """Its mounts whose targets exist on the host; see :func:`.upkeep.host_mounts`."""
+    files: Sequence[str] = ()  # the host paths of its secrets and configs
 
 
 def start_error(launch: Launch, step: str, number: int, detail: str) -> TaskFailed:

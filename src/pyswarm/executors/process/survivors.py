@@ -95,6 +95,8 @@ def make_survivable(task: ProcessTask, directory: Path, needed: tuple[str, ...])
         "volumes": task.volumes,
         "tmpfs": [use.name for use in task.uses if use.options.get("type") == "tmpfs"],
         "ports": [encode(port) for port in task.ports],
+        "host_mounts": task.host_mounts,
+        "files": task.files,
         "namespaces": [plan.get("network", -1), plan.get("user", -1)],
     }
     packed = msgpack.packb(record, unicode_errors="surrogateescape")
@@ -174,6 +176,7 @@ def _running_task(connection: socket.socket, greeting: list[str]) -> RunningTask
     launch = Launch(**record["launch"])
     task = ProcessTask(context, launch, record["stop_signal"], tuple(record["volumes"]))
     task.ports = tuple(decode_trusted(PortConfig, port) for port in record["ports"])
+    task.host_mounts, task.files = record.get("host_mounts", {}), record.get("files", ())
     network, user = (
         f"/proc/{supervisor}/fd/{descriptors.split(',')[index]}" if index >= 0 else ""
         for index in record["namespaces"]

@@ -59,6 +59,7 @@ def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Path
     monkeypatch.setattr(Cgroups, "_limit_files", lambda *_: {used[0]: {}})
     own = root / f"test:{os.urandom(4).hex()}.service"
     own.mkdir()
+    os.setxattr(own, "trusted.delegate", b"1")
     (tmp_path / "cgroup").write_text(f"0::/{own.name}\n", encoding="ascii")
     with subprocess.Popen(["sleep", "1000"]) as process:
         try:
@@ -109,6 +110,7 @@ def test_only_the_groups_of_ended_nodes_are_swept(
     assert Path(living).exists() and not ended.exists()
 
 
+@pytest.mark.usefixtures("as_root")
 @pytest.mark.parametrize("version", [1, 2])
 def test_limits_are_written_below_the_own_group(tmp_path: Path, version: int) -> None:
     mounts = [tmp_path] if version == 2 else [tmp_path / name for name in CONTROLLERS]
@@ -140,3 +142,54 @@ def test_out_of_memory_kills_are_read_from_the_cgroup(
     (tmp_path / "memory.events").write_text(text, encoding="ascii")
     supervisor = cast(Any, SimpleNamespace(cgroups=[str(tmp_path)], memory=None))
     assert Supervisor.was_out_of_memory(supervisor) is told
+
+
+@pytest.fixture
+def as_root(monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+
+
+def write_tree(top, files):
+    for name, text in files.items():
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).write_text(text)
+    return top, top / "cgroup"
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {
+            "cgroup": "0::/a/b/pyswarm.host",
+            "cgroup.controllers": "cpu memory",
+            "a/memory.max": "400",
+            "a/cpu.max": "max 100000",
+            "a/b/memory.max": "900",
+            "a/b/cpu.max": "50000 100000",
+            "a/b/pyswarm.host/memory.max": "max",
+        },
+        {
+            "cgroup": "2:cpu,cpuacct:/a\n1:memory:/outside/the/container",
+            "memory/memory.limit_in_bytes": "400",
+            "cpu/cpu.cfs_quota_us": "500",
+            "cpu/cpu.cfs_period_us": "1000",
+            "cpu/a/cpu.cfs_quota_us": "-1",
+            "cpu/a/cpu.cfs_period_us": "1000",
+        },
+    ],
+)
+def test_a_nodes_capacity_is_the_lowest_limit_above_it(tmp_path, files):
+    assert cgroups.own_limits(*write_tree(tmp_path, files)) == (0.5, 400)
+
+
+@pytest.mark.usefixtures("as_root")
+@pytest.mark.parametrize(
+    ("group", "has_cpu", "advice"),
+    [("app.service", False, "Delegate=yes in app.service"), ("app", True, "missing controllers")],
+)
+def test_memory_is_polled_without_delegation_or_its_controller(tmp_path, group, has_cpu, advice):
+    files = {"cgroup": f"0::/{group}", "cgroup.controllers": "cpu", f"{group}/cgroup.procs": ""}
+    groups = Cgroups.find(*write_tree(tmp_path, files))
+    wanted = ResourceRequirements(Limits(memory_bytes=1 << 30))
+    assert groups.has("cpu") == has_cpu and groups.make("t1", wanted) == ()
+    assert "polling" in groups.warning(wanted) and advice in groups.warning(wanted)

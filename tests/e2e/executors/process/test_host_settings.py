@@ -10,14 +10,18 @@ import sys
 import tempfile
 from pathlib import Path
 
+import psutil
 import pytest
 
 from pyswarm._core.agent import task_context
 from pyswarm._io.dataplane.dns import ResolvFile
 from pyswarm._io.ioutil.temporary import TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors import ProcessExecutor
+from pyswarm.executors.directories import write_file
+from pyswarm.executors.process import sandbox_plan
 from pyswarm.executors.process.sandbox_plan import resolver_file
 from pyswarm.model import Task, TaskSpec
+from pyswarm.model.engine import Command
 from support.sandbox import AS_ROOT, NOBODY, file, lines, run, sh
 
 pytestmark = pytest.mark.long
@@ -131,3 +135,43 @@ def test_the_resolver_file_of_the_host_is_parsed_as_the_c_library_does(
     path.write_bytes(b"# caf\xe9\nnameserver\t192.0.2.1\ndomain example.test\n")
     monkeypatch.setattr("pyswarm._io.dataplane.dns.ResolvFile", lambda: ResolvFile(path))
     assert resolver_file(sh("")) == "nameserver 192.0.2.1\nsearch example.test\n"
+
+
+async def test_sigterm_to_the_helper_processes_does_not_kill_a_task():
+    async with ProcessExecutor() as executor:
+        await executor.prepare(
+            task_context(Task("t", "s", TaskSpec(sh("exec sleep 600"))), hostname="")
+        )
+        for helper in psutil.Process((await executor.start("t")).pid).parents()[:2]:
+            assert len(" ".join(helper.cmdline())) < 500
+            helper.terminate()
+        execution = await executor.execute("t", Command(("sleep", "0.1")))
+        assert await execution.wait() == 0
+        execution.close()
+        await executor.shutdown("t")
+        assert (await executor.wait("t")).code == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize(
+    ("sources", "expected"),
+    [
+        ("files resolve [!UNAVAIL=return] dns", "hosts: files dns"),
+        ("resolve [!UNAVAIL=return] files myhostname dns", "hosts: files myhostname dns"),
+        ("files resolve # no dns", "hosts: files dns # no dns"),
+        ("files dns # resolve", ""),
+    ],
+)
+def test_a_task_asks_its_dns_server_instead_of_nss_resolve(
+    tmp_path, monkeypatch, sources, expected
+):
+    monkeypatch.setattr(sandbox_plan, "NSSWITCH", tmp_path / "nsswitch.conf")
+    sandbox_plan.NSSWITCH.write_text(f"hosts: {sources}\n")
+    assert sandbox_plan.nsswitch_file().split() == expected.split()
+
+
+def test_a_secret_is_not_written_through_a_symbolic_link(tmp_path):
+    (tmp_path / "other").mkdir()
+    (tmp_path / "secrets").symlink_to("other")
+    with pytest.raises(OSError, match="secrets"):
+        write_file(tmp_path, file("/run/secrets/s", b"made up"), -1, -1)
+    assert not list((tmp_path / "other").iterdir())
