@@ -2,6 +2,7 @@
 
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from math import inf
 
 import trio
 
@@ -14,6 +15,7 @@ class Gateway:
         self.connections = 0
         self.open_connections = 0
         self._forgotten = {"in": 0, "out": 0}
+        self.idle_s = inf  # a connection that has had no data for this long is forgotten
         self._held = {}
         self._allowance = {}
 
@@ -33,8 +35,12 @@ class Gateway:
 
     async def serve(self, outer):
         async def copy(source, sink, direction):
+            nonlocal used_at
             with suppress(trio.BrokenResourceError):
                 async for data in source:
+                    if is_expired():
+                        continue
+                    used_at = trio.current_time()
                     if number in self._held:
                         await self._held[number].wait()
                     if direction in self._allowance:
@@ -43,9 +49,13 @@ class Gateway:
                             await sink.send_all(data[start : start + 100])
                     elif number > self._forgotten[direction]:
                         await sink.send_all(data)
-            if number > self._forgotten[direction]:
+            if number > self._forgotten[direction] and not is_expired():
                 nursery.cancel_scope.cancel()
 
+        def is_expired():
+            return trio.current_time() - used_at > self.idle_s
+
+        used_at = trio.current_time()
         try:
             inner = await trio.open_tcp_stream(self.target.host, self.target.port)
         except OSError:

@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 
 from pyswarm._io.ioutil.waiter import Waiter
-from pyswarm.errors import Unavailable
+from pyswarm.errors import MachineFailed, Unavailable
 from pyswarm.raft import Entry, EntryKind, Ready, Replica
 from pyswarm.raft.configuration import decode_configuration
 from pyswarm.raft.log import NORMAL
@@ -33,7 +33,7 @@ class Applier:
     waiting: dict[int, Waiter] = attrs.Factory(dict)  # proposals, by index
     reading: dict[Any, Waiter] = attrs.Factory(dict)  # reads, by number
     deferred: deque[Ready] = attrs.Factory(deque)
-    """The Readys that wait for a snapshot to be restored, or for the state to be fetched."""
+    """The Readys that wait for a snapshot to be restored, for the state, or for disk space."""
     answered: int = 0  # the number of local proposals in the last batch
     proposals: int = 0  # the same for all batches
 
@@ -51,7 +51,7 @@ class Applier:
             return False
         # A full snapshot has no index, so only the log can record that the machine contains it.
         is_unsaved = ready.restore is not None and ready.restore.index > self._replica.stable_index
-        return disk.is_missing or not disk.has_log or is_unsaved
+        return disk.is_missing or not disk.has_log or is_unsaved or disk.awaits_room
 
     @property
     def has_work(self) -> bool:
@@ -74,8 +74,9 @@ class Applier:
                 self.waiting.pop(covered).answer(None, lost_error())
 
     def _apply_ready(self, ready: Ready) -> None:
-        if ready.committed:
-            self._apply(ready.committed)
+        if ready.committed and (postponed := self._apply(ready.committed)):
+            self.deferred.appendleft(attrs.evolve(ready, committed=postponed))
+            return
         for number, index in ready.reads:
             if self._disk is not None:
                 self._disk.check_read(index)
@@ -85,7 +86,9 @@ class Applier:
             if (waiter := self.reading.get(number)) is not None:
                 waiter.answer(None, Unavailable("raft: the leader changed"))
 
-    def _apply(self, entries: tuple[Entry, ...]) -> None:
+    def _apply(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+        """Apply entries, and return those that have to wait for disk space."""
+        postponed: tuple[Entry, ...] = ()
         waiting, size, answered = self.waiting, 0, 0
         apply, disk = self._machine.apply, self._disk
         for entry in entries:
@@ -102,7 +105,12 @@ class Applier:
                 except Exception as raised:
                     error = self._refusals.check(raised, index)
             elif index > disk.index:
-                value, error = disk.apply(data, index)
+                try:
+                    value, error = disk.apply(data, index)
+                except MachineFailed as failure:
+                    disk.postpone(failure, index)
+                    postponed = entries[index - entries[0].index :]
+                    break
             elif waiting or self._forwarder.waiting:
                 error = skipped_error()
             self.index = index
@@ -117,7 +125,8 @@ class Applier:
                 waiter.answer(None, displaced_error())
         self.answered = answered
         self.proposals += answered
-        self._snapshots.applied(len(entries), size)
+        self._snapshots.applied(len(entries) - len(postponed), size)
+        return postponed
 
     def fail_lost_proposals(self, was_leader: bool) -> None:
         """Fail the proposals that a change of leaders may have lost. These are the forwarded

@@ -9,7 +9,9 @@ The receiver asks for one piece at a time, and repeats a request that gets no an
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
+from math import inf
 from tempfile import TemporaryFile
 from typing import NamedTuple
 from zlib import crc32
@@ -32,6 +34,7 @@ from pyswarm.raftnode.statemachine import machine_errors
 
 PIECE_BYTES_MAX = 1024 * 1024  # both sides hold a few copies of a piece in memory
 ABANDONED_SECONDS = 60.0  # a copy is removed after this time without a request for its next piece
+FULL_DISK_SECONDS = 30.0  # no copy begins for this long after one may have filled the disk
 SPOOL_BYTES_MAX = 4 * 1024**3
 """The limit on the commands of one transfer. A peer that is slower than the group's writes would
 otherwise fill its supplier's disk."""
@@ -85,7 +88,12 @@ class Supplier:
         self._disk, self._replica, self._peers, self._workspace = disk, replica, peers, workspace
         self._exports: dict[MemberID, Export] = {}
         self._withheld: set[MemberID] = set()
+        self._copies = 0  # this includes the copies of ended exports until they are removed
+        self._paused_until = -inf
+        self.on_room: Callable[[], None] = lambda: None
+        """Called when the machine no longer waits for the removal of copies."""
         disk.on_command, disk.on_replaced = self._spool_command, self._abort_all
+        disk.make_room = self._make_room
 
     def may_send(self, message: Message) -> bool:
         """Return False for a checkpoint to a member with a plain machine, which would acknowledge
@@ -123,10 +131,13 @@ class Supplier:
             self._send(address, encode_piece(request, Piece.BEHIND, holdings))
         elif id not in self._replica.configuration:
             self._send(address, encode_piece(request, Piece.FAILED, f"member {id} is unknown"))
+        elif self._disk.awaits_room or trio.current_time() < self._paused_until:
+            self._send(address, encode_piece(request, Piece.FAILED, "its disk may be too full"))
         else:
             if export is not None:
                 self._end(id, export)
             export = self._exports[id] = Export(address, request)
+            self._copies += 1
             nursery.start_soon(self._serve, id, export)
 
     def _send(self, address: str, answer: tuple[object, ...]) -> None:
@@ -141,6 +152,17 @@ class Supplier:
             self._fail(id, export, error)
         finally:
             self._end(id, export)
+            self._copies -= 1
+            if self._disk.awaits_room and not self._copies:
+                self._disk.awaits_room = False
+                self._paused_until = trio.current_time() + FULL_DISK_SECONDS
+                self.on_room()
+
+    def _make_room(self, failure: Exception) -> bool:
+        """End all transfers, and return whether there are copies that will now be removed."""
+        for id, export in list(self._exports.items()):
+            self._fail(id, export, failure)
+        return bool(self._copies)
 
     async def _transfer(self, export: Export) -> list[tuple[int, bytes]]:
         """Send all pieces but the last, and return its commands."""

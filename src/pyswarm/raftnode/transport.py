@@ -13,7 +13,8 @@ disk sync.
 A NAT gateway that forgets a connection drops its packets without an error. The receiver therefore
 acknowledges incoming data with a single byte, and the sender replaces a connection on which these
 stop. That rule applies only after a connection's first acknowledgement, so a paused peer causes one
-new connection at most, and a peer of release 1.0, which sends none, keeps its connection.
+new connection at most, and a peer of release 1.0, which sends none, keeps its connection. The first
+acknowledgement does not wait for data, because a gateway also forgets a connection that had none.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.errorgroups import cause_of
 from pyswarm._io.ioutil.loops import trio_loop
+from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.resolver import Resolver, connect_any
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import InvalidArgument
@@ -246,6 +248,7 @@ class TcpTransport:
         self._client_tls = client_tls
         self._server_hostname = server_hostname
         self._links: dict[str, PeerQueue] = {}
+        self._tls_failures: dict[str, set[str]] = {}  # the reasons that were logged, by peer
         self._incoming: dict[int, tuple[Channel, Callable[[bytes], None]]] = {}  # by descriptor
         self._readable = select.poll() if hasattr(select, "poll") else None
         self._nursery: trio.Nursery | None = None
@@ -345,6 +348,21 @@ class TcpTransport:
                 self._nursery = None
                 self._links.clear()
 
+    async def _handshake(self, channel: Channel, peer: str) -> None:
+        """Do the TLS handshake. Each reason for a failure is logged once, until one succeeds."""
+        try:
+            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+                await channel.handshake()
+        except (ssl.SSLError, trio.TooSlowError) as error:
+            reason = str(error) or f"the handshake took over {CONNECT_TIMEOUT_SECONDS:g} s"
+            if len(self._tls_failures) > LINKS_MAX + INCOMING_MAX:
+                self._tls_failures.clear()
+            if reason not in (logged := self._tls_failures.setdefault(peer, set())):
+                logged.add(reason)
+                log_event(self._address, "tls.failed", "warning", {"peer": peer, "error": reason})
+            raise
+        self._tls_failures.pop(peer, None)
+
     async def _serve(self, stream: trio.SocketStream, receive: Receive) -> None:
         """Serve one incoming connection, until it ends or sends something that is not a frame."""
         buffer, arrived = bytearray(), RepeatingEvent()
@@ -363,8 +381,7 @@ class TcpTransport:
             self._learn_address(stream)
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # ends a forgotten one
             with Channel(stream, self._server_tls, server=True) as channel:
-                with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                    await channel.handshake()
+                await self._handshake(channel, stream.socket.getpeername()[0])
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(acknowledge, channel, arrived)
                     with contextlib.suppress(OSError, InvalidArgument):
@@ -383,8 +400,8 @@ class TcpTransport:
                 hosts = await self._resolver.hosts(host)
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                     stream = await connect_any(hosts, port)
-                    channel = Channel(stream, self._client_tls, server_hostname=name)
-                    await channel.handshake()
+                channel = Channel(stream, self._client_tls, server_hostname=name)
+                await self._handshake(channel, address)
             except (OSError, trio.TooSlowError) as error:
                 link.drop()
                 if isinstance(cause_of(error), ConnectionError):
@@ -406,8 +423,7 @@ class TcpTransport:
 
 
 async def acknowledge(channel: Channel, arrived: RepeatingEvent) -> None:
-    """Send a byte when data has arrived, at most once in an interval."""
-    await arrived.wait()
+    """Send a byte at once, and then when data has arrived, at most once in an interval."""
     while channel.send(b"\0"):
         await trio.sleep(ACKNOWLEDGE_SECONDS)
         await arrived.wait()

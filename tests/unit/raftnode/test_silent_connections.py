@@ -1,5 +1,6 @@
 """``TcpTransport`` replaces a connection whose data is no longer acknowledged."""
 
+import ssl
 from contextlib import suppress
 from math import inf
 
@@ -86,3 +87,43 @@ async def test_frames_arrive_again_after_a_gateway_has_forgotten_the_connection(
         connections.clear()
         await until(lambda: arrives(b"after"))
         nursery.cancel_scope.cancel()
+
+
+async def test_a_connection_without_data_is_acknowledged_so_that_its_silence_is_noticed_later():
+    (port,) = free_ports(1)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(TcpTransport(f"127.0.0.1:{port}").run, print)
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+            assert await stream.receive_some() == b"\0"
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("seconds", "reason"), [(600, "SSL"), (0.01, "took over 0.01 s")])
+async def test_a_failing_tls_handshake_is_logged_once(seconds, reason, caplog, monkeypatch):
+    monkeypatch.setattr(transport, "CONNECT_TIMEOUT_SECONDS", seconds)
+    monkeypatch.setattr(transport, "RECONNECT_SECONDS", 0)
+    (port,), attempts = free_ports(1), []
+    server, client = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+    )
+    member = TcpTransport(f"127.0.0.1:{port}", server_tls=server, client_tls=client)
+
+    async def without_tls(stream):
+        with suppress(trio.BrokenResourceError):
+            await stream.send_all(b"this is not TLS" * (reason == "SSL"))
+            async for data in stream:
+                attempts.append(data)
+
+    async with trio.open_nursery() as nursery:
+        await nursery.start(member.run, print)
+        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        nursery.start_soon(trio.serve_listeners, without_tls, [listener])
+        peer = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+        await until(lambda: member.send(peer, b"x") or len(attempts) > 4, seconds=120)
+        for _ in range(2):
+            async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+                await without_tls(stream)
+        nursery.cancel_scope.cancel()
+    outgoing, incoming = (line for line in caplog.messages if "tls.failed" in line)
+    assert peer in outgoing and reason in outgoing and reason in incoming

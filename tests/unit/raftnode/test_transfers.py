@@ -275,3 +275,34 @@ async def test_a_transfer_begins_only_for_a_members_valid_request(id, request_, 
             host.node.receive([msgpack.packb(("peer", *frame))])
         await trio.sleep(0.1)
         assert [msgpack.unpackb(c[2])[0] for _, kind, c in sent if kind == Frame.PIECE] == answers
+
+
+@pytest.mark.parametrize("cause", ["lag", "deletion"])
+async def test_a_command_that_fails_beside_a_copy_is_repeated_without_the_copy(cause, copies):
+    async with behind(cause) as (group, leader, host, third):
+        group.thread_seconds, count = 0.3, len(leader.rows)
+        group.drop(lambda source, target, kind: kind == Frame.FETCH and target is third)
+        await host.start()
+        await until(lambda: leader.calls["snapshot"])
+        leader.hooks["apply"] = lambda: copies() and len(leader.rows) > count and fail()
+        async with trio.open_nursery() as nursery:
+            for command in b"a", b"b", b"c":
+                nursery.start_soon(leader.node.propose, command)
+        await trio.sleep(supplier.FULL_DISK_SECONDS - 1)
+        assert (leader.rows, len(leader.rows)) == (third.rows, count + 3)
+        assert leader.calls["snapshot"] == 1
+        await host.node.read(timeout=90)
+        assert host.rows == leader.rows
+
+
+@pytest.mark.parametrize(("point", "attempts"), [("apply", 2), ("applied", 1)])
+async def test_a_command_that_fails_again_or_halfway_stops_the_supplier(point, attempts):
+    async with behind() as (group, leader, host, _):
+        group.thread_seconds = 0.3
+        await host.start()
+        await until(lambda: leader.calls["snapshot"])
+        leader.hooks[point], leader.calls["apply"] = fail, 0
+        with pytest.raises(Unavailable):
+            await group.write(1)
+        await until(lambda: leader.error)
+        assert leader.calls["apply"] == attempts
