@@ -379,9 +379,10 @@ class TcpTransport:
 
         with contextlib.suppress(OSError, trio.TooSlowError, InvalidArgument):
             self._learn_address(stream)
+            peer = stream.socket.getpeername()[0]
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # ends a forgotten one
             with Channel(stream, self._server_tls, server=True) as channel:
-                await self._handshake(channel, stream.socket.getpeername()[0])
+                await self._handshake(channel, peer)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(acknowledge, channel, arrived)
                     with contextlib.suppress(OSError, InvalidArgument):

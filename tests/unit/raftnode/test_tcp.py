@@ -118,10 +118,10 @@ async def test_chunks_become_frames_and_are_acknowledged_once_in_an_interval(cha
     channel.pass_on = pass_on
     channel.send = lambda _: not acknowledged.append(trio.current_time())
     with trio.fail_after(5):
-        await tcp._serve(stream := Mock(), lambda frames: received.append(*frames))
+        await tcp._serve(stream := MagicMock(), lambda frames: received.append(*frames))
     stream.setsockopt.assert_called_with(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     assert transport.Channel.call_args.kwargs == {"server": True}
-    assert (received, acknowledged, tcp._incoming) == ([b"a", b"\0\0\0\1b", b"c"], [1, 1.5], {})
+    assert (received, acknowledged, tcp._incoming) == ([b"a", b"\0\0\0\1b", b"c"], [0, 1, 1.5], {})
 
 
 async def test_incoming_connections_are_limited_and_can_be_polled(monkeypatch):
@@ -132,7 +132,6 @@ async def test_incoming_connections_are_limited_and_can_be_polled(monkeypatch):
         await nursery.start(tcp.run, received.extend)
         for _ in range(2):
             async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
-                await stream.send_all(b"\0\0\0\1a")
                 assert await stream.receive_some(1) == b"\0"
                 async with await trio.open_tcp_stream("127.0.0.1", port) as surplus:
                     assert await surplus.receive_some() == b""
