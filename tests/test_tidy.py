@@ -175,7 +175,7 @@ def test_importing_a_package_loads_no_banned_modules(unit: str) -> None:
     assert done.returncode == 0, done.stderr
     banned = (import_rules.OPTIONAL | import_rules.HEAVY) - import_rules.MAY_LOAD.get(unit, set())
     if unit == "__init__":
-        banned |= {"attr", "attrs", "cattrs", "msgpack"}
+        banned |= {"attr", "attrs", "msgpack"}
     assert sorted(banned & set(done.stdout.split())) == []
 
 

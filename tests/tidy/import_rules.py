@@ -56,7 +56,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "errors": set(),
     "moved": set(),
     "_base": {"errors", "moved", "attrs"},
-    "model": VOCABULARY | {"cattrs", "cronsim", "msgpack"},
+    "model": VOCABULARY | {"cronsim", "msgpack"},
     "document": {"errors", "_base", "yaml"},  # the only reader of YAML: plan files, stack files
     "raft": VOCABULARY | {"msgpack"},
     "store": VOCABULARY | {"model", "msgpack", "typing_extensions"},

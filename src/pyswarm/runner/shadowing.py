@@ -10,11 +10,11 @@ import os
 import sys
 from importlib import import_module
 
-LIBRARIES = frozenset({"attr", "attrs", "cattrs", "msgpack", "pyswarm"})
+LIBRARIES = frozenset({"attr", "attrs", "msgpack", "pyswarm"})
 
 LATE_IMPORTS = (
     *("pyswarm.runner.values", "pyswarm.runner.services", "pyswarm._io.ioutil.signals"),
-    *("ast", "asyncio", "cattrs", "dataclasses", "enum", "inspect", "linecache", "re"),
+    *("ast", "asyncio", "dataclasses", "enum", "inspect", "linecache", "re"),
     *("signal", "threading", "tokenize", "traceback", "typing", "unicodedata", "warnings"),
 )
 """What the runner and its libraries import while the function is loaded, or afterwards."""

@@ -119,7 +119,7 @@ class _Run:
     def output(self) -> str:
         parts: list[str] = []
         size = 0
-        names = ("show", "hide", "field", "call", "cell", "put", "each", "fail")
+        names = ("show", "hide", "field", "call", "cell", "variable", "put", "each", "fail")
         try:
             for part in self._program.template.generate({n: getattr(self, n) for n in names}):
                 parts.append(part)
@@ -156,6 +156,11 @@ class _Run:
         self._spend()
         return self._cells[number]
 
+    def variable(self, site: int, number: int, name: str) -> object:
+        if number not in self._cells:  # `and` or `or` has skipped its declaration
+            self.fail(site, f"undefined variable: {name}")
+        return self.cell(number)
+
     def put(self, number: int, value: object) -> object:
         self._spend()
         self._cells[number] = value
@@ -188,7 +193,8 @@ class _Run:
 
     def each(self, site: int, value: object, dot: int, *cells: int) -> Iterator[None]:
         """Iterate over a value, and set the value of ``.`` and the loop variables before each
-        iteration."""
+        iteration. Before the first, and so in ``else``, the variables hold the value itself."""
+        self._cells |= dict.fromkeys(cells, value)
         match value:
             case None:
                 return

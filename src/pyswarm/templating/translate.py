@@ -168,8 +168,10 @@ class Translator:
                 return self._dot()
             case syntax.Field(names):
                 return self._fields(self._dot(), names, term)
-            case syntax.Variable(_, cell, names):
-                return self._fields(self._call("cell", nodes.Const(cell)), names, term)
+            case syntax.Variable(name, cell, names):
+                site = self._site(term.position, str(term))
+                variable = self._call("variable", site, nodes.Const(cell), nodes.Const(name))
+                return self._fields(variable, names, term)
             case syntax.Chain(inner, names):
                 return self._fields(self._pipeline(inner, depth + 1), names, term)
             case syntax.Pipeline():

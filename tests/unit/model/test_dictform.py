@@ -71,7 +71,7 @@ def _service(**task: Any) -> dict[str, Any]:
             _service(container={"image": "x", "env": ["A=b", 4]}),
             "$.task.container.env[1]: must be a string, not 4",
         ),
-        (ServiceSpec, _service(networks=5), "$.task.networks: must be a mapping or a list"),
+        (ServiceSpec, _service(networks=5), "$.task.networks: must be a list, not int"),
         (ServiceSpec, {**_service(), "mode": {"type": "Pod"}}, "$.mode: type must be one of"),
         (ServiceSpec, {**_service(), "mode": "global"}, "$.mode: type must be one of"),
         (
@@ -122,3 +122,23 @@ def test_node_description_round_trips_completely() -> None:
     assert from_dict(NodeDescription, json.loads(json.dumps(form))) == said
     with pytest.raises(InvalidArgument, match="max_volumes"):
         CSINode("csi.example", max_volumes="seven")  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("field", "given"),
+    [
+        ("env", {"MODE": "production"}),
+        ("command", "sleep 5"),
+        ("args", {"a", "b"}),
+        ("mounts", {}),
+        ("labels", ["ab"]),
+        ("image", ["web"]),
+        ("healthcheck", []),
+    ],
+)
+def test_data_of_the_wrong_shape_is_refused_with_its_path(field, given):
+    with pytest.raises(InvalidArgument, match="must be") as raised:
+        from_dict(
+            ServiceSpec, {"name": "web", "task": {"container": {"image": "web", field: given}}}
+        )
+    assert raised.value.details["path"] == f"$.task.container.{field}"

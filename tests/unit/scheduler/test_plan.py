@@ -186,7 +186,7 @@ def test_duplicate_and_unknown_names_are_rejected() -> None:
 def test_importing_the_scheduler_loads_no_heavy_modules() -> None:
     code = (
         "import sys, pyswarm.scheduler; "
-        "print([m for m in ('trio', 'cryptography', 'jinja2', 'cattrs', 'yaml') "
+        "print([m for m in ('trio', 'cryptography', 'jinja2', 'yaml') "
         "if m in sys.modules])"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

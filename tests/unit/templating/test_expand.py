@@ -262,3 +262,9 @@ def test_nothing_of_python_or_jinja2_can_be_reached(text: str) -> None:
 def test_unsupported_value_types_are_rejected() -> None:
     with pytest.raises(TemplateError, match="do not support values of type"):
         expand("{{.x.y}}", {"x": object()})
+
+
+def test_a_variable_that_no_iteration_or_declaration_has_set():
+    assert expand("{{range $i, $v := .L}}{{else}}{{$i}}{{$v}}{{end}}", {"L": []}) == "[][]"
+    with pytest.raises(TemplateError, match=r"undefined variable: \$x"):
+        expand("{{or 1 ($x := 2)}}{{$x}}", {})

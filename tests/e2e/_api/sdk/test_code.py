@@ -279,7 +279,7 @@ async def serve(task):
 @pytest.mark.long
 def test_shipped_modules_do_not_replace_those_of_the_runner(node, tmp_path):
     standard = filter(importlib.util.find_spec, sys.stdlib_module_names - {"distutils"})
-    names = {*standard, "attr", "attrs", "cattrs", "msgpack", "pyswarm"}
+    names = {*standard, "attr", "attrs", "msgpack", "pyswarm"}
     for name in names - {"encodings", "linecache"}:  # Python needs these before any program runs
         (tmp_path / f"{name}.py").write_text("OWNER = 'shop'")
     (tmp_path / "shop.py").write_text(SHADOWING)

@@ -21,8 +21,8 @@ T = TypeVar("T")
 
 NANOSECONDS = 1_000_000_000
 _ZEROS: dict[Any, Any] = {"str": "", "int": 0, str: "", int: 0}
-"""Go's zero values, by annotation. ``attrs.resolve_types``, which cattrs calls, replaces the text
-of an annotation with its class."""
+"""Go's zero values, by annotation. ``attrs.resolve_types``, which applications may call, replaces
+the text of an annotation with its class."""
 
 
 def omitempty(**fields: Any) -> dict[str, Any]:
