@@ -22,6 +22,7 @@ import json
 import os
 import ssl
 import sys
+from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -32,6 +33,8 @@ from pyswarm import Cluster, DriverRequest, NotFound, SigningRequest, TlsNetwork
 
 TIMEOUT_S = 3  # less than pyswarm waits, so that the error names the cause
 
+tls_context = cache(ssl.create_default_context)  # loading the system's roots is slow
+
 
 def call_vault(path: str, body: dict[str, Any] | None = None) -> Any:
     """Return the data of Vault's response. pyswarm shows the messages of its own exceptions in
@@ -41,7 +44,7 @@ def call_vault(path: str, body: dict[str, Any] | None = None) -> Any:
     url = f"{os.environ['VAULT_ADDR'].rstrip('/')}/v1/{quote(path)}"
     data = None if body is None else json.dumps(body).encode()
     request = Request(url, data, {"X-Vault-Token": token.strip()})
-    context = ssl.create_default_context(cafile=os.environ.get("VAULT_CACERT"))
+    context = tls_context(cafile=os.environ.get("VAULT_CACERT"))
     try:
         with urlopen(request, timeout=TIMEOUT_S, context=context) as response:
             return json.load(response)["data"]

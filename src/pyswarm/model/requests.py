@@ -346,6 +346,8 @@ class RemoveObject:
     """As in :class:`UpdateObject`."""
     if_stamp: float = attrs.field(default=0.0, metadata=since(8))
     """As in :class:`UpdateObject`."""
+    if_labels: str = attrs.field(default="", metadata=since(9))
+    """The digest of the labels that the object must still have, if any."""
 
 
 @value

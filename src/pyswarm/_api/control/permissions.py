@@ -131,6 +131,8 @@ def _removals(access: Access, store: Store, arguments: Arguments) -> None:
     access.check_limit(STEPS, len(arguments["objects"]))
     for id, _ in arguments["objects"]:
         _text({"id": id}, "id")
+    for digest in arguments.get("labels", ()):
+        _text({"digest": digest}, "digest")
 
 
 def _update(access: Access, store: Store, arguments: Arguments) -> None:

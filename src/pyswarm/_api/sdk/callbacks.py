@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
+import threading
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -10,7 +13,9 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.sync import to_blocking
 from pyswarm._io.ioutil.calls import nothing
+from pyswarm._io.ioutil.clock import simulated_clock
 from pyswarm._io.ioutil.loops import trio_loop, user_loop
+from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.stop_signal import StopSignal
 from pyswarm._io.ioutil.user_calls import SupervisedCall, is_async
 from pyswarm._io.ioutil.waiter import RepeatingEvent
@@ -19,12 +24,53 @@ from pyswarm.model.work import WHOLE
 if TYPE_CHECKING:
     from pyswarm._api.sdk.locks import Lease
 
+BLOCKING_S = 0.25  # a longer pause of a node's loop approaches the election timeout
+
 
 def arguments_for(function: Callable[..., object], *arguments: object) -> tuple[Any, ...]:
     """Return the arguments as ``function`` expects them: blocking code gets blocking objects."""
     if user_loop() is None and not is_async(function):
         return tuple(to_blocking(trio_loop(), argument) for argument in arguments)
     return arguments
+
+
+class BlockingCheck:
+    """Warns once if the plain function of a singleton or of partitions blocks the application's
+    loop. Such a function may use that loop, so it cannot be moved to a thread."""
+
+    def __init__(self, node: str, singleton: str) -> None:
+        self._node, self._singleton = node, singleton
+        self._is_decided = False
+
+    def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return ``function``, with the check if it needs one."""
+        if is_async(function) or user_loop() is None or simulated_clock() is not None:
+            return function
+        return partial(self._call, function)
+
+    def _call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        if self._is_decided:
+            return function(*arguments)
+        # The function may never return, and the loop that it blocks may be the node's own.
+        timer = threading.Timer(BLOCKING_S, self._warn, [function])
+        timer.start()
+        try:
+            if inspect.isawaitable(result := function(*arguments)):
+                self._is_decided = True  # it only calls an async function
+            return result
+        finally:
+            timer.cancel()
+
+    def _warn(self, function: Callable[..., Any]) -> None:
+        self._is_decided = True
+        function = function.func if isinstance(function, partial) else function
+        fields = {
+            "singleton": self._singleton,
+            "callback": getattr(function, "__qualname__", type(function).__name__),
+            "hint": "this plain function blocks the event loop; make it async, and move its "
+            "blocking calls to a thread",
+        }
+        log_event(self._node, "callback.blocking", "warning", fields)
 
 
 class RunningCallbacks:

@@ -67,7 +67,7 @@ ADVICE: Mapping[str, str] = {
     "network": "check that host's ports and firewall",
     "plugin": "check the system behind the plug-in, and see that node's log",
     "stalled": "check the managers' disks and links, since a majority must store each write",
-    "disk": "free some space, or repair its disk or storage",
+    "disk": "free some space, or repair its disk or storage and restart it",
     "few-voters": "start more replicas, or lower `managers`",
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "state-quota": quota.ADVICE,
@@ -248,6 +248,9 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
     text = "this manager has no leader, so nothing can change through it"
     if voters and 2 * answering <= len(voters):
         yield _problem("quorum-lost", text, f"only {answering} of {len(voters)} voters answer")
+    elif "disk" in status.faults:
+        advice = "a manager cannot vote or lead while its disk or storage fails"
+        yield _problem("no-leader", text, status.faults["disk"], advice=advice)
     else:
         yield _problem("no-leader", text)
 

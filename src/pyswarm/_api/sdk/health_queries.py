@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from pyswarm._api.sdk.health import Health, Problem
+from pyswarm._io.ioutil.internals import missing_safeguards
+from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
+from pyswarm.errors import Cancelled
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -16,9 +19,26 @@ HEALTH_FORMAT = 5  # a client computes the health of a server from an earlier re
 
 async def health(cluster: Cluster) -> Health:
     """Return the result of ``cluster.health()``."""
-    if (timeout_s := cluster._backend.health_timeout_s) is None:
-        return await cluster._health()
-    return await cluster._backend.loop.run(_health_within, cluster, timeout_s)
+    if (timeout_s := cluster._backend.health_timeout_s) is not None:
+        found = await cluster._backend.loop.run(_health_within, cluster, timeout_s)
+    else:
+        try:
+            found = await cluster._health()
+        except Cancelled:  # a node's own thread ends with its block
+            if not cluster._closed.is_set():
+                raise
+            return Health(False, (Problem("stopped", "error", "this node's cluster was closed"),))
+    return Health(found.is_ready, (*found.problems, *_safeguard_warnings()))
+
+
+def _safeguard_warnings() -> list[Problem]:
+    """These concern the caller's process, which may be another than the node's."""
+    if not isinstance(user_loop(), AsyncioLoop):
+        return []
+    return [
+        Problem("safeguard-off", "warning", f"{error.message}; {error.hint}")
+        for error in missing_safeguards()
+    ]
 
 
 async def _health_within(cluster: Cluster, timeout_s: float) -> Health:

@@ -49,7 +49,7 @@ from pyswarm.model.requests import (
 from pyswarm.model.work import WORK_FORMAT, WorkRecord
 
 if TYPE_CHECKING:
-    from pyswarm import Cluster
+    from pyswarm import Cluster, HeldObject
     from pyswarm._core.store import Store
 
 RETRY_S = 0.1
@@ -270,7 +270,7 @@ class Lease(ApiObject):
         self._release_error = ""  # the failure that the release reports
         self._block = trio.CancelScope()  # the code that the loss cancels
         self._hosted: HostedBlock[Any] | None = None  # its block, which `start()` sets
-        self._started_blocks = StartedBlocks()
+        self._started_blocks = StartedBlocks(partial(_log_inner_end, self._backend.log_name, name))
         self._renewing = trio.CancelScope()
         self._call: trio.CancelScope | None = None  # the function of a singleton or a partition
         self._lost = trio.Event()  # set once the loss has been noticed
@@ -469,6 +469,12 @@ class Lease(ApiObject):
 
     def __repr__(self) -> str:
         return f"<Lease {self._name} token={self._token} {'held' if self.is_held else 'ended'}>"
+
+
+def _log_inner_end(node: str, outer: str, inner: Lease | HeldObject[Any]) -> None:
+    hint = "close it first, or start it through the cluster itself if it must outlive that lease"
+    fields = {"lock" if isinstance(inner, Lease) else "object": inner.name, "outer": outer}
+    log_event(node, "lock.outer-ended", "warning", fields | {"hint": hint})
 
 
 def checked_ttl(cluster: Cluster, name: str, ttl: float | str | timedelta, limit: int = 1) -> float:

@@ -13,6 +13,7 @@ from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.object_requests import ObjectRequests, register_finalizers
 from pyswarm._io.ioutil.time_limit import report_progress
 from pyswarm.errors import NotFound, OutOfSequence, SwarmError, Unavailable, shown
+from pyswarm.model import Resource
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.strings import quantity
 
@@ -29,15 +30,10 @@ async def remove_selected(backend: Backend, kind: str, where: ObjectFilter) -> i
         await register_finalizers(backend)
         while True:
             page = await requests._select(kind, attrs.evolve(where, after=after, limit=limit))
-            # Another writer can change an object's labels, but not its name.
-            objects = [
-                (resource.id, resource.generation if where.has_labels else 0)
-                for resource in page
-                if not resource.pending_delete
-            ]
+            objects = [resource for resource in page if not resource.pending_delete]
             try:
                 if objects:
-                    await requests._remove_together(objects)
+                    await _remove_if_selected(requests, objects, where)
             except (NotFound, OutOfSequence):
                 limit = max(len(page) // 2, 1)  # a smaller step is less likely to conflict
                 continue
@@ -48,6 +44,19 @@ async def remove_selected(backend: Backend, kind: str, where: ObjectFilter) -> i
     except SwarmError as error:
         _add_progress(error, removed, after)
         raise
+
+
+async def _remove_if_selected(
+    requests: ObjectRequests, objects: list[Resource], where: ObjectFilter
+) -> None:
+    """Another writer can change an object's labels, but not its name."""
+    expected = [(one.id, one.generation if where.has_labels else 0) for one in objects]
+    if where.has_labels and requests._backend.peer_format >= core.objects.REMOVALS_FORMAT:
+        await requests._remove_together(
+            expected, labels=[*map(core.objects.labels_digest, objects)]
+        )
+    else:
+        await requests._remove_together(expected)
 
 
 def _add_progress(error: SwarmError, removed: int, after: str | None) -> None:

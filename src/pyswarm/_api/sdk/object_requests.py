@@ -120,12 +120,20 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @reads(in_any_loop=True)
     async def _find(
-        self, kind: str, name: str, stale: bool = False, case_sensitive: bool = False
+        self,
+        kind: str,
+        name: str,
+        stale: bool = False,
+        case_sensitive: bool = False,
+        expired: bool = False,
     ) -> Resource | None:
+        """With ``expired``, this also finds an object after its deadline, until its removal."""
         member, find = self._store_backend, core.objects.find_live
         check_not_worker(member, "objects")
         return await member.read(
-            lambda store: find(store, kind, name, case_sensitive, member.cluster_time()),
+            lambda store: find(
+                store, kind, name, case_sensitive, 0.0 if expired else member.cluster_time()
+            ),
             stale=stale,
         )
 
@@ -313,9 +321,16 @@ class ObjectRequests(ApiObject, target="objects"):
         await self._store_backend.request(body)
 
     @writes(in_any_loop=True)
-    async def _remove_together(self, objects: Sequence[tuple[str, int]]) -> None:
-        """Remove all of these objects, each given by its id and generation, or none."""
-        steps = tuple(RemoveObject(id, generation) for id, generation in objects)
+    async def _remove_together(
+        self, objects: Sequence[tuple[str, int]], labels: Sequence[str] = ()
+    ) -> None:
+        """Remove all of these objects, each given by its id and generation, or none. If the leader
+        can, it checks the digests of their ``labels`` in place of the generations."""
+        if labels and has_format(self._store_backend, core.objects.REMOVALS_FORMAT):
+            pairs = zip(objects, labels, strict=False)
+            steps = tuple(RemoveObject(id, if_labels=digest) for (id, _), digest in pairs)
+        else:
+            steps = tuple(RemoveObject(id, generation) for id, generation in objects)
         await self._store_backend.request(Together(steps))
 
     @reads

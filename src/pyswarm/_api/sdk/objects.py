@@ -12,7 +12,9 @@ import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -79,7 +81,7 @@ from pyswarm.model.known_fields import known_fields
 from pyswarm.model.labels import LabelFilter
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.model.object_names import KEYS_FORMAT, shown_name
+from pyswarm.model.object_names import KEYS_FORMAT, key_of, name_key, shown_name
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json, to_json
 from pyswarm.model.strings import printable
@@ -90,6 +92,27 @@ D = TypeVar("D")
 
 SPEC_SHOWN_MAX = 200  # characters of a spec in a repr, so that a list of handles stays readable
 _STRING_LITERAL = re.compile(r"""(['"])(?:\\.|[^\\])*?(?:\1|\Z)""", re.DOTALL)
+
+_spec_owners: WeakValueDictionary[int, ObjectHandle[Any]] = WeakValueDictionary()
+"""The handles by the ``id()`` of their ``spec``, for kinds that have not chosen ``copy_spec``."""
+
+
+def _warn_if_reused(spec: object, kind: str, name: str) -> None:
+    """Report the edited spec of a handle that is about to be stored in another object."""
+    if (owner := _spec_owners.get(id(spec))) is not None:
+        stored = owner._resource.spec
+        if (kind, name_key(name, stored.case_sensitive)) != (stored.kind, key_of(stored)):
+            owner._warn_if_shared(spec, "stored in another object")
+
+
+@lru_cache(maxsize=256)
+def _log_shared_spec_once(node: str, kind: str, cls: type, use: str) -> None:
+    hint = (
+        f"an edited handle.spec was {use}, and its handle keeps all edits; declare {cls.__name__} "
+        "with @kind(…, copy_spec=True) for a new instance at each read, as up to pyswarm 1.0, or "
+        "with copy_spec=False if this is intended"
+    )
+    log_event(node, "object.spec-shared", "warning", {"kind": kind, "hint": hint})
 
 
 @exported_by("pyswarm")
@@ -104,6 +127,8 @@ class ObjectHandle(ApiObject, Generic[S]):
     _encoded: StoredForm | None = None
     # The instance that `spec` returns, and the payload and version from which it was decoded.
     _decoded: tuple[S, tuple[bytes, int]] | None = None
+    # The spec of the last update. After a success, `spec` returns another instance.
+    _submitted: S | None = None
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
         attributes = self.__dict__  # `__setattr__` would slow down long lists
@@ -131,28 +156,49 @@ class ObjectHandle(ApiObject, Generic[S]):
     @property
     def spec(self) -> S:
         """The instance of the object's class. ``update(handle.spec)`` stores changes that you make
-        to it, and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data
-        does not fit the class, or has a later version."""
+        to it, and :meth:`refresh` discards them. If the :func:`kind` has ``copy_spec=True``, each
+        read returns a new instance instead. Raises ``UndecodableObject`` if the stored data does
+        not fit the class, or has a later version."""
+        if copy_spec := self._codec.kind.copy_spec:
+            return self._stored_spec()
         decoded, stored = self._decoded, self._resource.spec
         source = stored.payload, stored.class_version
         if decoded is None or decoded[1] != source:
+            self._discard_spec()
             self.__dict__["_decoded"] = decoded = self._stored_spec(), source
+            if copy_spec is None:
+                _spec_owners[id(decoded[0])] = self
         return decoded[0]
+
+    def _discard_spec(self) -> None:
+        if (decoded := self.__dict__.pop("_decoded", None)) is not None:
+            _spec_owners.pop(id(decoded[0]), None)
 
     def _stored_spec(self) -> S:
         return self._codec.decode(self._resource.spec.payload, self.name, self.class_version)
 
-    def _warn_if_edited(self) -> None:
-        """Report changes to :attr:`spec` that an update leaves out. They are not stored, since the
-        application may have made them for another purpose, such as a copy of the object."""
+    def _is_edited(self) -> bool:
         if self._decoded is None or is_immutable(spec := self.spec):
-            return
+            return False
         with suppress(InvalidArgument):  # an edit may have made the spec invalid
             stored, encode = self._stored_spec(), self._codec.encode
             if spec == stored or encode(spec) == encode(stored):  # a class may lack `==`
-                return
+                return False
             if encode(stored) != encode(self._stored_spec()):
-                return  # a missing field gets a new default each time, such as a UUID
+                return False  # a missing field gets a new default each time, such as a UUID
+        return True
+
+    def _warn_if_shared(self, spec: object, use: str) -> None:
+        """Report a use of :attr:`spec` whose result may depend on ``copy_spec``."""
+        if _spec_owners.get(id(spec)) is self and self._is_edited():
+            cls: type = self._codec.cls
+            _log_shared_spec_once(self._backend.log_name, self.kind, cls, use)
+
+    def _warn_if_edited(self) -> None:
+        """Report changes to :attr:`spec` that an update leaves out. They are not stored, since the
+        application may have made them for another purpose, such as a copy of the object."""
+        if not self._is_edited():
+            return
         fields = {"kind": self.kind, "object": self.name, "hint": "pass handle.spec to update()"}
         log_event(self._backend.log_name, "object.edit-not-stored", "warning", fields)
 
@@ -286,7 +332,8 @@ class ObjectHandle(ApiObject, Generic[S]):
         resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale, **rule)
         if resource is None or resource.id != self.id:
             raise NotFound(f"{self.kind} {shown_name(self.name)} not found", hint="it was removed")
-        self._resource, self._decoded = resource, None
+        self._resource = resource
+        self._discard_spec()
 
     @local(in_any_loop=True, may_write=True)
     async def update(
@@ -309,7 +356,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         change = self._change(spec, labels, requested_expiry(ttl, expires_at))
         self._resource = await ObjectRequests(self._backend)._update(*change)
         if spec is not None:
-            self._decoded = None
+            self._discard_spec()
 
     def _change(
         self,
@@ -321,6 +368,11 @@ class ObjectHandle(ApiObject, Generic[S]):
         """Return the arguments of the request for an update."""
         if spec is None:
             self._warn_if_edited()
+        elif id(spec) in _spec_owners:
+            _warn_if_reused(spec, self.kind, self.name)
+            if spec is self._submitted:
+                self._warn_if_shared(spec, "submitted again without a refresh")
+            self._submitted = spec
         stored = form = StoredForm(self._resource.spec.payload, self.class_version)
         if self._encoded is not None and self._encoded == stored:
             stored = self._encoded
@@ -400,7 +452,8 @@ class ObjectHandle(ApiObject, Generic[S]):
             )
 
         await with_timeout(wait, seconds or None, timeout_error)
-        self._resource, self._decoded = latest, None
+        self._resource = latest
+        self._discard_spec()
         return self
 
     def __eq__(self, other: object) -> bool:
@@ -532,6 +585,7 @@ class Objects(ApiObject, Generic[S]):
     ) -> tuple[Any, ...]:
         """Return the arguments of the request that creates an object."""
         name, payload = self._name_to_write(name), self._codec.encode(spec)
+        _warn_if_reused(spec, self.kind, name)
         version = self._codec.written_version
         optional = creation_arguments(self._backend, version, expiry, self._case_sensitive)
         return self.kind, name, payload, dict(labels or {}), *optional
@@ -604,6 +658,7 @@ class Objects(ApiObject, Generic[S]):
         ``NotFound`` or ``OutOfSequence``.
         """
         name, expiry = self._name_to_write(name), requested_expiry(ttl, expires_at)
+        _warn_if_reused(spec, self.kind, name)
 
         async def update(handle: ObjectHandle[S]) -> ObjectHandle[S]:
             resource = handle._resource
@@ -710,7 +765,10 @@ class Objects(ApiObject, Generic[S]):
         and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
         name = self._name_to_write(name)
         if if_version is None:
-            await (await self.get(name)).remove()
+            # An object seems expired while its renewal is committed, so only the leader can tell.
+            is_known = self._backend.peer_format >= core.objects.REMOVALS_FORMAT
+            handle = await self._get(name, False, **({"expired": True} if is_known else {}))
+            await handle.remove()
             return
         require_current_daemon(self._backend, "if_version")
         handle = await self._get_at_version(name, if_version)
@@ -749,8 +807,11 @@ class Objects(ApiObject, Generic[S]):
     @local(in_any_loop=True)
     async def get(self, name: str, *, stale: bool = False, default: object = REQUIRED) -> object:
         """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
+        return await self._get(name, stale)
+
+    async def _get(self, name: str, stale: bool, **options: bool) -> ObjectHandle[S]:
         checked = checked_name(name, self._case_sensitive)
-        resource = await self._requests._find(self.kind, checked, stale, **self._rule)
+        resource = await self._requests._find(self.kind, checked, stale, **self._rule, **options)
         if resource is None or (
             resource.pending_delete and 0 < resource.deadline <= self._backend.cluster_time()
         ):

@@ -236,7 +236,8 @@ class _Share:
         )
         try:
             with lease._call:
-                await callback.call(self._owner._function, partition, lease)
+                function = self._owner._blocking.around(self._owner._function)
+                await callback.call(function, partition, lease)
                 await trio.sleep_forever()  # the work is done, and no other process repeats it
             await callback.wait_ended()
         finally:

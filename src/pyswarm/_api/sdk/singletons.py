@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Self
 import trio
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.callbacks import Callback, RunningCallbacks
+from pyswarm._api.sdk.callbacks import BlockingCheck, Callback, RunningCallbacks
 from pyswarm._api.sdk.leased_command import LeasedCommand, checked_command
 from pyswarm._api.sdk.locks import Lease, hold_lock, unfenced_locks
 from pyswarm._api.sdk.operations import ApiObject
@@ -70,6 +70,7 @@ class Singleton(ApiObject):
         self._ttl = ttl
         self._lease: Lease | None = None
         self._running = RunningCallbacks()
+        self._blocking = BlockingCheck(self._backend.log_name, name)
         self._retries, self._standby_reason = 0, ""
         self._repeated = RepeatedErrors()
         self.name = name
@@ -138,6 +139,8 @@ class Singleton(ApiObject):
                 self._log("singleton.started", "info", token=lease.token)
                 try:
                     await self._run(lease)  # a controller returns in order to yield the lock
+                    if lease._call is not None:  # a function may release its lease each time
+                        pause = BACKOFF_FIRST_S
                 except Exception as error:
                     if not lease._has_expired():
                         pause = self._next_pause(trio.current_time() - began)
@@ -220,7 +223,7 @@ async def _run_function(function: Callable[[Lease], Any], owner: Singleton, leas
     name = f"singleton {owner.name}"
     callback = Callback(owner._running, lease, name, stop=lease._ended, on_late_error=note)
     try:
-        await callback.call(function, lease)
+        await callback.call(owner._blocking.around(function), lease)
     except Exception as error:
         if lease._has_expired():  # nothing else reports it then
             note(error)

@@ -770,10 +770,15 @@ class Manager:
             f"{reachable} of {len(voters)} managers can be reached, {len(voters) // 2 + 1} "
             "are needed"
         )
+        message = NO_LEADER
         if self.disk_error:
-            hint += f"; this one does not lead: {self.disk_error}"
+            message = (
+                "The swarm does not have a leader, and this manager cannot write its log: "
+                f"{self.disk_error}"
+            )
+            hint += "; free some space on this one's disk, or repair its storage and restart it"
         return Unavailable(
-            NO_LEADER, hint=hint, details={"reachable": reachable, MANAGER_COUNT_KEY: len(voters)}
+            message, hint=hint, details={"reachable": reachable, MANAGER_COUNT_KEY: len(voters)}
         )
 
     def is_reachable(self, member_id: int) -> bool:

@@ -69,6 +69,7 @@ if TYPE_CHECKING:  # clients use this module's checks, and must not load the sch
     from pyswarm._core.node.context import Context
 
 RELEASES_FORMAT = 5  # the format that introduced versions of classes, and ranks of controllers
+REMOVALS_FORMAT = 9  # from this format on, the leader checks the labels and deadline of a removal
 
 DEADLINE_MAX = 1e11  # in the year 5138; a larger number is probably in milliseconds
 
@@ -88,6 +89,11 @@ def object_name(resource: Resource) -> str:
 def describe_object(resource: Resource) -> str:
     """Return the kind and the name of an object, for a message."""
     return f"{resource.spec.kind} {shown_name(object_name(resource))}"
+
+
+def labels_digest(resource: Resource) -> str:
+    """Return the value of ``RemoveObject.if_labels`` for an object as it is."""
+    return sha256(ascii(sorted(resource.spec.labels.items())).encode()).hexdigest()[:32]
 
 
 def find_object(
@@ -506,17 +512,19 @@ def _admitted_spec(
 
 
 def _get_expected(tx: Transaction, request: UpdateObject | RemoveObject) -> Resource:
-    """Return the object of a request, if it has the generation and the version that are given."""
+    """Return the object of a request, if it meets the request's conditions."""
     current: Resource | None = tx.get("resource", request.id)
     if current is None:
         raise NotFound(f"object {request.id} not found", hint="it was removed")
     check_kind(current.spec.kind)
     if 0 < current.deadline <= tx.now and not current.pending_delete:
         raise NotFound(f"{describe_object(current)} not found", hint="it has expired")
+    labels = request.if_labels if isinstance(request, RemoveObject) else ""
     if (
         request.generation not in (0, current.generation)
         or request.if_stamp not in (0, current.edit_stamp)
         or request.if_version not in (0, current.changed_version)
+        or (labels and labels != labels_digest(current))
     ):
         raise OutOfSequence(
             f"{describe_object(current)} was changed by another writer",

@@ -135,6 +135,16 @@ def is_available(feature: str) -> bool:
     return True
 
 
+def missing_safeguards() -> Iterator[Unimplemented]:
+    """Yield an error for each safeguard of leases that an asyncio application has to do without."""
+    for feature in (AWAITED_WORK, ANYIO_SHIELDS) if _ANYIO in sys.modules else (AWAITED_WORK,):
+        if not is_available(feature):
+            try:
+                require(feature)
+            except Unimplemented as error:
+                yield error
+
+
 def _exists(module: str, name: str, instance: object) -> bool:
     path, _, used = name.partition(":")
     first, _, attribute = path.partition(".")

@@ -204,11 +204,15 @@ class HostedBlock(Generic[T_co]):
         self._scope.cancel()
         self._leaving.set()
 
-    def _end_with_parent(self, error: Callable[[], SwarmError] | None) -> None:
+    def _end_with_parent(
+        self, error: Callable[[], SwarmError] | None, report: Callable[[Any], None]
+    ) -> None:
         if self._leaving.is_set():
             return
-        if error is not None and self._if_closed is not None:  # a singleton raises nothing
-            self._failure = error()
+        if self._if_closed is not None:  # a singleton cannot be lost
+            report(self._values[0])
+            if error is not None:
+                self._failure = error()
         atexit.unregister(self._exit_with_interpreter)
         self._abort()
 
@@ -281,9 +285,11 @@ class HostedBlock(Generic[T_co]):
 
 
 class StartedBlocks:
-    """The blocks that ``start()`` has begun under one lease. Use this in their loop."""
+    """The blocks that ``start()`` has begun under one lease. Use this in their loop. ``report``
+    receives each lock and held object that the lease's end takes from its holder."""
 
-    def __init__(self) -> None:
+    def __init__(self, report: Callable[[Any], None]) -> None:
+        self._report = report
         self._blocks: dict[HostedBlock[Any], None] = {}
         self._has_ended = False
         self._error: Callable[[], SwarmError] | None = None
@@ -291,7 +297,7 @@ class StartedBlocks:
     def add(self, block: HostedBlock[Any]) -> None:
         """Make a block end with this group, or at once if the group has ended."""
         if self._has_ended:
-            block._end_with_parent(self._error)
+            block._end_with_parent(self._error, self._report)
         elif not block._ended.is_set():
             self._blocks[block] = None
 
@@ -303,7 +309,7 @@ class StartedBlocks:
         """Cancel the blocks. Those that can be lost raise ``error()`` when they are closed."""
         self._has_ended, self._error = True, error
         for block in self._blocks:
-            block._end_with_parent(error)
+            block._end_with_parent(error, self._report)
 
 
 async def _wait_for_unwinding_blocks(loop: TrioLoop) -> None:

@@ -172,7 +172,7 @@ def test_member_that_cannot_write_neither_leads_nor_campaigns() -> None:
     assert m1.node.manager.replica.role.name == "FOLLOWER", "it does not stand for election"
     error = cluster.error("m1", cluster.send("m1", CreateService(service_spec("x", image="web"))))
     assert isinstance(error, Unavailable)
-    assert "this one does not lead: no room" in error.hint
+    assert "cannot write its log: no room" in error.message
     assert error.details["reachable"] == 1 and error.details["managers"] == 3
 
 
