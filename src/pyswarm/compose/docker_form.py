@@ -13,7 +13,9 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from pyswarm.compose.entry import OWN_PREFIX
-from pyswarm.compose.normalize import DROPPED_BY_DOCKER
+
+DROPPED_BY_DOCKER = ("links", "network_mode", "security_opt", "shm_size", "tmpfs")
+"""Keys that pyswarm reads, and that ``docker stack deploy`` accepts but ignores."""
 
 VERSION = "3.9"  # the newest schema of Docker 20.10, which requires a version
 

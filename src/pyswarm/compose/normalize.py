@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from pyswarm.compose.docker_form import DROPPED_BY_DOCKER
 from pyswarm.compose.entry import Severity
 from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.mounts import VolumeUse
@@ -29,8 +30,6 @@ UNDER_DEPLOY: dict[str, tuple[str, ...]] = {
 }
 """Keys of a service, with the path below ``deploy`` that has the same meaning."""
 
-DROPPED_BY_DOCKER = ("links", "network_mode", "security_opt", "shm_size", "tmpfs")
-"""Keys that pyswarm reads, and that ``docker stack deploy`` accepts but ignores."""
 
 CPU_PERIOD = 100_000  # the kernel's default, in microseconds
 
