@@ -72,6 +72,7 @@ from pyswarm._runtime.location import (
     former_addresses,
     preferred_address,
     reserve_address,
+    was_given,
 )
 from pyswarm._runtime.network import DefaultNetwork, Network
 from pyswarm._runtime.node_disk import Disk, RecoveredState, open_disk
@@ -503,7 +504,9 @@ async def _create_node(
     else:
         machine = make_machine()
     disk.belongs_to(identity)
-    location.save_addresses(disk, description.data_path_addr)
+    location.save_addresses(
+        disk, description.data_path_addr, is_given=bool(settings.advertise_addr)
+    )
     disk.save(RECORD, machine.record().to_bytes())
     return PreparedNode(machine, disk, executor, location.network)
 
@@ -744,7 +747,11 @@ async def resume(
         restored = _with_former_addresses(settings, disk, record, may_move=force_new_cluster)
         preferred = record.addr
         if restored.advertise_addr is None:
-            preferred = preferred_address(restored.network, record, restored.listen_addr)
+            is_alone = force_new_cluster or is_newly_restored(recovered)
+            may_move = is_alone and not was_given(disk, record.addr)
+            preferred = preferred_address(
+                restored.network, record, restored.listen_addr, may_move=may_move
+            )
         location = closing.reserve_address(restored, preferred)
         if force_new_cluster and trusts_expired_root(disk, location):
             recovered = await make_cluster_with_new_root(disk, recovered, location)

@@ -95,14 +95,16 @@ class Location:
             ) from None
         disk.save(UNSIGNED, None)
 
-    def save_addresses(self, disk: Disk, data_path: str) -> None:
-        """Store the node's addresses for :func:`former_addresses`."""
+    def save_addresses(self, disk: Disk, data_path: str, *, is_given: bool = True) -> None:
+        """Store the node's addresses for :func:`former_addresses`. ``is_given`` says whether the
+        user has chosen the advertised address for this run."""
         if not isinstance(self.network, NodeNetwork):
             return
         listen = self.network.listen
-        is_implied = (
-            addresses.is_local_address(self.addr) if listen.is_any else self.addr == str(listen)
-        )
+        is_implied = self.addr == str(listen)
+        if listen.is_any:
+            is_given = is_given or was_given(disk, self.addr)
+            is_implied = addresses.is_local_address(self.addr) or not is_given
         saved = {
             "node": self.addr,
             "listen": str(listen),
@@ -150,6 +152,18 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
     )
 
 
+def save_given_address(disk: Disk, addr: str) -> None:
+    """Record that the user has chosen this address for a restored manager."""
+    if addresses.is_ip(addresses.split(addr).host) and not addresses.is_local_address(addr):
+        saved = {"node": addr, "listen": addr, "advertise": addr, "data_path": None}
+        disk.save(ADDRESSES, json.dumps(saved).encode())
+
+
+def was_given(disk: Disk, addr: str) -> bool:
+    """Return whether the user has chosen this address although the host lacks it, as with NAT."""
+    return bool(json.loads(disk.directory.state.load(ADDRESSES) or b"{}").get("advertise") == addr)
+
+
 def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:
     """Raise ``InvalidArgument`` for addresses that are invalid on any host."""
     if not isinstance(network, TlsNetwork):
@@ -182,12 +196,14 @@ def check_not_moved(location: Location, known_addr: str) -> None:
         )
 
 
-def preferred_address(network: Network, record: NodeRecord, listen: str | None) -> str:
+def preferred_address(
+    network: Network, record: NodeRecord, listen: str | None, *, may_move: bool = False
+) -> str:
     """Return the former address of a node that restarts without an ``advertise_addr``.
 
-    If the host no longer has that address, a worker takes the host's new address. A manager keeps
-    the address in its log, since it may be behind a NAT, and logs a warning that explains what to
-    do if it is not.
+    If the host no longer has that address, a worker takes the host's new address, and so does a
+    manager that ``may_move``. Any other manager keeps the address in its log, since it may be
+    behind a NAT, and logs a warning that explains what to do if it is not.
     """
     if not isinstance(network, TlsNetwork) or addresses.is_local_address(record.addr):
         return record.addr
@@ -195,6 +211,8 @@ def preferred_address(network: Network, record: NodeRecord, listen: str | None) 
         return record.addr  # the listening address determines the advertised address
     if not record.member_id:
         return addresses.moved_address(record.addr)
+    if may_move and (moved := addresses.moved_address(record.addr)) != record.addr:
+        return moved
     log_event(
         record.identity.node_id,
         "address.foreign",

@@ -15,6 +15,7 @@ from pyswarm._core.store import Store
 from pyswarm._io.ioutil.addresses import DEFAULT_LISTEN, advertise_address, is_ip, split
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._runtime.backup import MANIFEST_FILE, Backup as Backup, Image, copy_files, verify
+from pyswarm._runtime.location import save_given_address
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.recovery import make_new_cluster
@@ -135,6 +136,8 @@ async def make_sole_manager(path: Path, key: UnlockKey | None, advertise_addr: s
         addr = recovered.record.addr
         if (wanted := trimmed(advertise_addr)) and wanted != addr:
             addr = restored_address(wanted, has_certificate=disk.certificates.load() is not None)
+        if wanted:
+            save_given_address(disk, addr)
         forced = await make_new_cluster(disk, recovered, addr)
         assert forced.record is not None
         disk.save(RECORD, forced.record.to_bytes())

@@ -33,7 +33,7 @@ from pyswarm._runtime.backup_clone import (
 )
 from pyswarm._runtime.backup_restore import new_reader
 from pyswarm._runtime.expired_root import with_valid_root
-from pyswarm._runtime.location import certify_restored
+from pyswarm._runtime.location import certify_restored, save_given_address
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.object_store import BackupLocation, as_policy
 from pyswarm._runtime.recovery import resuming
@@ -256,6 +256,8 @@ async def _write_directory(
             if has_certificate:
                 await certify_restored(disk, swarm, record.identity)
             await disk.install(record, log)
+            if wanted_addr:
+                save_given_address(disk, addr)
     return record.identity.node_id
 
 
