@@ -296,6 +296,9 @@ class NetworkMember:
     vxlan_port: int = 0
     key: str = ""
     """The public key of a node, on an encrypted network."""
+    early_name: str = attrs.field(default="", metadata=since(9))
+    """The host name of a task that has started, but is not healthy. Clustered servers need it to
+    find each other before their health checks can pass."""
 
 
 def is_loopback(host: str) -> bool:

@@ -18,7 +18,7 @@ import attrs
 from pyswarm._core.dispatch.shared_table import Rows, SharedTable
 from pyswarm._core.dispatch.traffic import traffic_addr
 from pyswarm._core.store import Reader
-from pyswarm.model import Network, Node, Service, Task, TaskState
+from pyswarm.model import Network, Node, NodeState, Service, Task, TaskState
 from pyswarm.model.session import (
     OVERLAY_LABEL,
     TUNNEL_LABEL,
@@ -79,13 +79,16 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
             node = view.node(task.node_id)
             ports = tuple([port for port in task.port_status if not port.published_port])
             host, vxlan_port = tunnel_endpoint(node, view)
+            # Outside its service, the task loses the connections that it has got from a virtual IP.
+            is_lost = _is_down(node) and not task.takes_traffic
+            is_early = task.state >= TaskState.STARTING and task.desired_state <= TaskState.COMPLETE
             return NetworkMember(
                 task.id,
                 task.node_id,
                 host,
                 tuple(map(without_prefix, attachment.addresses)),
                 task.name,
-                task.service_id,
+                "" if is_lost else task.service_id,
                 (*attachment.aliases, *task_host_names(task, node))
                 if task.takes_traffic
                 else attachment.aliases,
@@ -93,6 +96,7 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
                 ports,
                 traffic_addr(node) if ports and node is not None else "",
                 vxlan_port,
+                early_name=_host_name(task, node) if is_early and not task.takes_traffic else "",
             )
     return None
 
@@ -101,11 +105,19 @@ def task_host_names(task: Task, node: Node | None) -> list[str]:
     """Return a task's host name, and the short id of its container, which is the default host
     name."""
     names = [task.container_id[:SHORT_ID_DIGITS]] * (len(task.container_id) == CONTAINER_ID_DIGITS)
+    return [*names, hostname] if (hostname := _host_name(task, node)) else names
+
+
+def _is_down(node: Node | None) -> bool:
+    return node is None or node.state is NodeState.DOWN
+
+
+def _host_name(task: Task, node: Node | None) -> str:
     hostname = task.spec.container.hostname if task.spec.container is not None else ""
     if "{{" in hostname and node is not None and node.description is not None:
         with suppress(TemplateError):  # its node rejects the task
             hostname = expand(hostname, task_context(task, node.description))
-    return [*names, hostname] if HOST_NAME.fullmatch(hostname) else names
+    return hostname if HOST_NAME.fullmatch(hostname) else ""
 
 
 def node_on(network_id: str, node: Node | None, view: Reader) -> NetworkMember | None:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from pyswarm._core.dispatch.network_table import NetworkTable, tunnel_endpoint
 from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable, traffic_addr
 from pyswarm._core.store import Reader
-from pyswarm.model import Node
+from pyswarm.model import Node, NodeState
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.session import DIGESTS_FORMAT, MESH_TABLE, NetworkNews, Traffic
 
@@ -127,4 +127,5 @@ def _shown_in_tasks(node: Node | None, view: Reader) -> object:
         return None
     description = node.description
     in_templates = description and (description.hostname, description.platform)
-    return traffic_addr(node), tunnel_endpoint(node, view), format_of(description), in_templates
+    places = traffic_addr(node), tunnel_endpoint(node, view)
+    return places, format_of(description), in_templates, node.state is NodeState.DOWN

@@ -1,7 +1,8 @@
 """An index of the names on the networks that a node knows.
 
 A service is known by its name and its aliases. A task is known by its name and aliases only while
-it runs and is healthy. Letter case is ignored. :class:`Names` indexes a
+it runs and is healthy. Its host name also resolves before that, unless a healthy task has the same
+name. Letter case is ignored. :class:`Names` indexes a
 :class:`~pyswarm._core.network.NetworksView`, so that the cost of a lookup depends only on the size
 of its answer.
 """
@@ -36,6 +37,12 @@ class NameOwner:
     def is_service(self) -> bool:
         """Whether the owner is a service."""
         return isinstance(self.member_or_service, NetworkService)
+
+    @property
+    def is_early(self) -> bool:
+        """Whether the owner is a task that is not healthy, and so has only its host name."""
+        owner = self.member_or_service
+        return isinstance(owner, NetworkMember) and bool(owner.early_name)
 
     @property
     def has_virtual_ip(self) -> bool:
@@ -91,7 +98,8 @@ class Names:
                     matching = matching or self._owners_of(id, name.removesuffix(suffix))
         chosen = [key for key in matching if key[1] == "service"] or matching
         holders = [self._holder(key) for key in chosen]
-        return [owner for owner in holders if owner is not None]
+        owners = [owner for owner in holders if owner is not None]
+        return [owner for owner in owners if not owner.is_early] or owners
 
     def has(self, networks: Iterable[str], name: str) -> bool:
         """Return whether ``name`` exists, exactly as it is written, on one of these networks."""
@@ -142,6 +150,8 @@ def _names_of(holder: NameOwner) -> tuple[str, ...]:
     owner = holder.member_or_service
     if isinstance(owner, NetworkService):
         addresses: Sequence[str] = (owner.address,) if owner.address else ()
+    elif owner.early_name:
+        return (owner.early_name.lower().rstrip("."),)
     elif owner.id == owner.node_id or not owner.takes_traffic:
         return ()  # a node's load balancer has no name
     else:

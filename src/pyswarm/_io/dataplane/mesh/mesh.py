@@ -58,6 +58,7 @@ START_RETRY_S = 1.0  # the interval between attempts to start the loop without f
 DIALS_MAX = 8  # tunnels that a node opens at once
 REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
 DRAIN_NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
+WITHDRAWAL_S = 2.0  # the same for virtual IPs, which each node changes in its kernel; as in Docker
 DRAIN_QUIET_S = 0.5  # a connection without a byte for this long counts as idle
 DRAIN_POLL_S = 0.05  # the interval between two checks of a task's connections
 
@@ -341,6 +342,21 @@ class Mesh:
         loop.post(self._post_to_node, finished.set)
         await finished.wait()
 
+    async def wait_withdrawn(self, task: Task, limit: float) -> None:
+        """Give all nodes the time to take a stopping task out of its virtual IPs, but at most
+        ``limit`` seconds. There is no wait if no other task could take its clients."""
+
+        def may_divert_clients(network_id: str) -> bool:
+            network = self._networks.view.networks.get(network_id)
+            tasks = network.tasks_of(task.service_id) if network is not None else ()
+            # While this task counts itself, the update that adds its successor is still to come.
+            return len(tasks) > 1 and any(other.takes_traffic for other in tasks)
+
+        ids = [attachment.network_id for attachment in task.networks]
+        with trio.move_on_after(min(limit, WITHDRAWAL_S)):
+            while any(map(may_divert_clients, ids)):  # noqa: ASYNC110 - the view has no event
+                await trio.sleep(DRAIN_NOTICE_S)
+
     async def drain(self, task_id: str, limit: float) -> None:
         """Wait until the task's connections are idle, for at most ``limit`` seconds, before it is
         stopped.
@@ -450,7 +466,15 @@ class Mesh:
             proxy_class = TcpProxy if port.protocol == "tcp" else UdpProxy
             proxy = self._proxies[key] = proxy_class(self._loop, self, hosts or self._hosts, port)
             proxy.is_published = isinstance(key, Port)
+        else:
+            self._watch_withdrawn(proxy, forward.targets)
         proxy.use(forward, expects_task=expects_task)
+
+    def _watch_withdrawn(self, proxy: Proxy, remaining: Iterable[Target]) -> None:
+        assert self._tunnels is not None
+        ids = {target.task_id for target in remaining}
+        if withdrawn := [target for target in proxy.forward.targets if target.task_id not in ids]:
+            self._tunnels.watch_withdrawn(withdrawn)
 
     def _open(self, port: Port) -> None:
         if proxy := self._proxies.get(port):
@@ -458,6 +482,7 @@ class Mesh:
 
     def _close(self, key: Port | LoopbackListener) -> None:
         if proxy := self._proxies.pop(key, None):
+            self._watch_withdrawn(proxy, ())
             proxy.close()
 
     def _make_way(self, published: Container[Port], on_loopback: Container[Port]) -> None:

@@ -97,6 +97,7 @@ class Tunnel:
         self.waiting: dict[TunnelStream, None] = {}
         """Streams that have data to send while the tunnel is blocked."""
         self.since: float = loop.now  # when a stream last ended
+        self.heard_at: float = loop.now  # when data last arrived
         self._on_request, self._on_closed = on_request, on_closed
         self._tls: ssl.SSLObject = channel.tls
         self._incoming, self._outgoing = channel.incoming, channel.outgoing
@@ -116,7 +117,7 @@ class Tunnel:
         other end does not answer."""
         self._last_number += 1
         stream = self.streams[self._last_number] = TunnelStream(self, self._last_number)
-        stream.on_answer = answered
+        stream.on_answer, stream.task_id = answered, request.task_id
         self.send_frame(stream.number, OPEN, request.to_bytes())
         return stream
 
@@ -194,6 +195,7 @@ class Tunnel:
         if not size:
             self.close()
             return
+        self.heard_at = self.loop.now
         self._incoming.write(window[:size])
         self._decrypt()
 
@@ -287,7 +289,7 @@ class TunnelStream(RelayEnd):
 
     __slots__ = (
         *("_allowed", "_is_lost", "_part", "_window"),
-        *("is_joined", "number", "on_answer", "on_datagram", "on_lost", "tunnel"),
+        *("is_joined", "number", "on_answer", "on_datagram", "on_lost", "task_id", "tunnel"),
     )
 
     events: int
@@ -296,6 +298,7 @@ class TunnelStream(RelayEnd):
         super().__init__(tunnel.loop, tunnel.sock, self._send_data)
         self.tunnel: Tunnel = tunnel
         self.number: int = number
+        self.task_id: str = ""  # known only to the end that opened the stream
         self.on_answer: Callable[[bool], None] = lambda _: None  # an answer may match no request
         self.on_lost: Callable[[], None] = lambda: None
         """Called if the other end is lost before a relay has begun."""

@@ -9,7 +9,7 @@ interrupts nobody: a node that has a new certificate opens new tunnels for furth
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from pyswarm._core.network import Target
 from pyswarm._io.dataplane.mesh.loop import PollLoop
@@ -27,6 +27,10 @@ from pyswarm._io.dataplane.mesh.udp_proxy import connect_datagrams
 from pyswarm._io.ioutil.channel import Channel
 
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
+
+SILENCE_MAX_S = 7.0
+"""How long a node may be silent before the clients of its withdrawn tasks are reset. The clients of
+other tasks keep waiting, so that they survive an outage of the network."""
 
 
 class TunnelPool:
@@ -106,6 +110,31 @@ class TunnelPool:
         stream = tunnel.ask(request, on_answer)
         stream.on_lost = on_timeout
         self.loop.call_later(ANSWER_TIMEOUT_S, on_timeout)
+
+    def watch_withdrawn(self, targets: Collection[Target]) -> None:
+        """Reset the remaining clients of these tasks as soon as their node stops answering."""
+        nodes, tasks = {one.node_id for one in targets}, {one.task_id for one in targets}
+        for tunnel, (peer, _) in self._open.items():
+            if peer in nodes:
+                self._probe(tunnel, [s for s in tunnel.streams.values() if s.task_id in tasks])
+
+    def _probe(self, tunnel: Tunnel, streams: list[TunnelStream]) -> None:
+        if not streams or not tunnel.is_open:
+            return
+        heard_at = tunnel.heard_at
+        probe = tunnel.ask(StreamRequest("", 0), lambda _: None)  # every release rejects this
+
+        def check() -> None:
+            probe.drop()
+            remaining = [stream for stream in streams if stream.is_open]
+            if tunnel.heard_at > heard_at:
+                self._probe(tunnel, remaining)
+                return
+            for stream in remaining:
+                stream.drop()
+                stream.lost()
+
+        self.loop.call_later(SILENCE_MAX_S, check)
 
     # -- for other nodes
 

@@ -36,8 +36,19 @@ table inet pyswarm {
     type nat hook postrouting priority srcnat;
     ct status dnat masquerade
   }
+  chain closing {
+    ct direction original ct mark set ct mark | 1
+    ct direction reply ct mark set ct mark | 2
+    ct mark 3 ct mark set 4
+    tcp flags rst ct mark set 4
+  }
+  chain waking {
+    type filter hook output priority raw;
+    tcp flags == ack notrack
+  }
   chain passing {
     type filter hook forward priority filter; policy drop;
+    tcp flags & (fin | rst) != 0 jump closing
     ct state established accept
     ct status dnat iifname . oifname @same accept
   }
@@ -53,7 +64,8 @@ table inet pyswarm {
 }
 """
 """The nftables table for the namespace that contains this node's overlay networks. No packet passes
-from one network to another: only connections to virtual IPs are forwarded, within their network."""
+from one network to another: only connections to virtual IPs are forwarded, within their network.
+The chains ``closing`` and ``waking`` serve :mod:`.flows`."""
 
 
 def balancer_script(gone: Iterable[LoadBalancingRule], new: Iterable[LoadBalancingRule]) -> str:
