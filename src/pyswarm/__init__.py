@@ -163,6 +163,7 @@ if TYPE_CHECKING:
         InvalidArgument as InvalidArgument,
         LeaseLost as LeaseLost,
         Locked as Locked,
+        NotConverged as NotConverged,
         NotFound as NotFound,
         NotStarted as NotStarted,
         OutOfSequence as OutOfSequence,
@@ -262,7 +263,7 @@ _NAMES_BY_MODULE = {
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
         ForeignPeer Internal InvalidArgument LeaseLost Locked NotFound NotStarted OutOfSequence
         PeerUnreachable PermissionDenied ResourceExhausted SwarmError Unauthenticated Unavailable
-        UndecodableObject Unimplemented UnknownKeyword WrongSecret RemoteError TaskLost
+        UndecodableObject Unimplemented UnknownKeyword WrongSecret RemoteError TaskLost NotConverged
     """,
     "pyswarm.executors": "CallableExecutor ContainerExecutor Executor ProcessExecutor TaskContext",
     "pyswarm._core.invariants.state": "Violation",

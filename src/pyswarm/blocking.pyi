@@ -24,6 +24,7 @@ from prometheus_client.registry import Collector
 from pyswarm._api.sdk.authority import Pem
 from pyswarm._api.sdk.authority import RotationProgress
 from pyswarm._api.sdk.cached_specs import CachedSpecs
+from pyswarm._api.sdk.completed_runs import CompletedRun
 from pyswarm._api.sdk.controller_watches import Watches
 from pyswarm._api.sdk.controllers import ControllerMetrics
 from pyswarm._api.sdk.credentials import Credential
@@ -36,7 +37,6 @@ from pyswarm._api.sdk.events import EventKind
 from pyswarm._api.sdk.handles import D
 from pyswarm._api.sdk.handles import T as T__
 from pyswarm._api.sdk.health import Health
-from pyswarm._api.sdk.jobs import CompletedRun
 from pyswarm._api.sdk.jobs import P
 from pyswarm._api.sdk.jobs import T
 from pyswarm._api.sdk.logs import LogOptions
@@ -66,6 +66,7 @@ from pyswarm._api.sdk.update_status import UpdateStep
 from pyswarm._base.machine import Caller
 from pyswarm._core.docker_api.host_operations import HostStatus
 from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node.convergence_results import Converged
 from pyswarm._core.node.convergence_results import Outcome
 from pyswarm._core.node.convergence_results import Progress
 from pyswarm._core.node.stack_diff import StackDiff
@@ -85,6 +86,7 @@ from pyswarm.compose.variables import Dialect
 from pyswarm.errors import UndecodableObject
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
+from pyswarm.model.engine import Volume
 from pyswarm.model.grants import Grants
 from pyswarm.model.labels import LabelFilter
 from pyswarm.model.objects import Config
@@ -150,6 +152,7 @@ __all__ = [
     "Configs",
     "Controller",
     "Credentials",
+    "Volumes",
     "Daemon",
     "FunctionCaller",
     "Handle",
@@ -399,6 +402,9 @@ class Singleton(SyncProxy):
     def is_active(self) -> bool:
         """Whether this process currently holds the lock and runs the function."""
 
+class TaskCommands(SyncProxy):
+    """The steps of :meth:`TaskHandle.run`."""
+
 class ClusterTransaction(SyncProxy):
     """The changes of a ``cluster.transaction()`` block. Its methods only record a change, so they
     are not awaited. Changes are applied in the order of the calls.
@@ -460,6 +466,15 @@ class PayloadWrites(SyncProxy):
 class TransactionRequests(SyncProxy):
     """Commits the writes of a transaction, in the node or in a daemon."""
 
+class Volumes(SyncProxy):
+    """``cluster.volumes``: the volumes of this node. They need no quorum, and work on a worker."""
+    def list(self) -> builtins.list[Volume]:
+        """Return the node's volumes, sorted by name."""
+    def remove(self, name: str) -> None:
+        """Remove a volume with its data. Raises ``NotFound``, and ``FailedPrecondition`` while a
+        task uses it.
+        """
+
 class Cluster(Block[Cluster]):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
     def with_timeout(self, timeout: float | str | timedelta | None) -> Cluster:
@@ -497,6 +512,9 @@ class Cluster(Block[Cluster]):
     @property
     def credentials(self) -> Credentials:
         """The swarm's credentials with limited rights."""
+    @property
+    def volumes(self) -> Volumes:
+        """The volumes of this node."""
     @classmethod
     def init(
         cls,
@@ -1114,8 +1132,9 @@ class ObjectHandle(SyncProxy, Generic[S]):
     @property
     def spec(self) -> S:
         """The instance of the object's class. ``update(handle.spec)`` stores changes that you make
-        to it, and :meth:`refresh` discards them. Raises ``UndecodableObject`` if the stored data
-        does not fit the class, or has a later version.
+        to it, and :meth:`refresh` discards them. If the :func:`kind` has ``copy_spec=True``, each
+        read returns a new instance instead. Raises ``UndecodableObject`` if the stored data does
+        not fit the class, or has a later version.
         """
     @property
     def class_version(self) -> int:
@@ -1673,12 +1692,25 @@ class _Payloads(Collection[H]):
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
 
-        If a service sets ``update_monitor`` or rolls back on failure, the old version stays until
-        the new tasks have survived the monitor period.
+        The call watches the new tasks for a second, and containers for five. If a service sets
+        ``update_monitor`` or rolls back on failure, it watches them for the monitor period. If an
+        update fails after the call, the old version returns, so that ``rollback()`` works.
 
         Raises ``NotFound``, ``InvalidArgument`` (the payload is too large), ``FailedPrecondition``
         if the update of a service was paused or rolled back (the old version stays),
         ``DeadlineExceeded`` after ``timeout`` seconds.
+        """
+    def rotate_together(
+        self,
+        payloads: Mapping[str, Source],
+        *,
+        timeout: float | str | timedelta | None = None,
+        remove_old: bool = True,
+    ) -> dict[str, H]:
+        """Rotate several secrets or configs as :meth:`rotate` does, in one update of each service.
+
+        No task gets a mixture of old and new versions, such as a key without its certificate.
+        Returns the new versions, under the names in ``payloads``.
         """
 
 class ServiceHandle(Handle[Service]):
@@ -1750,11 +1782,29 @@ class ServiceHandle(Handle[Service]):
         """Return the service's tasks that are running and are not being shut down."""
     def usage(self) -> builtins.list[TaskUsage]:
         """Measure the service's running tasks. A task whose node does not answer is left out."""
+    @overload
     def wait_converged(
         self,
         *,
         timeout: float | str | timedelta | None = None,
         monitored: bool = False,
+        check: Literal[True],
+    ) -> Converged:
+        """Wait until every slot runs a task of the current spec, or until that cannot happen.
+
+        Returns ``Converged``, ``Failed``, or ``Blocked`` if the service cannot converge until it or
+        the swarm is changed. With ``monitored``, every task must also have run for the service's
+        monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
+        """
+    @overload
+    def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
     ) -> Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
@@ -1762,6 +1812,7 @@ class ServiceHandle(Handle[Service]):
         the swarm is changed. With ``monitored``, every task must also have run for the service's
         monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
@@ -1856,6 +1907,7 @@ class StackHandle(Handle[DeployedStack]):
         *,
         timeout: float | str | timedelta | None = None,
         monitored: bool = False,
+        check: bool = False,
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
@@ -1863,7 +1915,9 @@ class StackHandle(Handle[DeployedStack]):
         container for five, since misconfigured programs often exit immediately; with ``monitored``,
         it must have run for the monitor period of its service's updates. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
-        ``NotFound`` if the stack is gone.
+        ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
+        crash a minute after the others have settled. With ``check``, an outcome with problems
+        raises ``NotConverged``.
         """
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
@@ -1896,6 +1950,7 @@ class Stacks(Collection[StackHandle]):
         resolve_image: ResolveImage = 'changed',
         dialect: Dialect = 'stack',
         profiles: Sequence[str] | None = None,
+        ordered: bool = False,
     ) -> StackHandle:
         """Deploy the stack's compose files atomically, in one request.
 
@@ -1908,6 +1963,10 @@ class Stacks(Collection[StackHandle]):
         ``changed`` image, or ``never``. ``dialect="compose"`` reads env files, ``.env`` and
         variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
         from ``COMPOSE_PROFILES``.
+
+        With ``ordered``, ``depends_on`` also holds for updates: a service keeps its old tasks until
+        its dependencies meet their conditions with their new specs. The swarm keeps this order,
+        even if the caller ends.
 
         Raises ``InvalidArgument`` with file and line, ``NotFound`` for an external network, secret
         or config that does not exist, and the errors of creating or updating the stack's objects.
@@ -1994,6 +2053,21 @@ class TaskHandle(Handle[Task]):
         Options: ``follow``, ``tail``, ``since``, ``timestamps``, ``details``, ``stdout``,
         ``stderr`` (see :class:`LogOptions`). With ``follow``, the stream ends when the task has
         ended. Raises ``InvalidArgument``.
+        """
+    def run(
+        self,
+        command: str | Sequence[str | PathLike[str]],
+        /,
+        *,
+        timeout: float | str | timedelta | None = None,
+    ) -> CompletedRun:
+        """Run a command inside the task, on whichever node, and return its exit code and output.
+
+        The command has the task's user, environment and sandbox, and no input. It runs at most
+        once, and is killed if this call is cancelled or times out, or its caller dies.
+
+        Raises ``FailedPrecondition`` if the task does not run, ``Unimplemented`` for a function
+        task or a Docker swarm, ``Unavailable`` if contact is lost, and ``DeadlineExceeded``.
         """
     def remove(self) -> None:
         """Remove the task at once, whatever its state."""

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Literal
 
+import pyswarm
+
 __all__ = [
     "SwarmError",
     "InvalidArgument",
@@ -22,6 +24,7 @@ __all__ = [
     "AlreadyExists",
     "FailedPrecondition",
     "NotStarted",
+    "NotConverged",
     "LeaseLost",
     "OutOfSequence",
     "Unavailable",
@@ -205,6 +208,15 @@ class FailedPrecondition(SwarmError):
 
 class NotStarted(FailedPrecondition, AttributeError):
     """A cluster was used before ``async with``, ``with`` or ``start()`` started it."""
+
+
+class NotConverged(FailedPrecondition):
+    """``wait_converged(check=True)`` has found that a service or a stack cannot converge."""
+
+    reason: str
+    """Why it cannot converge."""
+    outcome: pyswarm.Failed | pyswarm.Blocked | pyswarm.StackOutcome
+    """What the call would have returned without ``check``."""
 
 
 class LeaseLost(FailedPrecondition):

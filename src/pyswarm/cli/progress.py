@@ -339,6 +339,7 @@ def requested_pause(outcome: Outcome) -> str:
     if (
         not isinstance(outcome, Blocked)
         or outcome.tasks
+        or outcome.service.ordered_after
         or not update
         or not is_paused_for_approval(update)
     ):

@@ -112,6 +112,7 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
     is_flag=True,
     help="Roll the stack back if a service fails, including within its monitor period.",
 )
+@click.option("--ordered", is_flag=True, help="Update each service after those that it depends on.")
 def deploy(
     name: str, given: StackFiles, waiting: Waiting, rollback_on_failure: bool, **options: Any
 ) -> None:
@@ -122,6 +123,8 @@ def deploy(
     """
     check_detach(waiting.detach, rollback_on_failure)
     loaded = read_stack(name, given)
+    if not options["ordered"]:
+        del options["ordered"]  # an older daemon does not know the keyword
     started = time.monotonic()
     with connected(write=True) as cluster:
         deployed = cluster.stacks.deploy(name, loaded, **options)

@@ -17,6 +17,7 @@ C = TypeVar("C", bound=type)
 
 RESERVED_PREFIX = "pyswarm."  # the prefix of the kinds that pyswarm itself stores as resources
 STACK_RECORD = "pyswarm.stack"  # the kind that holds the steps which undo a stack's deployment
+RETIRED_VERSION = "pyswarm.retired"  # the kind that holds what a rotation has just removed
 _NAME = re.compile(r"\w[\w.-]{0,63}")
 _ATTRIBUTE = "__pyswarm_kind__"
 

@@ -242,6 +242,9 @@ class Service(Serializable):
     then keeps the current number."""
     scaled_at: float = attrs.field(default=0.0, metadata=since(9))
     """When the service was last scaled with a reason, which starts an autoscaler's cooldown."""
+    ordered_after: tuple[tuple[str, str, int], ...] = attrs.field(default=(), metadata=since(9))
+    """The conditions for the tasks of its spec in an ordered deployment: as in ``after``, each with
+    the lowest ``spec_version`` that counts. Empty once the tasks may start."""
 
 
 @value

@@ -98,6 +98,8 @@ class CreateService:
     spec: ServiceSpec
     id: str = ""
     after: tuple[tuple[str, str], ...] = attrs.field(default=(), metadata=since(2))
+    is_ordered: bool = attrs.field(default=False, metadata=since(9))
+    """Whether the other services must meet the conditions with their current specs."""
 
 
 @value
@@ -117,6 +119,9 @@ class UpdateService:
     """Only records that an autoscaler manages the service. The version and spec are ignored."""
     remove: tuple[str, ...] = attrs.field(default=(), metadata=since(7))
     """The ids or names of the tasks whose replicas go, in a change like one with a ``reason``."""
+    after: tuple[tuple[str, str], ...] | None = attrs.field(default=None, metadata=since(9))
+    """In an ordered deployment, the conditions for the update, as in :class:`CreateService`. With
+    None, the service keeps the conditions that it still waits for."""
 
 
 @value
@@ -173,6 +178,8 @@ class RemoveSecret:
     """Remove a secret that no service uses."""
 
     id: str
+    is_rotated: bool = attrs.field(default=False, metadata=since(9))
+    """Whether it returns if an update that has replaced it fails."""
 
 
 @value
@@ -208,6 +215,8 @@ class RemoveConfig:
     """Remove a config that no service uses."""
 
     id: str
+    is_rotated: bool = attrs.field(default=False, metadata=since(9))
+    """Whether it returns if an update that has replaced it fails."""
 
 
 @value

@@ -59,6 +59,9 @@ ADDITIONS = {
         secrets.create:owner service.update:env_secret_add service.update:env_secret_rm
     """,
     9: """
-
+        configs.rotate_together objects._find:expired objects._remove_together:labels
+        secrets.rotate_together service.wait_converged:check stack.wait_converged:check
+        stacks.deploy:ordered task_commands._check task_commands._output volumes._list
+        volumes.remove
     """,
 }

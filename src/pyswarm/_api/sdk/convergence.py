@@ -7,23 +7,83 @@ import functools
 import math
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Literal,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    cast,
+    overload,
+)
 
 import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend
 from pyswarm._api.sdk.deadlines import run_limited
+from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.waiter import checked_timeout
-from pyswarm.errors import SwarmError
+from pyswarm.errors import NotConverged, SwarmError
 from pyswarm.model import Task, TaskState
+from pyswarm.model.strings import printable_lines
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store
 
 
 Outcomes = tuple["core.Outcome", ...]
+A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+MIN_UPTIME_S = 1.0
+"""Seconds that a task must have run before a deployment or a rotation trusts it. Misconfigured
+programs usually exit right after they start."""
+
+CONTAINER_UPTIME_S = 5.0
+"""The same for a container, as in ``docker service create``. Docker reports an exit only after it
+has cleaned up, which takes a second or more on a busy host."""
+
+
+def min_uptime(outcome: core.Converged) -> float:
+    """Return how long the tasks must run. Only a container has an ID of 64 digits."""
+    has_containers = any(len(task.container_id) == 64 for task in outcome.tasks)
+    return CONTAINER_UPTIME_S if has_containers else MIN_UPTIME_S
+
+
+def describe_problems(problems: Sequence[core.Failed | core.Blocked]) -> str:
+    """Return the reason of each service, with the errors and the last output of its tasks."""
+    lines = []
+    for problem in problems:
+        errors = dict.fromkeys(task.err for task in problem.tasks if task.err not in problem.reason)
+        state = type(problem).__name__.lower()
+        lines.append(f"{problem.service.spec.name} {state}: {'; '.join([problem.reason, *errors])}")
+        if isinstance(problem, core.Failed):
+            lines += [f"  | {line}" for line in problem.last_lines]
+        else:
+            for explanation in problem.explanations:
+                lines += core.show_rejections(explanation.rejections)
+    return printable_lines(lines)
+
+
+def takes_check(method: A, /) -> A:
+    """Implement the keyword ``check`` of a ``wait_converged``. It stays in the caller's process, so
+    that it works with every server, and the error can hold the outcome."""
+
+    @functools.wraps(method)
+    async def with_check(*args: Any, check: bool = False, **kwargs: Any) -> Any:
+        check_type("check", check, bool, "True or False")
+        outcome = await method(*args, **kwargs)
+        outcomes = getattr(outcome, "outcomes", [outcome]) if check else ()
+        if problems := [one for one in outcomes if not isinstance(one, core.Converged)]:
+            error = NotConverged(describe_problems(problems))
+            error.outcome, error.reason = outcome, getattr(outcome, "reason", error.message)
+            raise error
+        return outcome
+
+    return cast("A", with_check)
 
 
 async def wait_stable(
@@ -101,7 +161,11 @@ class Converging(Protocol):
     _backend: Backend
 
     async def wait_converged(
-        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
     ) -> core.Outcome: ...
 
 
@@ -118,14 +182,36 @@ class Chained(Coroutine[object, object, None]):
         self._service = service
         self._call = method
 
+    @overload
     async def wait_converged(
-        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: Literal[True],
+    ) -> core.Converged: ...
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome: ...
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
     ) -> core.Outcome:
         """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
 
         async def call_and_wait() -> core.Outcome:
             await self._call
-            return await self._service.wait_converged(timeout=timeout, monitored=monitored)
+            return await self._service.wait_converged(
+                timeout=timeout, monitored=monitored, check=check
+            )
 
         backend, failure = self._service._backend, "the change did not converge"
         return await run_limited(backend, failure, call_and_wait, timeout, is_write=True)

@@ -46,10 +46,10 @@ from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm._io.registry.resolver import keep_pinned
 from pyswarm.compose import Stack
-from pyswarm.compose.normalize import DROPPED_BY_DOCKER
+from pyswarm.compose.docker_form import DROPPED_BY_DOCKER
 from pyswarm.compose.stack import Kind as ObjectKind
 from pyswarm.compose.variables import USE_COMPOSE, Dialect
-from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unimplemented
 from pyswarm.model import ServiceSpec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
@@ -181,6 +181,7 @@ async def draft_deployment(
     prune: bool,
     resolve_image: ResolveImage = "changed",
     is_preview: bool = False,
+    ordered: bool = False,
 ) -> StackDraft:
     """Return the steps from the swarm's current state to ``stack``. Raises ``NotFound`` for missing
     external objects, ``InvalidArgument`` for invalid payloads. A preview assumes that a secret
@@ -193,6 +194,11 @@ async def draft_deployment(
             "the images cannot be resolved again, because this manager has no image resolver",
             hint="use a daemon that has a container engine, or call services.resolve_images() in "
             "the manager's program; otherwise omit the option, and name the images by digest",
+        )
+    if ordered and not supports(backend, "start_order"):
+        raise Unimplemented(
+            "a Docker swarm does not let services wait for others, so ordered= is not supported",
+            hint="update the services one by one, and wait for each",
         )
     chosen = await _choose_versions(backend, stack, is_preview)
     if stack.docker_services:
@@ -246,7 +252,7 @@ async def draft_deployment(
             advice = "give it another name, or remove the stack first"
             warnings.append(f"{_located(stack, 'network', name, problem)}; {advice}")
         wanted = {name: _keep_replicas(view, stack, spec) for name, spec in services.items()}
-        steps = deployment_steps(view, stack, wanted, chosen, prune=prune)
+        steps = deployment_steps(view, stack, wanted, chosen, prune=prune, ordered=ordered)
         draft = StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
         return draft.within_limit()
 

@@ -36,6 +36,7 @@ from pyswarm.model import (
     Task,
     Volume,
 )
+from pyswarm.model.kinds import RETIRED_VERSION
 from pyswarm.model.object_names import full_name
 from pyswarm.model.serializable import Json, Serializable, to_json
 
@@ -246,6 +247,8 @@ def without_secrets(obj: Any) -> Any:
     if isinstance(obj, Secret):
         predecessors = obj.predecessors and attrs.evolve(obj.predecessors, digests=())
         return attrs.evolve(obj, payload=None, predecessors=predecessors)
+    if isinstance(obj, Resource) and obj.spec.kind == RETIRED_VERSION:
+        return attrs.evolve(obj, spec=attrs.evolve(obj.spec, payload=b""))
     return obj
 
 

@@ -17,7 +17,7 @@ from pyswarm._api.sdk.backends.protocols import require_node, with_timeout
 from pyswarm._api.sdk.handles import Collection, H, Handle
 from pyswarm._api.sdk.operations import reads, writes
 from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
-from pyswarm._api.sdk.rotation import rotate
+from pyswarm._api.sdk.rotation import rotate_together
 from pyswarm._api.sdk.sources import Source, read_payload
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
@@ -109,6 +109,19 @@ async def _read_data(collection: _Payloads[Any], arguments: dict[str, Any]) -> N
     if arguments.get("data") is not None:
         kind: Any = collection.handle.kind
         arguments["data"] = await read_payload(kind, arguments["data"])
+
+
+def _check_payloads(payloads: Mapping[str, Source]) -> None:
+    if not isinstance(payloads, Mapping) or not payloads:  # the error must not show a payload
+        raise InvalidArgument("payloads must be a dict from names to payloads, and not empty")
+    for name in payloads:
+        check_type("name", name, str, "a string")
+
+
+async def _read_payloads(collection: _Payloads[Any], arguments: dict[str, Any]) -> None:
+    kind: Any = collection.handle.kind
+    _check_payloads(given := arguments["payloads"])
+    arguments["payloads"] = {name: await read_payload(kind, data) for name, data in given.items()}
 
 
 async def _prepare_create(collection: _Payloads[Any], arguments: dict[str, Any]) -> None:
@@ -203,26 +216,52 @@ class _Payloads(Collection[H]):
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
 
-        If a service sets ``update_monitor`` or rolls back on failure, the old version stays until
-        the new tasks have survived the monitor period.
+        The call watches the new tasks for a second, and containers for five. If a service sets
+        ``update_monitor`` or rolls back on failure, it watches them for the monitor period. If an
+        update fails after the call, the old version returns, so that ``rollback()`` works.
 
         Raises ``NotFound``, ``InvalidArgument`` (the payload is too large), ``FailedPrecondition``
         if the update of a service was paused or rolled back (the old version stays),
         ``DeadlineExceeded`` after ``timeout`` seconds.
         """
         check_type("name", name, str, "a string")
+        return (await self._rotate({name: data}, timeout, remove_old))[name]
+
+    @writes(prepare=_read_payloads)
+    async def rotate_together(
+        self,
+        payloads: Mapping[str, Source],
+        *,
+        timeout: float | str | timedelta | None = None,
+        remove_old: bool = True,
+    ) -> dict[str, H]:
+        """Rotate several secrets or configs as :meth:`rotate` does, in one update of each service.
+
+        No task gets a mixture of old and new versions, such as a key without its certificate.
+        Returns the new versions, under the names in ``payloads``.
+        """
+        _check_payloads(payloads)
+        return await self._rotate(payloads, timeout, remove_old)
+
+    async def _rotate(
+        self,
+        payloads: Mapping[str, Source],
+        timeout: float | str | timedelta | None,
+        remove_old: bool,
+    ) -> dict[str, H]:
         kind: Any = self.handle.kind
-        sealed = await self._seal_payload(data)
-        name, timeout = trimmed(name), optional_timeout(timeout)
+        sealed = {name: await self._seal_payload(data) for name, data in payloads.items()}
+        names, timeout = " with ".join(map(trimmed, sealed)), optional_timeout(timeout)
 
         def timeout_error() -> DeadlineExceeded:
             return DeadlineExceeded(
-                f"the rotation of {kind} {name} did not end within {timeout:g} s",
+                f"the rotation of {kind} {names} did not end within {timeout:g} s",
                 hint="the running updates continue, and the old version still exists",
             )
 
-        run = partial(rotate, self._store_backend, kind, name, sealed, remove_old)
-        return self._wrap(await with_timeout(run, timeout, timeout_error))
+        run = partial(rotate_together, self._store_backend, kind, sealed, remove_old)
+        versions = await with_timeout(run, timeout, timeout_error)
+        return {name: self._wrap(version) for name, version in versions.items()}
 
 
 @exported_by("pyswarm")

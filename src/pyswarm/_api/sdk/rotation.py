@@ -3,7 +3,8 @@
 This automates the manual steps of Docker's guide. A payload never changes, so a new version is a
 new object with its own name: ``key``, then ``key_v2``, ``key_v3`` … Each service that uses the old
 version gets the new one under the *same target* in one rolling update; each task keeps the old file
-until it is replaced. The old version is removed once no service uses it.
+until it is replaced. The old version is removed once no service uses it, and returns if an update
+fails after that (:mod:`pyswarm._core.orchestrator.retired`).
 
 A rotation that fails after it has updated a service leaves the new version in place, and the
 updates of some services may stay paused. The next rotation therefore updates the services that use
@@ -14,7 +15,7 @@ the old version or any later version.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -23,9 +24,12 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, supports
+from pyswarm._api.sdk.convergence import min_uptime
 from pyswarm._api.sdk.handles import retry_on_conflict
+from pyswarm._api.sdk.last_lines import last_lines
 from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._io.ioutil.errorgroups import first_error
+from pyswarm._io.ioutil.time_limit import time_left
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, TaskSpec, UpdateState
 from pyswarm.model.references import (
@@ -42,9 +46,12 @@ from pyswarm.model.requests import (
     RemoveSecret,
     UpdateService,
 )
+from pyswarm.model.strings import printable_lines, trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader
+
+RETIRING_FORMAT = 9  # in earlier formats, a removed version cannot return
 
 
 def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
@@ -103,34 +110,69 @@ def kind_of(obj: core.Payload) -> core.Kind:
     return "secret" if isinstance(obj, Secret) else "config"
 
 
-async def rotate(
-    backend: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
-) -> core.Payload:
-    """See ``cluster.secrets.rotate``."""
-    versions, next_name = await backend.read(lambda view: find_versions(view, kind, name))
-    old, ids = versions[0], tuple(version.id for version in versions)
-    core.check_name(next_name)
-    if old.spec.driver is not None:
-        raise InvalidArgument(
-            f"{kind} {old.spec.name} is supplied by a driver: rotate it in the driver's backend"
-        )
-    spec = attrs.evolve(old.spec, name=next_name)
+async def _create_versions(
+    backend: StoreBackend, kind: core.Kind, payloads: Mapping[str, Sealed]
+) -> list[tuple[list[core.Payload], core.Payload]]:
+    """Create a new version for each name, or none. Return each after the versions it replaces."""
+    found = await backend.read(
+        lambda view: [find_versions(view, kind, trimmed(name)) for name in payloads]
+    )
     create: Any = CreateSecret if kind == "secret" else CreateConfig
     is_own = supports(backend, "own_store")
     can_record = not is_own or has_format(backend, core.rotations.ROTATIONS_FORMAT)
-    replaces = ids if can_record else ()
-    new: core.Payload = await backend.request(create(spec, sealed, replaces=replaces))
-    users = await backend.read(lambda view: _services_using(view, kind, ids))
+    requests: dict[str, Any] = {}
+    for (versions, next_name), sealed in zip(found, payloads.values(), strict=True):
+        spec = versions[0].spec
+        core.check_name(next_name)
+        if spec.driver is not None:
+            raise InvalidArgument(
+                f"{kind} {spec.name} is supplied by a driver: rotate it in the driver's backend"
+            )
+        if next_name in requests:
+            raise InvalidArgument(
+                f"two of the names would be rotated to {kind} {next_name}",
+                hint=f"name each {kind} once",
+            )
+        replaces = tuple(version.id for version in versions) if can_record else ()
+        requests[next_name] = create(attrs.evolve(spec, name=next_name), sealed, replaces=replaces)
+    created: list[core.Payload] = []
+    try:
+        for request in requests.values():
+            created.append(await backend.request(request))
+    except SwarmError:
+        await _discard(backend, kind, created)
+        raise
+    return [(versions, new) for (versions, _), new in zip(found, created, strict=True)]
+
+
+async def _discard(backend: StoreBackend, kind: core.Kind, unused: Iterable[core.Payload]) -> None:
+    """Remove the new versions of a refused rotation, so that it leaves nothing behind."""
+    for version in unused:
+        with suppress(SwarmError):
+            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(version.id))
+
+
+async def rotate_together(
+    backend: StoreBackend, kind: core.Kind, payloads: Mapping[str, Sealed], remove_old: bool
+) -> dict[str, core.Payload]:
+    """See ``cluster.secrets.rotate_together``."""
+    rotations = await _create_versions(backend, kind, payloads)
+    successors = {old.id: new for versions, new in rotations for old in versions}
+    created = [new for _, new in rotations]
+    old_names = " with ".join(versions[0].spec.name for versions, _ in rotations)
+    new_names = " with ".join(new.spec.name for new in created)
+    users = await backend.read(lambda view: _services_using(view, kind, successors))
     # An unused later version may have been created by hand for future use, so it is kept.
     to_remove = [
         version
+        for versions, _ in rotations
         for version in versions
-        if version is old or any(_refers_to(user.spec.task, version) for user in users)
+        if version is versions[0] or any(_refers_to(user.spec.task, version) for user in users)
     ]
     failures: dict[str, SwarmError | str] = {}
 
     async def migrate(service_id: str) -> None:
-        if failure := await _migrate_service(backend, service_id, ids, new):
+        if failure := await _migrate_service(backend, service_id, successors):
             failures[service_id] = failure
 
     with first_error():
@@ -139,24 +181,23 @@ async def rotate(
                 nursery.start_soon(migrate, service.id)
     refusals = {id: error for id, error in failures.items() if isinstance(error, SwarmError)}
     if users and len(refusals) == len(users):
-        with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
-            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
+        await _discard(backend, kind, created)
         raise refusals[users[0].id]
     for refusal in refusals.values():
         if not isinstance(refusal, FailedPrecondition | InvalidArgument):
-            refusal.add_note(f"other services were moved to {kind} {next_name}")
+            refusal.add_note(f"other services were moved to {kind} {new_names}")
             raise refusal
     failed = [str(failures[service.id]) for service in users if service.id in failures]
     if failed:
         raise FailedPrecondition(
-            f"{kind} {next_name} was not rolled out to every service: {'; '.join(failed)}",
-            hint=f"{kind} {old.spec.name} was kept: fix the services, then rotate again",
-            details={"new": new.id},
+            f"{kind} {new_names} was not rolled out to every service: {'; '.join(failed)}",
+            hint=f"{kind} {old_names} was kept: fix the services, then rotate again",
+            details={"new": created[0].id},
         )
     if remove_old:
         for version in to_remove:
             await _remove(backend, kind, version)
-    return new
+    return dict(zip(payloads, created, strict=True))
 
 
 def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
@@ -166,14 +207,19 @@ def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[S
 
 
 async def _migrate_service(
-    backend: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
+    backend: StoreBackend, service_id: str, successors: Mapping[str, core.Payload]
 ) -> SwarmError | str | None:
     """Update one service and wait for the outcome. Return the error if the update was refused, the
     reason if it has failed, and otherwise None."""
 
     async def attempt() -> Service | None:
         current = await backend.read(lambda view: view.service(service_id))
-        if current is None or (spec := with_new_version(current.spec, old, new)) == current.spec:
+        if current is None:
+            return None
+        spec = current.spec
+        for old_id, new in successors.items():
+            spec = with_new_version(spec, [old_id], new)
+        if spec == current.spec:
             return None
         written: Service = await backend.request(UpdateService(current.id, current.version, spec))
         return written
@@ -195,13 +241,28 @@ async def _migrate_service(
         or (update.failure_action is FailureAction.PAUSE and bool(update.monitor))
     )
     watcher = backend.convergence_watcher(service, monitored=is_monitored)
+
+    def failure(view: Reader) -> core.Failed | None:
+        return outcome if isinstance(outcome := watcher.check(view), core.Failed) else None
+
     try:
         # A read barrier, so that this member's store contains the update.
         await backend.read(lambda view: None)
         outcome: Any = await backend.wait_until(watcher.check)
+        if isinstance(outcome, core.Converged) and not is_monitored:
+            now = backend.cluster_time()
+            trial_s = core.convergence.monitor_time_left(outcome, now, min_uptime(outcome))
+            limit_s = min(time_left(), trio.current_effective_deadline() - trio.current_time())
+            with trio.move_on_after(max(min(trial_s, limit_s / 4), 0)):  # it must cause no timeout
+                outcome = await backend.wait_until(failure)
     except NotFound:
         return None  # the service was removed meanwhile, so it no longer uses the old version
-    return None if isinstance(outcome, core.Converged) else f"{service.spec.name}: {outcome.reason}"
+    if isinstance(outcome, core.Converged):
+        return None
+    lines = await last_lines(backend, next(iter(outcome.tasks), None))
+    return printable_lines(
+        [f"{service.spec.name}: {outcome.reason}", *(f"  | {line}" for line in lines)]
+    )
 
 
 async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
@@ -215,7 +276,8 @@ async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> 
 
     if await backend.wait_until(is_free):
         with suppress(InvalidArgument, NotFound):  # it is in use again, or was removed concurrently
-            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
+            remove = RemoveSecret if kind == "secret" else RemoveConfig
+            await backend.request(remove(old.id, has_format(backend, RETIRING_FORMAT)))
 
 
 def _refers_to(spec: TaskSpec, old: core.Payload) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Iterable, Mapping, Sequence, Set
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, ClassVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, overload
 
 import attrs
 
@@ -13,7 +13,7 @@ import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, require_node
 from pyswarm._api.sdk.code import with_uploaded_code
-from pyswarm._api.sdk.convergence import chained, wait_stable, wait_tasks_gone
+from pyswarm._api.sdk.convergence import chained, takes_check, wait_stable, wait_tasks_gone
 from pyswarm._api.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm._api.sdk.last_lines import (
     all_with_last_lines,
@@ -292,9 +292,30 @@ class ServiceHandle(Handle[Service], target="service"):
         backend = require_node(self._backend, "usage")
         return await backend.usage_broker.usage_of([task.value for task in await self.running()])
 
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: Literal[True],
+    ) -> core.Converged: ...
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome: ...
+    @takes_check
     @reads
     async def wait_converged(
-        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
     ) -> core.Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
@@ -302,6 +323,7 @@ class ServiceHandle(Handle[Service], target="service"):
         the swarm is changed. With ``monitored``, every task must also have run for the service's
         monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
         """
         timeout = optional_timeout(timeout)
         backend = self._store_backend

@@ -13,7 +13,13 @@ import attrs
 from pyswarm import compose
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, supports
-from pyswarm._api.sdk.convergence import wait_stable, wait_tasks_gone
+from pyswarm._api.sdk.convergence import (
+    describe_problems,
+    min_uptime,
+    takes_check,
+    wait_stable,
+    wait_tasks_gone,
+)
 from pyswarm._api.sdk.deployment import (
     Files,
     ResolveImage,
@@ -32,6 +38,7 @@ from pyswarm._api.sdk.options import ListFilters
 from pyswarm._api.sdk.scaling import AUTOSCALING_FORMAT
 from pyswarm._api.sdk.services import ServiceHandle
 from pyswarm._api.sdk.tasks import TaskHandle
+from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
 from pyswarm._core.node.stack_undo import remaining_network_removals, rollback_request
@@ -62,7 +69,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
-from pyswarm.model.strings import printable_lines, trimmed
+from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader, Store
@@ -70,13 +77,9 @@ if TYPE_CHECKING:
 
 SHOWN_MAX = 5  # the most services that a timeout's message names; its ``details`` name all
 
-MIN_UPTIME_S = 1.0
-"""Seconds that a task must have run before its service counts as converged. Misconfigured programs
-usually exit right after they start."""
-
-CONTAINER_UPTIME_S = 5.0
-"""The same for a container, as in ``docker service create``. Docker reports an exit only after it
-has cleaned up, which takes a second or more on a busy host."""
+CRASH_PATIENCE_S = 60.0
+"""How long a wait without a timeout tolerates crashing tasks, once no other service is making
+progress. They may be waiting for a database that runs, but is not ready yet."""
 
 CONFLICT_ERRORS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
 """The errors which may mean that the stack was changed concurrently, after it was read."""
@@ -109,19 +112,7 @@ class StackOutcome(Serializable):
     def __str__(self) -> str:
         if self.is_converged:
             return f"{self.stack}: {len(self.outcomes)} services converged"
-        lines = []
-        for problem in self.problems:
-            state = type(problem).__name__.lower()
-            lines.append(f"{problem.service.spec.name} {state}: {_describe_problem(problem)}")
-            for explanation in problem.explanations if isinstance(problem, core.Blocked) else ():
-                lines += core.show_rejections(explanation.rejections)
-        return printable_lines(lines)
-
-
-def _describe_problem(problem: core.Failed | core.Blocked) -> str:
-    """Return the reason, with the errors of its tasks."""
-    errors = dict.fromkeys(task.err for task in problem.tasks if task.err not in problem.reason)
-    return "; ".join([problem.reason, *errors])
+        return describe_problems(self.problems)
 
 
 @exported_by("pyswarm")
@@ -169,9 +160,14 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             for task in await self._store_backend.read(read_tasks)
         ]
 
+    @takes_check
     @reads
     async def wait_converged(
-        self, *, timeout: float | str | timedelta | None = None, monitored: bool = False
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
@@ -179,12 +175,21 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         container for five, since misconfigured programs often exit immediately; with ``monitored``,
         it must have run for the monitor period of its service's updates. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
-        ``NotFound`` if the stack is gone.
+        ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
+        crash a minute after the others have settled. With ``check``, an outcome with problems
+        raises ``NotConverged``.
         """
         timeout = optional_timeout(timeout)
         self._store_backend.check_manager()
+        seen = {service.id: service for service in self.value.services}
         stack = await self._refresh_first(timeout)
-        stack_watcher = _StackWatcher(stack.services, self._store_backend, monitored=monitored)
+        # An automatic rollback leaves no previous spec, and may be over before this call.
+        services = tuple(
+            one if one.previous_spec else seen.get(one.id, one) for one in stack.services
+        )
+        stack_watcher = _StackWatcher(
+            services, self._store_backend, monitored=monitored, gives_up=timeout is None
+        )
         outcomes = await wait_stable(
             self._store_backend,
             stack_watcher.check,
@@ -251,7 +256,12 @@ class _StackWatcher:
     """Checks several services after each commit."""
 
     def __init__(
-        self, services: tuple[Service, ...], backend: StoreBackend, *, monitored: bool
+        self,
+        services: tuple[Service, ...],
+        backend: StoreBackend,
+        *,
+        monitored: bool,
+        gives_up: bool,
     ) -> None:
         self._watchers = {
             service.spec.name: backend.convergence_watcher(service, monitored=monitored)
@@ -259,17 +269,26 @@ class _StackWatcher:
         }
         self._backend = backend
         self._monitored = monitored
+        self._gives_up = gives_up
+        self._progressed_at = backend.cluster_time()
+        self._is_progressing = False
+        self._crashed: set[str] = set()
         self._outcomes: dict[str, core.Outcome | None] = {}
 
     def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
-        by_service = {
-            name: watcher.check(view)
-            or core.convergence.repeated_failure(
-                view, view.by_name("service", name), only_rejected=not self._monitored
-            )
-            for name, watcher in self._watchers.items()
-        }
+        by_service = {name: watcher.check(view) for name, watcher in self._watchers.items()}
+        services = [view.by_name("service", name) for name in by_service]
+        awaited = {id for service in services for id, _, _ in service.ordered_after}
+        for service in services:
+            is_strict = self._monitored or service.id in awaited
+            if by_service[service.spec.name] is None:
+                by_service[service.spec.name] = core.convergence.repeated_failure(
+                    view, service, only_rejected=not is_strict
+                )
+        if self._gives_up:
+            undecided = [one for one in services if by_service[one.spec.name] is None]
+            by_service |= self._lasting_crashes(view, undecided)
         if any(isinstance(result, core.Failed | core.Blocked) for result in by_service.values()):
             # One pass is enough, because a service is created after its dependencies.
             for name, outcome in by_service.items():
@@ -280,6 +299,22 @@ class _StackWatcher:
         outcomes = tuple(result for result in by_service.values() if result is not None)
         return outcomes if len(outcomes) == len(by_service) else None
 
+    def _lasting_crashes(self, view: Store, undecided: list[Service]) -> dict[str, core.Failed]:
+        """Return the services that crash, if nothing else has happened for too long."""
+        crashes = {
+            service.spec.name: core.convergence.recent_crash(view, service)
+            for service in undecided
+            if not (service.after or service.ordered_after)
+        }
+        # The task of a job runs for a while between two crashes, which is no progress.
+        self._crashed |= {name for name, crash in crashes.items() if crash}
+        was_progressing = self._is_progressing
+        self._is_progressing = not self._crashed.issuperset(crashes)
+        if was_progressing or self._is_progressing:
+            self._progressed_at = view.stamp
+        is_over = view.stamp - self._progressed_at >= CRASH_PATIENCE_S
+        return {name: crash for name, crash in crashes.items() if crash and is_over}
+
     def monitor_time_left(self, outcomes: tuple[core.Outcome, ...]) -> float:
         """Return the seconds until all tasks have run long enough. If a service has failed, the
         other services are still watched briefly, so that their early failures are reported too."""
@@ -288,7 +323,7 @@ class _StackWatcher:
         monitored = self._monitored and len(converged) == len(outcomes)
         times_left = (
             core.convergence.monitor_time_left(
-                outcome, now, None if monitored else _min_uptime(outcome)
+                outcome, now, None if monitored else min_uptime(outcome)
             )
             for outcome in converged
         )
@@ -310,18 +345,12 @@ class _StackWatcher:
         )
 
 
-def _min_uptime(outcome: core.Converged) -> float:
-    """Return how long the tasks must run. Only a container has an ID of 64 digits."""
-    has_containers = any(len(task.container_id) == 64 for task in outcome.tasks)
-    return CONTAINER_UPTIME_S if has_containers else MIN_UPTIME_S
-
-
 def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
     """Return the outcome, or ``Failed`` if the service only appears to run because its repeatedly
     failing tasks have just been restarted."""
     if not isinstance(outcome, core.Converged):
         return outcome
-    uptime = _min_uptime(outcome)
+    uptime = min_uptime(outcome)
     if all(task.running_at < view.stamp - uptime for task in outcome.tasks):
         return outcome
     return core.convergence.repeated_failure(view, outcome.service, even_running=True) or outcome
@@ -383,6 +412,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         resolve_image: ResolveImage = "changed",
         dialect: Dialect = "stack",
         profiles: Sequence[str] | None = None,
+        ordered: bool = False,
     ) -> StackHandle:
         """Deploy the stack's compose files atomically, in one request.
 
@@ -396,15 +426,20 @@ class Stacks(Collection[StackHandle], target="stacks"):
         variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
         from ``COMPOSE_PROFILES``.
 
+        With ``ordered``, ``depends_on`` also holds for updates: a service keeps its old tasks until
+        its dependencies meet their conditions with their new specs. The swarm keeps this order,
+        even if the caller ends.
+
         Raises ``InvalidArgument`` with file and line, ``NotFound`` for an external network, secret
         or config that does not exist, and the errors of creating or updating the stack's objects.
         """
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
+        check_type("ordered", ordered, bool, "True or False")
         await compare_secrets(self._store_backend, stack)
         with _locating_errors(stack):
-            draft = await _write_stack(self._store_backend, stack, prune, resolve_image)
+            draft = await _write_stack(self._store_backend, stack, prune, resolve_image, ordered)
         await remove_unused_networks(self._store_backend, draft.request)
         handle = self._wrap(await self._store_backend.read(partial(_find_deployed, stack.name)))
         handle.warnings = draft.warnings
@@ -514,10 +549,12 @@ def _find_deployed(name: str, store: Store) -> core.DeployedStack:
 
 
 async def _write_stack(
-    backend: StoreBackend, stack: Stack, prune: bool, resolve_image: ResolveImage
+    backend: StoreBackend, stack: Stack, prune: bool, resolve_image: ResolveImage, ordered: bool
 ) -> StackDraft:
     """Deploy a stack, again after a concurrent change, and return the draft that was applied."""
-    make_draft = partial(draft_deployment, backend, stack, prune=prune, resolve_image=resolve_image)
+    make_draft = partial(
+        draft_deployment, backend, stack, prune=prune, resolve_image=resolve_image, ordered=ordered
+    )
     for tries_left in reversed(range(CHANGE_ATTEMPTS)):
         draft = await make_draft()
         try:

@@ -23,10 +23,12 @@ from pyswarm._core.backups.reader import State
 from pyswarm._core.node import credentials, stack_record
 from pyswarm._core.node.nodes import drop_replica
 from pyswarm._core.node.snapshots import SnapshotTaker
+from pyswarm._core.orchestrator.retired import version_in
 from pyswarm._core.store import Store
 from pyswarm.model import KINDS, Predecessors, Resource, RootCAState, Sealed, Swarm, replace
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.formats import within
+from pyswarm.model.kinds import RETIRED_VERSION
 from pyswarm.model.requests import Together
 from pyswarm.model.wire import packed, unpacked
 from pyswarm.raft import Configuration, Snapshot
@@ -109,6 +111,9 @@ class _Resealer:
         if isinstance(value, Resource) and value.spec.kind == stack_record.KIND:
             steps = self.convert(unpacked(Together, value.spec.payload))
             return replace(value, spec=replace(value.spec, payload=packed(steps)))
+        if isinstance(value, Resource) and value.spec.kind == RETIRED_VERSION:
+            version = self.convert(version_in(value))
+            return replace(value, spec=replace(value.spec, payload=packed(version)))
         if isinstance(value, tuple):
             parts = tuple(map(self.convert, value))
             return value if all(map(is_, parts, value)) else parts

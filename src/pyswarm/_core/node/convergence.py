@@ -14,8 +14,12 @@ from collections.abc import Iterable
 from pyswarm._core.node.convergence_results import Blocked, Converged, Failed, Outcome, Progress
 from pyswarm._core.node.waiting import is_waiting_for_placement, lasting_obstacles
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
-from pyswarm._core.orchestrator.conditions import has_never_run, is_paused_for_approval
-from pyswarm._core.orchestrator.depends_on import awaited_services
+from pyswarm._core.orchestrator.conditions import (
+    has_never_run,
+    is_paused_for_approval,
+    is_update_deferred,
+)
+from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
@@ -80,7 +84,7 @@ class ConvergenceWatcher:
         self._make_scheduler = make_scheduler
         self._id = seen.id
         self._monitored = monitored
-        self._rollback_reason = ""
+        self._rollback: Failed | None = None
         self._newest_spec_version = seen.spec_version
         self._progress = Progress(0, 0)
         self._progress_source: tuple[Reader, Service] | None = None
@@ -103,15 +107,20 @@ class ConvergenceWatcher:
             return self._check_job(view, service)
         self._progress_source = view, service
         status = service.update_status
+        if is_update_deferred(service):
+            self._newest_spec_version = service.spec_version
+            return self._check_dependencies(view, service)
         if status is not None:
             if status.state.is_paused:
                 reason = status.message or f"the update is {status.state}"
                 if is_paused_for_approval(status):
                     return Blocked(service, reason, (), ())
-                return Failed(service, reason, _failures(view, service, service.spec_version))
+                return _failed_update(view, service, reason, service.spec_version)
             if service.spec_version < self._newest_spec_version:  # only a rollback lowers it
                 reason = f"the update was undone: {status.message}"
-                self._rollback_reason = self._rollback_reason or reason
+                self._rollback = self._rollback or _failed_update(
+                    view, service, reason, self._newest_spec_version
+                )
         self._newest_spec_version = max(self._newest_spec_version, service.spec_version)
         outcome = None if _is_starting_a_task(view, service) else self._check_slots(view, service)
         if outcome is None and self._monitored and not is_updating(service):
@@ -120,9 +129,8 @@ class ConvergenceWatcher:
             return outcome
         if self._monitored and is_updating(service):
             return None
-        if self._rollback_reason:
-            failed_tasks = _failures(view, service, service.previous_spec_version)
-            return Failed(service, self._rollback_reason, failed_tasks)
+        if self._rollback is not None:
+            return Failed(service, self._rollback.reason, self._rollback.tasks)
         return outcome
 
     def timeout_error(self, timeout: float) -> DeadlineExceeded:
@@ -198,9 +206,7 @@ class ConvergenceWatcher:
         self, view: Reader, service: Service, slots: list[list[Task]]
     ) -> Outcome | None:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
-        dependencies = [view.need("service", id) for id in awaited_services(view, service)]
-        stuck_dependencies = [other for other in dependencies if self._will_not_start(view, other)]
-        if blocked := blocked_by_dependencies(service, stuck_dependencies):
+        if blocked := self._check_dependencies(view, service):
             return blocked
         stuck = _StuckSlots(view, service)
         if not all(map(stuck.add, slots)):
@@ -232,12 +238,23 @@ class ConvergenceWatcher:
             return None
         return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
 
-    def _will_not_start(self, view: Reader, other: Service) -> bool:
-        """Return whether a dependency of the watched service is stuck or has no eligible node."""
-        outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)
-        if isinstance(outcome, Converged):
-            return is_global(other) and not outcome.tasks
-        return outcome is not None
+    def _check_dependencies(self, view: Reader, service: Service) -> Blocked | None:
+        """Return Blocked if an awaited service is stuck or has no eligible node."""
+        causes: list[tuple[Service, str]] = []
+        for other in [view.need("service", id) for id in awaited_services(view, service)]:
+            outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)
+            if other.id in rolled_back_dependencies(view, service):
+                outcome = Failed(other, "its update was rolled back")
+            elif outcome is None and service.ordered_after:
+                outcome = repeated_failure(view, other)
+            if isinstance(outcome, Failed | Blocked):
+                causes.append((other, outcome.reason))
+            elif outcome is not None and is_global(other) and not outcome.tasks:
+                causes.append((other, "no node can run it"))
+        if causes and service.ordered_after:
+            names = ", ".join(f"{other.spec.name} ({reason})" for other, reason in causes)
+            return Blocked(service, f"its new tasks start after {names}", (), ())
+        return blocked_by_dependencies(service, [other for other, _ in causes])
 
 
 class _StuckSlots:
@@ -305,6 +322,18 @@ def repeated_failure(
     return None
 
 
+def recent_crash(view: Reader, service: Service) -> Failed | None:
+    """Return the outcome of a service with a task that follows a crash, and does not run yet.
+    Unlike :func:`repeated_failure`, this needs no history, and counts early exits with 0."""
+    tasks = [t for t in view.tasks_of_service(service.id) if t.spec_version == service.spec_version]
+    for task in tasks:
+        if task.crash_counts_until and is_live(task) and task.state < TaskState.RUNNING:
+            ended = [t for t in tasks if slot_key(t) == slot_key(task) and ended_by_itself(t)][-1:]
+            cause = "".join(f": {_error_message(t) or 'exit code 0'}" for t in ended)
+            return Failed(service, f"its tasks keep ending{cause}", tuple(ended))
+    return None
+
+
 def monitor_time_left(outcome: Outcome, now: float, period: float | None = None) -> float:
     """Return the seconds until every task of a converged service has run for ``period``, which
     defaults to the service's monitor period. ``now`` is the wall clock."""
@@ -362,11 +391,15 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
     return any(is_starting(task) and not task.err for task in newest_first)
 
 
-def _failures(view: Reader, service: Service, spec_version: int) -> tuple[Task, ...]:
-    """Return the tasks of a spec version that ended with an error. They explain why its update was
-    abandoned."""
-    tasks = view.tasks_of_service(service.id)
-    return tuple(task for task in tasks if task.err and task.spec_version == spec_version)
+def _failed_update(view: Reader, service: Service, reason: str, spec_version: int) -> Failed:
+    """Return the outcome of an abandoned update, with its tasks that have an error. Those that
+    failed by themselves come first, since they are the cause."""
+    tasks = [
+        t for t in view.tasks_of_service(service.id) if t.err and t.spec_version == spec_version
+    ]
+    tasks.sort(key=lambda task: not ended_by_itself(task))
+    cause = f": {_error_message(tasks[0])}" if tasks else ""
+    return Failed(service, reason + cause, tuple(tasks))
 
 
 def _is_seen_running(view: Reader, task: Task) -> bool:

@@ -14,6 +14,7 @@ from pyswarm._core.node.context import Context
 from pyswarm._core.node.lookup import check_version
 from pyswarm._core.node.rotations import check_not_rotated, predecessors_of
 from pyswarm._core.orchestrator.code import needed_parts
+from pyswarm._core.orchestrator.retired import retire
 from pyswarm._core.store import Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
@@ -124,3 +125,5 @@ def remove_payload(tx: Transaction, request: RemoveSecret | RemoveConfig, contex
             hint="the swarm removes it by itself once it is unused",
         )
     tx.delete(kind, id, Reason(f"remove-{kind}", (obj.spec.name,)))
+    if request.is_rotated:
+        retire(tx, kind, obj, context.rng)

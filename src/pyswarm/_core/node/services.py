@@ -15,14 +15,17 @@ from pyswarm._base.machine import Caller, Reason
 from pyswarm._core.node.batch import resolve_references
 from pyswarm._core.node.context import Context
 from pyswarm._core.node.credentials import grants_to_store
+from pyswarm._core.node.deployment_order import resolve_conditions, with_order
 from pyswarm._core.node.lookup import find
 from pyswarm._core.node.rotations import without_reverted_rotations
 from pyswarm._core.node.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.update_order import check_rollback_order, check_update_order
 from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
-from pyswarm._core.orchestrator.conditions import awaits_approval
+from pyswarm._core.orchestrator.conditions import awaits_approval, is_update_deferred
+from pyswarm._core.orchestrator.depends_on import with_update_begun
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
+from pyswarm._core.orchestrator.retired import restore_versions
 from pyswarm._core.orchestrator.rollbacks import check_not_rolled_back, rollback_record
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import uses_ingress
@@ -75,23 +78,18 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
         status = JobStatus(scheduled_until=context.wall(tx.now))
     elif isinstance(spec.mode, ReplicatedJob | GlobalJob):
         status = JobStatus(0, tx.now)
+    conditions = resolve_conditions(tx, request.after)
     service = Service(
         id=free_id(tx, "service", context.rng),
         spec=spec,
         spec_version=tx.version,
         spec_written=tx.version,
         job_status=status,
-        after=tuple([(_service_id(tx, name), condition) for name, condition in request.after]),
+        after=tuple([condition[:2] for condition in conditions]),
+        ordered_after=conditions if request.is_ordered else (),
         placement_format=placement_format(spec),
     )
     return tx.create(service, Reason("create-service", (spec.name,)))
-
-
-def _service_id(reader: Reader, name: str) -> str:
-    service = reader.by_name("service", name)
-    if service is None:
-        raise NotFound(f"service {name} not found")
-    return str(service.id)
 
 
 def update_service(tx: Transaction, request: UpdateService, context: Context) -> Service:
@@ -143,12 +141,14 @@ def _write_update(
     reason = Reason("update-service", (spec.name,))
     status = None
     if (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint):
-        if awaits_approval(service):
+        has_new_order = request.after is not None and is_update_deferred(service)
+        if awaits_approval(service) and not has_new_order:
             return _write_without_rollout(tx, service, spec, reason, request.version)
     elif pause_after(spec):
         status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
     changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
     changed = replace(changed, spec_version=tx.version, update_status=status)
+    changed = with_order(tx, changed, request.after)
     return tx.update(changed, reason, expect=_expected_version(service, request.version))
 
 
@@ -174,7 +174,8 @@ def _write_without_rollout(
     affecting the rolling update. An update that awaits approval continues if ``pause-after`` was
     removed."""
     status, previous = service.update_status, service.previous_spec
-    if status is not None and awaits_approval(service) and not pause_after(spec):
+    is_approved = not pause_after(spec) and not is_update_deferred(service)
+    if status is not None and awaits_approval(service) and is_approved:
         status = _resumed_status(status, tx.now)
     changed = replace(
         service,
@@ -220,6 +221,8 @@ def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Serv
             hint="only a paused update can be resumed",
         )
     changed = replace(service, update_status=_resumed_status(status, tx.now))
+    if is_update_deferred(service):
+        changed = with_update_begun(service, tx.now)
     reason = Reason("resume-service", (service.spec.name,))
     return tx.update(changed, reason, expect=_expected_version(service, seen_version))
 
@@ -281,6 +284,7 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
     previous = service.previous_spec
     if previous is None:
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
+    restore_versions(tx, previous.task)
     previous = _with_current_names(tx, previous, previous)
     check_references(previous.task, tx.get)  # secrets and configs may have been removed
     spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
@@ -295,7 +299,7 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
     changed = _with_spec(tx, service, spec, context, is_rollback=True)
-    changed = replace(changed, spec_version=spec_version, update_status=status)
+    changed = replace(changed, spec_version=spec_version, update_status=status, ordered_after=())
     return tx.update(changed, reason, expect=_expected_version(service, version))
 
 

@@ -29,6 +29,7 @@ from pyswarm._core.node.rotations import (
     with_current_versions,
 )
 from pyswarm._core.node.stack_record import undo_plan
+from pyswarm._core.orchestrator.depends_on import rolled_back_dependencies
 from pyswarm._core.orchestrator.task import has_ended, is_wanted
 from pyswarm._core.store import Reader
 from pyswarm.compose import Stack
@@ -212,6 +213,7 @@ def deployment_steps(
     chosen: Mapping[tuple[Kind, str], ChosenVersion],
     *,
     prune: bool,
+    ordered: bool = False,
 ) -> tuple[Step, ...]:
     """Return the steps that deploy ``stack``; an empty tuple if the swarm already matches it.
 
@@ -230,7 +232,7 @@ def deployment_steps(
     for kind in PAYLOAD_KINDS:
         for name, spec in _specs(stack, kind).items():
             steps += _payload_steps(view, kind, spec, chosen[kind, name], stack.name)
-    steps += _service_steps(view, stack, services)
+    steps += _service_steps(view, stack, services, ordered)
     return (*steps, *_cleanup_steps(view, stack, steps, chosen, prune=prune))
 
 
@@ -249,16 +251,26 @@ def unapplied_network_changes(view: Reader, stack: Stack) -> Iterator[tuple[str,
 
 
 def _service_steps(
-    view: Reader, stack: Stack, services: Mapping[str, ServiceSpec]
+    view: Reader, stack: Stack, services: Mapping[str, ServiceSpec], ordered: bool
 ) -> Iterator[Step]:
     """Yield the steps for services, each after the services that it waits for."""
     for name, wanted in services.items():
         current: Service | None = view.by_name("service", name)
+        after = tuple(stack.after.get(name, {}).items())
         if current is None:
-            after = tuple(stack.after.get(name, {}).items())
-            yield CreateService(wanted, after=after)
-        elif not is_equivalent_spec(wanted, current.spec):
-            yield UpdateService(current.id, current.version, wanted)
+            yield CreateService(wanted, after=after, is_ordered=ordered)
+        elif not is_equivalent_spec(wanted, current.spec) or (
+            ordered and _has_other_order(view, current, after)
+        ):
+            yield UpdateService(
+                current.id, current.version, wanted, after=after if ordered else None
+            )
+
+
+def _has_other_order(view: Reader, service: Service, after: tuple[tuple[str, str], ...]) -> bool:
+    """Return whether a service still waits for conditions that no longer apply."""
+    stored = [(view.name_of("service", id), when) for id, when, _ in service.ordered_after]
+    return bool(stored and (stored != [*after] or rolled_back_dependencies(view, service)))
 
 
 def with_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:

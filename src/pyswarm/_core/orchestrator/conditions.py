@@ -31,10 +31,16 @@ def is_unplaced(task: Task) -> bool:
     return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
 
 
+def is_update_deferred(service: Service) -> bool:
+    """Return whether the service's update waits for its turn in an ordered deployment."""
+    return bool(service.ordered_after) and not service.after
+
+
 def awaits_approval(service: Service) -> bool:
-    """Return whether an update of the service waits for approval, now or after its first slots."""
+    """Return whether an update of the service waits for approval, now or after its first slots.
+    A deferred update is approved by its dependencies."""
     status = service.update_status
-    return (
+    return is_update_deferred(service) or (
         status is not None
         and status.state in (UpdateState.UPDATING, UpdateState.PAUSED)
         and not 0.0 < status.held_at < status.resumed_at
@@ -43,8 +49,8 @@ def awaits_approval(service: Service) -> bool:
 
 
 def is_paused_for_approval(status: UpdateStatus) -> bool:
-    """Return whether the update is paused by its ``pause-after`` setting, rather than by
-    failures."""
+    """Return whether the update is paused by its ``pause-after`` setting or by an ordered
+    deployment, rather than by failures."""
     return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
 
 

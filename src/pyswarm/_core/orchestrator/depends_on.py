@@ -3,29 +3,68 @@
 The tasks are created, placed and prepared at once, with the desired state READY, like the
 successors of a restart. They start when each of those services has reached its condition. From then
 on, the service no longer depends on the others.
+
+An *ordered* deployment sets such conditions again, and they then refer to the new specs. The next
+run of a job waits in the same way. The update of any other service is *deferred*: it is paused
+before its first slot, under the rules of :mod:`.approval`, until the conditions are met.
 """
 
 from __future__ import annotations
 
-from pyswarm._core.orchestrator.task import is_wanted
+from pyswarm._core.orchestrator.task import Outdated, has_ended, is_live, is_wanted
 from pyswarm._core.store import Reader
-from pyswarm.model.objects import Service, Task
+from pyswarm.model.objects import Service, Task, UpdateStatus
+from pyswarm.model.replace import replace
 from pyswarm.model.specs import Replicated, ReplicatedJob, total_completions
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import TaskState, UpdateState
 
 STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
 
 
 def awaited_services(view: Reader, service: Service) -> list[str]:
     """Return the ids of the services that ``service`` is waiting for."""
-    return [id for id, condition in service.after if not _is_met(view, id, condition)]
+    conditions = service.ordered_after or [(*pair, 0) for pair in service.after]
+    return [id for id, condition, since in conditions if not _is_met(view, id, condition, since)]
 
 
-def _is_met(view: Reader, service_id: str, condition: str) -> bool:
+def with_update_begun(service: Service, now: float) -> Service:
+    """Return a service whose deferred update begins now."""
+    status = UpdateStatus(UpdateState.UPDATING, "update in progress", now)
+    return replace(service, ordered_after=(), update_status=status)
+
+
+def rolled_back_dependencies(view: Reader, service: Service) -> list[str]:
+    """Return the ids of the awaited services that have lost the spec that was waited for."""
+    return [
+        id
+        for id, _, spec_version in service.ordered_after
+        if (other := view.service(id)) is not None and other.spec_version < spec_version
+    ]
+
+
+def _updated_tasks(view: Reader, service: Service, tasks: list[Task]) -> list[Task]:
+    """Return the tasks of the current spec or run; none while an update has slots left."""
+    if service.job_status is not None:
+        return [task for task in tasks if task.job_iteration == service.job_status.iteration]
+    outdated, status = Outdated(service), service.update_status
+    is_paused = status is not None and status.state.is_paused
+    if is_paused or any(is_wanted(task) and outdated(task, view) for task in tasks):
+        return []
+    return [task for task in tasks if not outdated(task, view)]
+
+
+def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) -> bool:
     service = view.service(service_id)
     if service is None or service.spec.mode == Replicated(0):
         return True  # the service will never have tasks
     tasks = view.tasks_of_service(service_id)
+    if spec_version:
+        tasks = _updated_tasks(view, service, tasks)
+        live = [task for task in tasks if is_live(task) and not has_ended(task)]
+        if service.spec_version < spec_version:
+            return False
+        if condition == COMPLETED and service.job_status is not None and live:
+            return False
     if condition == COMPLETED:
         mode = service.spec.mode
         needed = total_completions(mode) if isinstance(mode, ReplicatedJob) else 1

@@ -24,6 +24,7 @@ from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm._core.orchestrator.replicated import Replicated
 from pyswarm._core.orchestrator.restart import Restarts
+from pyswarm._core.orchestrator.retired import RetiredVersions
 from pyswarm._core.orchestrator.update import AdmitRollback, Updates
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.scheduler.policy import MakeScheduler
@@ -60,6 +61,7 @@ RECONCILERS: tuple[type[Reconciler], ...] = (
     Placer,
     Reaper,
     Orphans,
+    RetiredVersions,
     OwnedObjects,
     UnusedCode,
     Certificates,

@@ -56,6 +56,9 @@ CODES: dict[str, str] = {
     "history": "only the latest {0} tasks of a replica are kept",
     "orphaned": "its node ({0}) has been down too long",
     "node-removed": "its node ({0}) was removed",
+    "version-retired": "an update may have to return to this version",
+    "version-restored": "the update that replaced this version has failed or is rolled back",
+    "version-proved": "no update can return to this version any more",
     "code-unused": "no service or task has this code any more",
     # controllers
     "reconciled": "its controller has reported a status",

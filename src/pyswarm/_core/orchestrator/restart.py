@@ -178,7 +178,7 @@ class Restarts:
                 for dependency in dependencies:
                     self._waiting_for_service.setdefault(dependency, {})[task.id] = None
                 return False
-            tx.update(replace(service, after=()), because("first-start"))
+            tx.update(replace(service, after=(), ordered_after=()), because("first-start"))
         if now < task.start_after:
             self._delays.set(task.id, task.start_after)
             return False

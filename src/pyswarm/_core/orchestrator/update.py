@@ -31,6 +31,8 @@ from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import service_order
 from pyswarm._core.orchestrator.budget import service_budget
+from pyswarm._core.orchestrator.conditions import is_update_deferred
+from pyswarm._core.orchestrator.depends_on import awaited_services, with_update_begun
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.rollbacks import rollback_record
@@ -90,6 +92,7 @@ class Updates:
         # By service: the slots with a candidate, and whether their incumbent must stop first.
         self._candidates: dict[str, dict[Key, bool]] = {}
         self._deadlines: Deadlines[str] = Deadlines()
+        self._deferred: dict[str, dict[str, None]] = {}  # by service: the updates that wait for it
         for service in view.services():
             if not is_job(service):
                 self._unread[service.id] = self._due[service.id] = None
@@ -101,6 +104,9 @@ class Updates:
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Process changed services, slots and nodes, and deadlines that have passed."""
         for change in changed:
+            if self._deferred and change.kind in ("task", "service"):
+                id = (change.new or change.old).service_id if change.kind == "task" else change.id
+                self._due.update(self._deferred.pop(id, {}))
             if change.kind == "task":
                 task = change.new or change.old
                 if task.service_id in self._rollouts or task.service_id in self._candidates:
@@ -126,7 +132,7 @@ class Updates:
         if new is None or is_job(new):
             self._forget(change.id)
             return
-        if new.id in self._candidates:
+        if new.id in self._candidates or new.ordered_after:
             self._due[new.id] = None
         rollout = self._rollouts.get(new.id)
         if rollout is not None and _is_same_update(rollout.service, new):
@@ -178,6 +184,8 @@ class Updates:
         if service is None or is_job(service):
             self._forget(service_id)
             return True
+        if is_update_deferred(service):
+            service = self._begin_in_order(tx, service)
         touched = self._touched.pop(service_id, {})
         if service_id in self._unread:
             tasks = tx.tasks_of_service(service_id)
@@ -207,6 +215,15 @@ class Updates:
             rollout.refresh(key, tx)
         self._complete_or_wait(tx, rollout, now)
         return True
+
+    def _begin_in_order(self, tx: Transaction, service: Service) -> Service:
+        """Begin a deferred update, or note which services it waits for. Return the service."""
+        if dependencies := awaited_services(tx, service):
+            for dependency in dependencies:
+                self._deferred.setdefault(dependency, {})[service.id] = None
+            return service
+        self._unread[service.id] = None
+        return tx.update(with_update_begun(service, tx.now), because("first-start"))
 
     def _settle_candidates(
         self, tx: Transaction, service: Service, touched: dict[Key, None]

@@ -77,6 +77,9 @@ WRITES = {
     "Networks.create": lambda w: w.cluster.networks.create("new"),
     "NetworkHandle.remove": lambda w: w.network.remove(),
     "_Payloads.create": lambda w: w.cluster.secrets.create("new", b"1"),
+    "_Payloads.rotate_together": lambda w, **t: w.cluster.secrets.rotate_together(
+        {"key": b"2"}, **t
+    ),
     "_Payloads.rotate": lambda w, **t: w.cluster.secrets.rotate("key", b"2", **t),
     "SecretHandle.update": lambda w: w.secret.update(labels={"a": "b"}),
     "SecretHandle.remove": lambda w: w.secret.remove(),
