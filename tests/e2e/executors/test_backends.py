@@ -133,6 +133,8 @@ def test_a_service_behaves_as_the_reference_says(column: Column, name: str) -> N
     promise = documented(case.setting, column.backend)
     if promise[0].isdigit():
         promise = "yes" if column.version >= tuple(map(int, promise.split("."))) else "rejected"
+    if (column.backend, case.setting, promise) == ("swarm", "mounts.bind.create_mountpoint", "yes"):
+        promise = "warning"  # as the text below the table says
     if name == "hosts-gateway" and column.backend == "podman" and column.version < (4, 7):
         assert "only from release 4.7" in cell["result"]
     elif promise == "yes":

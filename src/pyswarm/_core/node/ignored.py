@@ -103,6 +103,10 @@ def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
     attempts."""
     for text in unowned_volumes(spec.task.container) if spec.task.container else ():
         yield f"service {spec.name}: Docker {text}"
+    for mount in spec.task.container.mounts if spec.task.container else ():
+        for name in ("create_mountpoint", "read_only_non_recursive", "read_only_force_recursive"):
+            if mount.bind is not None and getattr(mount.bind, name):
+                yield f"service {spec.name}: Docker drops {name} from the mount at {mount.target}"
     mode, policy = spec.mode, spec.task.restart
     if policy is None or not isinstance(mode, ReplicatedJob | GlobalJob):
         return

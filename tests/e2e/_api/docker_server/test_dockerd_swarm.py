@@ -37,7 +37,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.model import Grants
-from support.engines import IMAGE, EngineProcess, engine
+from support.engines import IMAGE, PROFILE, EngineProcess, engine
 from support.registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from support.sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
 from support.swarms import free_ports, one_node
@@ -142,6 +142,7 @@ async def test_creating_a_network_that_another_client_removes_at_once_raises_not
             await swarm.networks.create(name)
 
 
+@pytest.mark.skipif(PROFILE == "next", reason="Docker 29 needs API 1.44")
 async def test_client_works_with_the_api_of_docker_1_12(
     dockerd: EngineProcess, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

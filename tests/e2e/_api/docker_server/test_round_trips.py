@@ -11,7 +11,7 @@ from pyswarm._io.dataplane.overlay import missing
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
 from support.containers import Daemon
-from support.engines import IMAGE, PATIENCE_S, engine
+from support.engines import IMAGE, PATIENCE_S, PROFILE, engine
 
 pytestmark = [pytest.mark.release, pytest.mark.skipif(bool(missing()), reason=missing())]
 
@@ -22,7 +22,9 @@ class Client:
     """Records the error of each attempt under a label that is the same on both swarms."""
 
     def __init__(self, address):
-        self.engine = EngineClient(EngineAddress(address), newest=(1, 41))
+        self.engine = EngineClient(
+            EngineAddress(address), newest=(1, 44 if PROFILE == "next" else 41)
+        )
         self.errors = {}
 
     def get(self, path):

@@ -16,6 +16,7 @@ import pytest
 from pyswarm._core.agent import task_context
 from pyswarm._io.dataplane.dns import ResolvFile
 from pyswarm._io.ioutil.temporary import TemporaryDirectory, remove_tree, sweep
+from pyswarm.blocking import Cluster
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.directories import write_file
 from pyswarm.executors.process import sandbox_plan
@@ -145,7 +146,7 @@ async def test_sigterm_to_the_helper_processes_does_not_kill_a_task():
         for helper in psutil.Process((await executor.start("t")).pid).parents()[:2]:
             assert len(" ".join(helper.cmdline())) < 500
             helper.terminate()
-        execution = await executor.execute("t", Command(("sleep", "0.1")))
+        execution = await executor.execute("t", Command(argv=("sleep", "0.1")))
         assert await execution.wait() == 0
         execution.close()
         await executor.shutdown("t")
@@ -175,3 +176,28 @@ def test_a_secret_is_not_written_through_a_symbolic_link(tmp_path):
     with pytest.raises(OSError, match="secrets"):
         write_file(tmp_path, file("/run/secrets/s", b"made up"), -1, -1)
     assert not list((tmp_path / "other").iterdir())
+
+
+CLEANS_UP = """
+import asyncio, os, time
+def plain(task):
+    try:
+        os.kill(os.getpid(), 15), time.sleep(60)
+    finally:
+        os.kill(os.getpid(), 15), time.sleep(0.1), print("saved")
+async def coroutine(task):
+    try:
+        os.kill(os.getpid(), 15), await asyncio.sleep(60)
+    finally:
+        os.kill(os.getpid(), 15), await asyncio.sleep(0.1), print("saved")
+"""
+
+
+@pytest.mark.parametrize("name", ["plain", "coroutine"])
+def test_a_second_stop_signal_does_not_interrupt_a_functions_cleanup(tmp_path, name):
+    (tmp_path / "cleans_up.py").write_text(CLEANS_UP)
+    options = {"workdir": str(tmp_path), "mode": "replicated-job", "restart_condition": "none"}
+    with Cluster.init() as cluster:
+        job = cluster.services.create("job", function=f"cleans_up:{name}", **options)
+        job.wait_converged(timeout=120)
+        assert [line.text for line in job.logs()] == ["saved"]

@@ -185,6 +185,13 @@ class ContainerViews:
                     *(alias for alias in endpoint["Aliases"] if alias not in own_names),
                     id[:12],
                 ]
+            if holder is not None and endpoint.get("DNSNames"):
+                own = {
+                    holder["Id"][:12]: id[:12],
+                    str(holder.get("Name")).lstrip("/"): str(inspected.get("Name")).lstrip("/"),
+                }
+                names = (own.get(one, one) for one in endpoint["DNSNames"])
+                endpoint["DNSNames"] = list(dict.fromkeys(names))
             if (network := lookup(name)) is not None and network.is_node_local:
                 endpoint["NetworkID"] = network.id
         tasks = list(node.attachments.of(id)) if node is not None and is_running else []

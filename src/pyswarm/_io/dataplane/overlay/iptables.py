@@ -32,7 +32,9 @@ their unpublished ports from other links."""
 _DROPS = "-P FORWARD DROP"
 _COMMENT = "-m comment --comment pyswarm "
 _NODE_RULE = re.compile(rf"-A FORWARD -[io] ({NAME}\w+) .*{_COMMENT}")
-_DROPS_ALL = re.compile(r"-A (FORWARD|DOCKER-USER) (-m comment .*)?-j (DROP|REJECT)")
+_DROPS_ALL = re.compile(
+    r'-A (FORWARD|DOCKER-USER) (-m comment --comment ("[^"]*"|\S+) )?-j (DROP|REJECT)'
+)
 
 
 def is_enabled() -> bool:
