@@ -28,7 +28,7 @@ async def main(engine: str | None = None, image: str = "busybox:latest") -> None
     executor = ContainerExecutor(engine)
     async with Cluster.init(executor=executor) as cluster:
         service = await cluster.services.create(spec)
-        await service.wait_converged()
+        await service.wait_converged(check=True)
         tasks = await service.running()
         for task in tasks:
             print(f"{task.name} is container {task.container_id[:12]}")

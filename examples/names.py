@@ -38,11 +38,11 @@ async def main() -> None:
     async with Cluster.init(executor=executor, listen_addr="127.0.0.1:0") as cluster:
         await cluster.networks.create("back")
         db = await cluster.services.create("db", image="db", networks=["back"])
-        await db.wait_converged()
+        await db.wait_converged(check=True)
         web = await cluster.services.create(
             "web", image="web", networks=["back"], mode="replicated-job"
         )
-        await web.wait_converged()
+        await web.wait_converged(check=True)
         [task] = await web.tasks()
         async for line in task.logs():
             print(line)

@@ -15,7 +15,7 @@ from pyswarm.testing import LocalSwarm
 
 async def show(cluster: Cluster, service: ServiceHandle) -> None:
     """Wait until all tasks of the service run, and print how many each node has."""
-    await service.wait_converged(timeout=60)
+    await service.wait_converged(timeout=60, check=True)
     names = {node.id: node.name for node in await cluster.nodes.list()}
     counts = Counter(names[task.node_id] for task in await service.running())
     print(f"   {service.name}:", ", ".join(f"{name} {n}" for name, n in sorted(counts.items())))

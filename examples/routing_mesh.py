@@ -55,7 +55,7 @@ async def main(port: int, *, keep: bool) -> None:
         service = await cluster.services.create(
             "web", image="web", replicas=3, ports=[f"{port}:80"], ready="tcp:80"
         )
-        await service.wait_converged()
+        await service.wait_converged(check=True)
         for host in NODES:
             print(f"{host}:{port}  {await trio.to_thread.run_sync(ask, host, port)}")
         if keep:
