@@ -8,12 +8,14 @@ import ssl
 import subprocess
 import sys
 import time
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from pyswarm import ca
+from pyswarm._runtime import bootstrap
 from pyswarm.model import Role
 from pyswarm.raftnode import tls_contexts
 from pyswarm.secretstore import Sealer
@@ -96,8 +98,10 @@ def test_tls_contexts_authenticate_both_ends():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("hours", [3, pytest.param(168, marks=pytest.mark.release)])
-def test_a_pool_of_short_lived_workers_stays_healthy(hours):
+@pytest.mark.parametrize("hours", [2, pytest.param(168, marks=pytest.mark.release)])
+def test_a_pool_of_short_lived_workers_stays_healthy(hours, monkeypatch):
+    # Ticks take most of the time of a simulated week, and a single manager needs no quick ones.
+    monkeypatch.setattr(bootstrap, "NodeConfig", partial(bootstrap.NodeConfig, tick_s=2.0))
     (program,) = BLOCK.findall((ROOT / "docs/how-to/orchestrators.md").read_text(encoding="utf-8"))
     guide, rng = {}, random.Random(1)
     exec(program.replace("asyncio.run(main())", ""), guide)

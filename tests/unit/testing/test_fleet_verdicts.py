@@ -73,6 +73,15 @@ async def test_assertions_agree_with_the_health_of_a_swarm_after_the_same_loss(e
         assert survives == (spec.name not in ever_unhealthy)
 
 
+def test_surviving_without_a_local_volume_warns():
+    db = service_spec("db", image="db", mounts=["data:/data"])
+    agent = service_spec("agent", image="agent", mounts=["cache:/cache"], mode="global")
+    fleet = placement.fleet(edge_nodes(""), [db, agent]).settled()
+    with pytest.warns(PlacementWarning, match="db survives only .* data behind; make it sticky"):
+        fleet.assert_survives()
+    fleet.assert_survives(services="agent")
+
+
 def test_the_quorum_can_be_left_out():
     nodes = [placement.node("a", role="manager", cpus=2), placement.node("b", cpus=1)]
     fleet = placement.fleet(nodes, [placement.service("web", reserve_cpu=1)]).settled()

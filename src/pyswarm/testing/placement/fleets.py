@@ -49,6 +49,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL, drained, is_graceful, with_labels
+from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
@@ -485,6 +486,7 @@ class Fleet:
         __tracebackhide__ = True
         losses = self._losses(services, quorum=quorum)
         if (failure := losses.smallest_failure(any_of, count)) is None:
+            self._warn_about_volumes(losses.services, any_of)
             return
         if failure.quorum:
             hint = "To test only the room for tasks, pass quorum=False."
@@ -494,6 +496,23 @@ class Fleet:
             raise after._incomplete_error(failure.description, losses.services)
         with in_order(failure.outcome.order):
             raise after._at(failure.outcome)._incomplete_error(failure.description, losses.services)
+
+    def _warn_about_volumes(self, names: Iterable[str], any_of: str) -> None:
+        """Warn about the services whose lost tasks would start elsewhere with empty volumes."""
+        store = self._preview.store
+        losable = set(chain(*failure_domains(store, any_of).values()))
+        for spec in (store.need("service", name).spec for name in names):
+            volumes = named_local_volumes(spec.task)
+            if not volumes or requests.is_global(spec):
+                continue
+            if any(
+                is_placed(t) and t.node_id in losable for t in store.tasks_of_service(spec.name)
+            ):
+                warn_at_caller(
+                    f"service {spec.name} survives only by leaving the data in its local volume "
+                    f"{', '.join(volumes)} behind; make it sticky if it should wait for its node",
+                    PlacementWarning,
+                )
 
     def assert_drains(self, any_of: str = "node", *, accept_simulated: bool = False) -> None:
         """Assert that ``node.maintenance()`` can empty any node, or all nodes with any one value of
