@@ -1059,8 +1059,8 @@ class Cluster(Block[Cluster]):
         restart_window, update, update_parallelism, update_delay, update_failure_action,
         update_monitor, update_max_failure_ratio, update_order, rollback, rollback_parallelism,
         rollback_delay, rollback_failure_action, rollback_monitor, rollback_max_failure_ratio,
-        rollback_order, force_update, pause_after, schedule, timezone, overlap, priority, gang,
-        sticky, tolerations, affinities, max_replicas_per, max_unavailable. See
+        rollback_order, force_update, pause_after, schedule, timezone, overlap, time_limit, plugin,
+        priority, gang, sticky, tolerations, affinities, max_replicas_per, max_unavailable. See
         docs/reference/service-keywords.md.
         """
     def object_kinds(self, *, stale: bool = False) -> builtins.list[str]:
@@ -1855,7 +1855,8 @@ class Services(Collection[ServiceHandle]):
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
-        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit.
+        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit. Without a
+        name, it gets a random one.
 
         The swarm removes the service when its ``owner`` ends: when that lease is released or
         expires, or that object is removed.

@@ -110,6 +110,7 @@ HINTS: dict[str, dict[str, str]] = {
         "restart_policy": "Use `restart_condition`, or `restart` for the whole policy",
         "update_config strategy": "Use `update`, or single settings such as `update_order`",
         "max_surge": "Use `update_order='start-first'` with `update_parallelism`",
+        "active_deadline_seconds": "Use `time_limit`",
         "backoff_limit": "Use `restart_max_attempts`",
         "stop_timeout": "Use `stop_grace_period`",
         "rollback_config": "Use `rollback`",
@@ -128,6 +129,9 @@ HINTS: dict[str, dict[str, str]] = {
         "tail_lines": "Use `tail`",
         "blocking": "Use `timeout=0` in order not to wait",
         "timeout_seconds": "Use `timeout`",
+    },
+    "Services.create": {
+        "timeout": "Use `time_limit` for a job, or `pyswarm.Cluster.with_timeout()` for this call"
     },
     "Cluster.init": {"timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call"},
     "Cluster.connect": {"timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call"},

@@ -46,6 +46,7 @@ from pyswarm.cli.queries import COMMANDS as QUERIES
 from pyswarm.cli.services import run, service
 from pyswarm.cli.simulation import simulate
 from pyswarm.cli.stack_commands import stack
+from pyswarm.cli.stats import stats
 from pyswarm.cli.status import logs, ls, ps, status
 from pyswarm.cli.swarm import swarm
 from pyswarm.cli.waiting import waiting_for
@@ -108,7 +109,7 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     commands=[
         *(swarm, node, service, secret, config, stack, run, events, object_group, objects, lock),
         *(network, volume, execute, inspect, container, credential),
-        *(status, ls, ps, logs, *QUERIES, simulate, completion, backups, restore),
+        *(status, ls, ps, logs, stats, *QUERIES, simulate, completion, backups, restore),
     ],
     epilog="Every command has --help. For shell completion of commands and names, see "
     "`pyswarm completion --help`.",
@@ -222,6 +223,11 @@ def demo() -> None:
     metavar="ADDRESS",
     help="Run tasks as containers of this Docker or Podman (unix:///run/podman/podman.sock). API "
     "requests outside swarm mode are forwarded to it.",
+)
+@click.option(
+    "--plugin-services",
+    is_flag=True,
+    help="With --engine, let the swarm install Docker plug-ins, which have the host's privileges.",
 )
 @click.option(
     "--insecure-registry",

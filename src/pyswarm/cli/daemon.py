@@ -143,8 +143,11 @@ def executor_maker(
     live_restore: bool = False,
     cpus: float | None = None,
     memory_bytes: int | None = None,
+    plugin_services: bool = False,
 ) -> Callable[[], Executor]:
     """Return a function that creates the executor of each of the daemon's nodes."""
+    if plugin_services and not engine:
+        raise click.UsageError("--plugin-services installs Docker plug-ins, so it needs --engine")
     if engine and live_restore:
         raise click.UsageError(
             "--live-restore applies only to process tasks, so it cannot be used with --engine"
@@ -155,7 +158,11 @@ def executor_maker(
 
         address = find_engine(engine)
         return lambda: ContainerExecutor(
-            address, cpus=cpus, memory_bytes=memory_bytes, generic=generic
+            address,
+            cpus=cpus,
+            memory_bytes=memory_bytes,
+            generic=generic,
+            plugin_services=plugin_services,
         )
 
     def make() -> Executor:
@@ -191,7 +198,13 @@ def run(options: dict[str, Any]) -> None:
     host = HostConfig(
         state_dir=state_dir,
         executor=executor_maker(
-            state_dir, generic, named_images, engine, options["live_restore"], *capacity(options)
+            state_dir,
+            generic,
+            named_images,
+            engine,
+            options["live_restore"],
+            *capacity(options),
+            options["plugin_services"],
         ),
         name=name,
         labels=pairs(options["label"], "--label"),

@@ -28,7 +28,7 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
 from pyswarm.model.code import CODE_FORMAT, has_code
 from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
-from pyswarm.model.label_settings import own_settings
+from pyswarm.model.label_settings import TIME_LIMIT, own_settings
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import MAX_REPLICAS_PER, POLICIES_FORMAT, POLICY_LABELS, TAINT_PREFIX
@@ -45,6 +45,7 @@ UNNUMBERED_VERSION = "0.1.0.dev0"  # what all releases before format 4 report as
 CLASS_VERSIONS_FORMAT = 5  # earlier releases read every object as version 1 of its class
 CALLS_FORMAT = 4  # the format in which request records name the call that made them
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
+TIME_LIMIT_FORMAT = 9  # the format that introduced the time limit of jobs
 STATED_FORMAT = 6  # the first format that stored data states; earlier data states format 1
 
 
@@ -192,6 +193,8 @@ def _newer_labels(spec: ServiceSpec | NodeSpec, format: int) -> Iterator[str]:
         )
     if format < BUDGETS_FORMAT:
         yield from (key for key in settings if key.startswith((MAX_UNAVAILABLE, MAX_REPLICAS_PER)))
+    if format < TIME_LIMIT_FORMAT and TIME_LIMIT in settings:
+        yield TIME_LIMIT
 
 
 def _newer_set_fields(content: Any, format: int) -> Iterator[str]:

@@ -6,8 +6,11 @@ of an older version keep them. In Python each setting also has a keyword.
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import attrs
 
+from pyswarm._base.seconds import parse_duration
 from pyswarm._base.spelling import closest_match
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
@@ -27,6 +30,8 @@ TIMEZONE = "pyswarm.schedule.timezone"
 OVERLAP = "pyswarm.schedule.overlap"
 """What happens if a run is due while the previous run has not ended."""
 
+TIME_LIMIT = "pyswarm.time-limit"  # how long each task of a job may run
+
 PROXY_LABEL = "pyswarm.proxy_protocol"
 """With ``v2``, the service's tasks get the client's address by the PROXY protocol."""
 
@@ -37,6 +42,7 @@ SETTINGS: tuple[str, ...] = (
     SCHEDULE,
     TIMEZONE,
     OVERLAP,
+    TIME_LIMIT,
     *POLICY_LABELS,
     MAX_UNAVAILABLE,
 )
@@ -100,6 +106,21 @@ def overlap_of(spec: ServiceSpec) -> str:
     return spec.labels.get(OVERLAP, OVERLAPS[0])
 
 
+def time_limit_label(limit: float | str | timedelta) -> str:
+    """Return the label for a time limit. Raises ``InvalidArgument``."""
+    seconds = parse_duration(limit)
+    return limit if isinstance(limit, str) else f"{seconds:f}".rstrip("0").rstrip(".") + "s"
+
+
+def time_limit_of(labels: Labels) -> float:
+    """Return the time limit in a job's labels, in seconds. It is 0 if there is none, or if it is
+    unreadable, as a manager of an older version may have accepted."""
+    try:
+        return max(parse_duration(labels[TIME_LIMIT]), 0.0) if TIME_LIMIT in labels else 0.0
+    except InvalidArgument:
+        return 0.0
+
+
 def check_settings(spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` for a setting with a wrong name, value or kind of service."""
     known = sorted((*SETTINGS, GRANTS_LABEL, f"{MAX_REPLICAS_PER}LABEL"))
@@ -120,6 +141,15 @@ def check_settings(spec: ServiceSpec) -> None:
             )
     if any(name in spec.labels for name in (SCHEDULE, TIMEZONE, OVERLAP)):
         _check_schedule(spec)
+    if TIME_LIMIT in spec.labels:
+        if not isinstance(spec.mode, _JOBS):
+            raise InvalidArgument(
+                f"{TIME_LIMIT}: only jobs have a time limit",
+                hint="the mode must be replicated-job or global-job",
+            )
+        if not time_limit_of(spec.labels):
+            label = spec.labels[TIME_LIMIT]
+            raise InvalidArgument(f"{TIME_LIMIT}: expected a duration such as 1h, not {label!r}")
 
 
 def _check_schedule(spec: ServiceSpec) -> None:

@@ -391,6 +391,8 @@ class Task(Serializable):
     volume_node: str = attrs.field(default="", metadata=since(9))
     """The id of the node on which the slot last ran with one of this task's named local volumes.
     The task is placed there if that node can take it."""
+    is_timed_out: bool = attrs.field(default=False, metadata=since(9))
+    """Whether the task has exceeded its job's time limit. Its node stops it, and it then fails."""
 
     @property
     def name(self) -> str:

@@ -35,7 +35,7 @@ SECTIONS = {  # by their first keyword
 ONLY_NAMED = re.compile(
     r"rollback.*|cap_.*|.*labels|dir|user|groups|hostname|stop_signal|tty|open_stdin|read_only|init"
     r"|hosts|sysctls|dns|ulimits|privileges|oom_score_adj|isolation|force_update"
-    r"|update_max_failure_ratio|restart_window|update_delay|log_.*|args"
+    r"|update_max_failure_ratio|restart_window|update_delay|log_.*|args|plugin|timezone"
 )
 
 

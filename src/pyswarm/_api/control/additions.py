@@ -60,7 +60,9 @@ ADDITIONS = {
     """,
     9: """
         configs.rotate_together objects._find:expired objects._remove_together:labels
-        secrets.rotate_together service.wait_converged:check stack.wait_converged:check
+        secrets.rotate_together service.update:plugin service.update:time_limit
+        service.wait_converged:check services.apply:plugin services.apply:time_limit
+        services.create:plugin services.create:time_limit stack.wait_converged:check
         stacks.deploy:ordered task_commands._check task_commands._output volumes._list
         volumes.remove
     """,

@@ -32,6 +32,7 @@ from pyswarm._api.sdk.tasks import TaskHandle, Tasks
 from pyswarm._api.sdk.update_status import UpdateSource, UpdateStep
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import (
     AlreadyExists,
@@ -399,7 +400,15 @@ class ServiceHandle(Handle[Service], target="service"):
 async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
     """Refuse lists that are too long before they are sent to a daemon."""
     check_keywords(arguments.get("options", {}))
+    if arguments.get("spec") is None and not arguments.get("name"):
+        arguments["name"] = _random_name()  # in the client, so that a repeated call has the same
     await _prepare_apply(services, arguments)
+
+
+def _random_name() -> str:
+    from pyswarm._core.docker_api.names import random_name  # few programs need Docker's API
+
+    return random_name(loop_entropy)
 
 
 async def _prepare_apply(services: object, arguments: dict[str, Any]) -> None:
@@ -430,7 +439,8 @@ class Services(Collection[ServiceHandle], target="services"):
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
-        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit.
+        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit. Without a
+        name, it gets a random one.
 
         The swarm removes the service when its ``owner`` ends: when that lease is released or
         expires, or that object is removed.
@@ -442,6 +452,8 @@ class Services(Collection[ServiceHandle], target="services"):
         if owner_id := id_of_owner(owner):
             require(self._backend, "owners")
         options = await with_uploaded_code(self._backend, options)
+        if spec is None and not name:
+            name = await self._backend.loop.evaluate(_random_name)
         return await self._create(spec_from_arguments(spec, name, options), owner_id)
 
     async def _create(self, spec: ServiceSpec, owner: str) -> ServiceHandle:

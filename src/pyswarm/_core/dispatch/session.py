@@ -54,6 +54,7 @@ def is_stable(old: Task, new: Task) -> bool:
     return (
         new.state > TaskState.ASSIGNED
         and old.desired_state is new.desired_state
+        and old.is_timed_out == new.is_timed_out
         and old.spec is new.spec
         and old.networks == new.networks
         and old.endpoint == new.endpoint
@@ -227,6 +228,8 @@ class Session:
 
     def _note(self, task: Task) -> None:
         self._removed_tasks.pop(task.id, None)
+        if task.is_timed_out:  # see `orchestrator/time_limits.py`
+            task = replace(task, desired_state=max(task.desired_state, TaskState.SHUTDOWN))
         self._changed[task.id] = task
         if task.state > TaskState.RUNNING:
             self._release(task.id)

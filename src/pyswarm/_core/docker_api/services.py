@@ -41,6 +41,7 @@ from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, limits
+from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
 from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS
@@ -73,7 +74,7 @@ def create(request: HttpRequest) -> Conversation:
     targets = _network_targets(body)
     # Only resolving network names needs a linearizable read.
     spec = yield Read(partial(_convert_spec, body, targets), stale=not targets)
-    if spec.task.generic is not None:
+    if spec.task.generic is not None and not (yield Read(_accepts_plugins)):
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
     if auth := request.headers.get(AUTH_HEADER, ""):
@@ -83,6 +84,12 @@ def create(request: HttpRequest) -> Conversation:
     if warnings or not is_legacy_version(request.version):
         return json_response({"ID": service.id, "Warnings": list(warnings) or None}, 201)
     return created_response(service.id)
+
+
+def _accepts_plugins(reader: Reader, live: LiveState) -> bool:
+    """Return whether any node has opted in to plug-in services."""
+    descriptions = filter(None, (node.description for node in reader.nodes()))
+    return any(PLUGIN_SERVICES_LABEL in one.engine_labels for one in descriptions)
 
 
 def _check_lengths(body: object) -> None:

@@ -18,6 +18,7 @@ from pyswarm._core.node.context import Context
 from pyswarm._core.node.lookup import check_version
 from pyswarm._core.orchestrator.orphan import orphan_tasks
 from pyswarm._core.orchestrator.task import is_pinned, may_hold_node
+from pyswarm._core.orchestrator.time_limits import timed_out_status
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
@@ -269,6 +270,8 @@ def record_statuses(tx: Transaction, request: RecordStatuses, context: Context) 
 
 def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: str) -> None:
     """Write one task's status, if it has changed. A task's state only moves forward."""
+    if task.is_timed_out and status.state is TaskState.SHUTDOWN:
+        status = timed_out_status(task, status)
     if status.state < task.state or _repeats_status(task, status):
         return
     running_at = task.running_at

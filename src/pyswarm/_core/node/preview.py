@@ -31,6 +31,7 @@ from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm._core.orchestrator.runs import SlotState, slot_state
 from pyswarm._core.orchestrator.task import by_slot_number, is_node_up, is_unplaced, may_hold_node
+from pyswarm._core.orchestrator.time_limits import TimeLimits
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm._core.store import Change, Commit, Reader, Store, Transaction
 from pyswarm.errors import Internal
@@ -78,7 +79,7 @@ class Preview:
         self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
         rebuilt: dict[type, Any] = {}
         for cls in RECONCILERS:
-            if cls not in (Certificates, KeyManager, UnusedCode):  # these never affect a task
+            if cls not in (Certificates, KeyManager, UnusedCode, TimeLimits):  # they move no task
                 view = reconcilers.view_for(cls, self.store, self.now)
                 rebuilt[cls] = rebuild(cls, view, self.now, make_scheduler, self._admit_rollback)
                 reconcilers.add(rebuilt[cls], rng.child(cls.__name__))

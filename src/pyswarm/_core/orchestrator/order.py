@@ -25,6 +25,7 @@ from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm._core.orchestrator.replicated import Replicated
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.retired import RetiredVersions
+from pyswarm._core.orchestrator.time_limits import TimeLimits
 from pyswarm._core.orchestrator.update import AdmitRollback, Updates
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.scheduler.policy import MakeScheduler
@@ -53,6 +54,7 @@ RECONCILERS: tuple[type[Reconciler], ...] = (
     Replicated,
     GlobalServices,
     Jobs,
+    TimeLimits,
     Updates,
     Restarts,
     Moves,

@@ -19,6 +19,7 @@ CODES: dict[str, str] = {
     "spec-outdated": "the service's update has made it obsolete",
     "job-slot-free": "iteration {0} of the job has work left",
     "job-iteration-old": "iteration {0} of the job has begun",
+    "time-limit": "it has exceeded its time limit of {0}",
     "schedule-due": "run {0} of the job is due by its schedule",
     "schedule-busy": "an earlier run is still in progress: {0} missed",
     "schedule-anew": "the clock was set back by more than a day: the schedule starts over",

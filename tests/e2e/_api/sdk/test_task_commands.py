@@ -167,5 +167,5 @@ async def test_a_function_task_runs_no_commands():
     async with LocalSwarm(1, 0, images={"idle": idle}, virtual_time=True) as swarm:
         web = await swarm["node-1"].services.create("web", image="idle")
         await web.wait_converged()
-        with pytest.raises(Unimplemented, match="CallableExecutor, cannot run commands"):
+        with pytest.raises(Unimplemented, match="cannot run commands"):
             await (await web.running())[0].run("true")

@@ -47,14 +47,13 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.backoff import retry_note
+from pyswarm.model.engine_plugins import PLUGIN as PLUGIN, PLUGIN_PAYLOAD
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.specs import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
 from pyswarm.model.step_notes import split_note
 from pyswarm.model.validate import is_ip_address
 from pyswarm.model.value import converted
 
-PLUGIN = "plugin"
-PLUGIN_PAYLOAD = "types.docker.com/RuntimePlugin"
 """The type of a plugin's payload, which is its spec's JSON here."""
 
 _EMPTY_SPEC = TaskSpec()

@@ -1,0 +1,68 @@
+"""Ends the tasks of jobs that exceed their time limit.
+
+The leader only marks such a task. Its session then tells the node to stop it, in the way that nodes
+of every release understand, and the node's report of that stop is recorded as a failure. Until then
+the task keeps its slot and its resources, so that neither a retry nor the next run overlaps it.
+"""
+
+from __future__ import annotations
+
+from pyswarm._base.deadlines import Deadlines
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.store import Changes, Reader, Transaction
+from pyswarm.model.formats import TIME_LIMIT_FORMAT
+from pyswarm.model.label_settings import TIME_LIMIT, time_limit_of
+from pyswarm.model.objects import Task, TaskStatus
+from pyswarm.model.replace import replace
+from pyswarm.model.states import TaskState
+
+TIMED_OUT = 124  # as in `timeout`; the exit code of a task that has no other failing one
+
+
+class TimeLimits:
+    """Marks each task that has run for too long."""
+
+    watches: frozenset[str] = frozenset({"task"})
+
+    def __init__(self, view: Reader, now: float) -> None:
+        self._deadlines: Deadlines[str] = Deadlines()
+        for task in view.tasks():
+            if deadline := _deadline(task):
+                self._deadlines.set(task.id, deadline)
+
+    def wake_at(self) -> float | None:
+        return self._deadlines.next()
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Follow the tasks that have started or ended, and mark those that are due."""
+        for kind, old, new, _ in changed:
+            if kind == "task" and TIME_LIMIT in (new or old).service_labels:
+                if new is not None and (deadline := _deadline(new)):
+                    self._deadlines.set(new.id, deadline)
+                else:
+                    self._deadlines.discard((new or old).id)
+        while tx.room > 0 and (due := self._deadlines.pop_due(now, 1)):
+            task = tx.task(due[0])
+            if task is not None and _deadline(task) and tx.format >= TIME_LIMIT_FORMAT:
+                reason = because("time-limit", task.service_labels[TIME_LIMIT])
+                tx.update(replace(task, is_timed_out=True), reason)
+
+
+def _deadline(task: Task) -> float:
+    """Return when a job's running task must be marked, or 0 if it need not be."""
+    is_running_job = task.desired_state is TaskState.COMPLETE and task.state is TaskState.RUNNING
+    if not is_running_job or task.is_timed_out:
+        return 0.0
+    limit = time_limit_of(task.service_labels)
+    return task.running_at + limit if limit else 0.0
+
+
+def timed_out_status(task: Task, status: TaskStatus) -> TaskStatus:
+    """Return the status to record for a task that has stopped because of its time limit."""
+    return replace(
+        status,
+        state=TaskState.FAILED,
+        err=f"the task exceeded its time limit of {task.service_labels[TIME_LIMIT]}",
+        exit_code=status.exit_code or TIMED_OUT,
+    )
