@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from pathlib import Path
 
 from pyswarm._io.dataplane.overlay import filters, forwarding, iptables
 from pyswarm._io.dataplane.overlay.filters import NAME
@@ -34,6 +35,7 @@ class Firewall:
         self._obstacle: tuple[str, str] | None = None
         self._counts: tuple[int, int] | None = None
         """The counts of connections when the obstacle appeared; None once one has passed it."""
+        self._counted: tuple[object, tuple[int, int]] = None, (0, 0)
         self._write_table(())
         forwarding.enable()
         with suppress(OSError):  # tasks can start without the rest, and `repair` reports the error
@@ -59,7 +61,7 @@ class Firewall:
             f"{name} blocks forwarding, so tasks with networks or published ports cannot reach "
             f"other hosts; to allow it, run: {command}"
         )
-        tried, passed = filters.count_connections(self._link)
+        tried, passed = self._count_connections()
         if passed > self._counts[1]:
             self._counts = None
         elif tried > self._counts[0]:
@@ -94,6 +96,14 @@ class Firewall:
         if obstacle != self._obstacle:
             self._counts = filters.count_connections(self._link) if obstacle else None
         self._version, self._obstacle = version, obstacle
+
+    def _count_connections(self) -> tuple[int, int]:
+        """Return the counts of connections. This starts no program while the link is idle."""
+        statistics = Path("/proc/thread-self/net/dev").read_bytes().splitlines()
+        state = self._version, [line for line in statistics if self._link.encode() in line]
+        if state != self._counted[0]:
+            self._counted = state, filters.count_connections(self._link)
+        return self._counted[1]
 
     def _write_table(self, untracked_ports: Iterable[int]) -> None:
         scripts = [filters.notrack_script(self._link, port) for port in untracked_ports]
