@@ -33,7 +33,10 @@ async def health(cluster: Cluster) -> Health:
 
 def _safeguard_warnings() -> list[Problem]:
     """These concern the caller's process, which may be another than the node's."""
-    if not isinstance(user_loop(), AsyncioLoop):
+    try:
+        if not isinstance(user_loop(), AsyncioLoop):
+            return []
+    except RuntimeError:  # a blocking caller has no loop
         return []
     return [
         Problem("safeguard-off", "warning", f"{error.message}; {error.hint}")
