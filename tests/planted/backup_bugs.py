@@ -104,4 +104,4 @@ def stops_without_a_flush(patch: Patch) -> None:
 def trusts_the_new_hosts_clock_for_tokens(patch: Patch) -> None:
     """A restored swarm continues with the tokens of the last upload."""
     patch.setattr(founding, "TOKEN_MARGIN_S", 0.0)
-    patch.setattr("pyswarm._core.backups.writer.TOKEN_MARGIN_S", 0.0)
+    patch.setattr("pyswarm._core.backups.tokens.TOKEN_MARGIN_S", 0.0)

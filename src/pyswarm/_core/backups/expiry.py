@@ -3,11 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import Enum, auto
 
 from pyswarm._core.backups import layout
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.reader import Reader, numbered
 from pyswarm._core.backups.requests import SansIOCoroutine, delete
+
+STUCK_S = 5.0
+"""If no record can be written for this long, the store may be full. Expired objects are then
+deleted before a record has announced it."""
+
+
+class Step(Enum):
+    """What a writer does about the objects that have expired."""
+
+    DELETE = auto()
+    WAIT = auto()  # for a record that announces the expiry
+    SEARCH_AGAIN = auto()  # more must expire before a deletion can make room
+
+
+def floor_of(kept: Record) -> int:
+    """Return the sequence number below which the state of ``kept`` needs no object, or 0."""
+    return kept.snapshot.sequence if kept.snapshot is not None else 0
+
+
+def next_step(head: Record, oldest: int, floor: int, failing_s: float | None) -> Step:
+    """Decide about the objects below ``floor``, which only the states before ``oldest`` need.
+    ``failing_s`` is how long no record could be written, or None if the last one was.
+
+    Without an announcement, a reader tells an expiry from damage only if two records are gone.
+    """
+    if head.oldest >= oldest:
+        return Step.DELETE
+    if failing_s is None:
+        return Step.WAIT
+    if floor <= head.oldest + 1:
+        return Step.SEARCH_AGAIN
+    return Step.DELETE if failing_s > STUCK_S else Step.WAIT
 
 
 def first_kept(reader: Reader, head: Record, cutoff: float) -> SansIOCoroutine[Record | None]:

@@ -19,15 +19,9 @@ from math import inf
 
 import attrs
 
-from pyswarm._core.backups import expiry, layout, ownership
+from pyswarm._core.backups import expiry, layout, ownership, tokens
 from pyswarm._core.backups.duties import Duties
-from pyswarm._core.backups.founding import (
-    HEARTBEAT_S,
-    SILENCE_S,
-    TOKEN_MARGIN_S,
-    Silence,
-    check_conditional,
-)
+from pyswarm._core.backups.founding import HEARTBEAT_S, SILENCE_S, Silence, check_conditional
 from pyswarm._core.backups.layout import Codec, Record, StateKey, StoredSnapshot
 from pyswarm._core.backups.ownership import Activity, Head, Superseded, Verdict
 from pyswarm._core.backups.policy import BackupPolicy
@@ -43,7 +37,6 @@ from pyswarm._core.backups.requests import (
     create,
 )
 from pyswarm._core.backups.uploads import SnapshotUpload
-from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm._core.node.formation import has_data
 from pyswarm._core.node.inputs import NodeInput, Reinstate, Supersede
 from pyswarm._core.node.leadership import is_finally_superseded, is_superseded
@@ -85,10 +78,6 @@ LISTED_NAMES_MAX = 10_000  # for each LIST_EVERY_S; an unsorted store is listed 
 PROBE_EVERY_S = 86_400.0
 EXPIRE_EVERY_MIN_S, EXPIRE_EVERY_MAX_S = 1.0, 3600.0
 MAINTENANCE_RETRY_MAX_S = 60.0  # these attempts cost many requests
-
-STUCK_S = 5.0
-"""If no record can be written for this long, the store may be full. Expired objects are then
-deleted before a record has announced it."""
 
 SOLE_WRITER_S = 60.0
 """After this long, the previous leader has finished its last upload or has given it up."""
@@ -209,13 +198,9 @@ class Writer:
 
     @property
     def owed_token_time(self) -> float | None:
-        """The time to which the swarm must advance its fencing tokens after it has taken over the
-        location, or None if they are high enough."""
-        head, swarm = self.head, self._manager.store.swarm
-        if head is None or head.owner != self._owner or swarm.format < CHECKS_FORMAT:
-            return None
-        token_time = swarm.token_time(self._manager.clock.at(self._now()))
-        return head.token_time if token_time < head.token_time - TOKEN_MARGIN_S / 2 else None
+        """See :func:`.tokens.time_owed`."""
+        swarm, now = self._manager.store.swarm, self._manager.clock.at(self._now())
+        return tokens.time_owed(self.head, self._owner, swarm, now)
 
     @property
     def lag_s(self) -> float | None:
@@ -447,12 +432,10 @@ class Writer:
         """Write the record after the head, with the state of ``record`` and these entries."""
         manager, now, upload = self._manager, self._now(), self._finished_upload
         time = manager.clock.at(now)
-        is_takeover = self._head.owner not in ("", self._owner)
-        token_floor = record.token_time + (TOKEN_MARGIN_S if is_takeover else 0.0)
         record = record.successor(
             self._owner,
             addrs=tuple(peer.addr for peer in manager_addresses(manager.replica.configuration)),
-            token_time=max(token_floor, manager.store.swarm.token_time(time)),
+            token_time=tokens.time_to_record(self._head, self._owner, manager.store.swarm, time),
             age=max(record.age, now + self._age_offset),
             oldest=max(record.oldest, self._oldest),
         )
@@ -709,18 +692,16 @@ class Writer:
         if not self._expiry_floor:
             cutoff = self._now() + self._age_offset - self._policy.keep
             kept = yield from expiry.first_kept(reader, head, cutoff)
-            if kept is None or kept.snapshot is None or not self._follows(head):
+            if kept is None or not (floor := expiry.floor_of(kept)) or not self._follows(head):
                 return pause
-            self._oldest = max(self._oldest, kept.sequence)
-            self._expiry_floor = kept.snapshot.sequence
-        # Objects are deleted only after a record has announced that they have expired.
-        if head.oldest < self._oldest and not (
-            self.duties.failing_s("records") > STUCK_S and self._expiry_floor > head.oldest + 1
-        ):
-            if "records" in self.duties.errors and self._expiry_floor <= head.oldest + 1:
-                self._expiry_floor = 0  # more must expire before it can make room
-                return min(pause, MAINTENANCE_RETRY_MAX_S)
+            self._oldest, self._expiry_floor = max(self._oldest, kept.sequence), floor
+        failing_s = self.duties.failing_s("records") if "records" in self.duties.errors else None
+        step = expiry.next_step(head, self._oldest, self._expiry_floor, failing_s)
+        if step is expiry.Step.WAIT:
             return self._idle_s
+        if step is expiry.Step.SEARCH_AGAIN:
+            self._expiry_floor = 0
+            return min(pause, MAINTENANCE_RETRY_MAX_S)
         self._temporary_files = yield from expiry.delete_below(
             reader, self._expiry_floor, self._temporary_files
         )

@@ -1,0 +1,556 @@
+"""The records and snapshots that a leader writes, and what it does about failures."""
+
+from math import inf
+from types import SimpleNamespace
+
+import attrs
+import msgpack
+import pytest
+
+from pyswarm._core.backups import agreement, history, layout, writer
+from pyswarm._core.backups.ownership import Superseded
+from pyswarm._core.backups.requests import BackupUnavailable, Create, Get, List, Pause
+from pyswarm._core.node.inputs import Reinstate
+from pyswarm.errors import FailedPrecondition, Locked, Unavailable, WrongSecret
+from pyswarm.model import Node, NodeDescription, NodeState
+from pyswarm.model.formats import FORMAT
+from support.backup_harness import EPOCH, START, Leader, backed_up, manager_node, name, outage
+
+
+def test_a_backup_begins_with_a_snapshot():
+    leader = Leader()
+    own, there = leader.writer, leader.location
+    assert {leader.upload(), leader.check(), leader.expire(), there.run(own._probe())} == {0.02}
+    assert own.lag_s is None
+    assert (leader.append(), own.lag_s, own.has_stored_state, len(there)) == (0.02, 0, False, 0)
+    assert (leader.upload(), leader.upload(), leader.append()) == (0, 0.02, 1)
+    assert own.has_stored_state and own.is_current and not there.sent(List)
+    head = there.head
+    assert (head.sequence, head.snapshot.sequence, head.node_id, head.addrs) == (
+        1,
+        1,
+        "n1",
+        ("n1:1",),
+    )
+    assert head.has_data and not (head.is_closed or head.former_owners or head.rewinds)
+    assert leader.is_backed_up() and not leader.told and not leader.missing
+
+
+def test_entries_and_heartbeats_cost_one_request_each():
+    leader, there = backed_up("seehe")
+    assert (len(there.requests), there.head.segments) == (1, ((2, 3), (5, 5)))
+    assert (leader.append(after=7.5), there.requests) == (0.5, [])
+    assert (leader.append(after=0.5), there.head.sequence, there.head.complete_time) == (1, 6, None)
+    assert (leader.upload(), there.requests, leader.writer._buffer_bytes) == (1, [], 0)
+    assert leader.is_backed_up()
+
+
+def test_the_lag_counts_from_the_last_moment_with_every_write():
+    leader, there = backed_up("se")
+    leader.write()
+    there.now += 3
+    assert leader.writer.lag_s == 3
+    leader.append()
+    leader.append(after=2)
+    there.now += 1
+    assert leader.writer.lag_s == 0
+    leader.write()
+    assert leader.writer.lag_s == 1
+    leader.elect()
+    there.now += 1
+    assert leader.writer.lag_s == 17
+    there.run(leader.writer._read_head())
+    assert (leader.writer.lag_s, leader.writer.has_stored_state) == (4, False)
+    leader.skew -= 100
+    assert leader.writer.lag_s == 1
+    leader.skew += 100
+    leader.change_swarm(clock_steps=0.001)
+    assert leader.writer.lag_s == pytest.approx(17, abs=0.01)
+
+
+@pytest.mark.parametrize(
+    ("loss", "snapshots"), [("", [1]), ("early", [1, 2]), ("middle", [1, 2]), ("buffer", [1, 2])]
+)
+def test_entries_that_are_gone_are_replaced_by_a_snapshot(loss, snapshots, monkeypatch):
+    leader, there = backed_up()
+    for _ in range(3):
+        leader.write()
+    size = sum(writer._size(leader.log[index]) for index in (2, 3, 4))
+    monkeypatch.setattr(writer, "BUFFER_BYTES_MAX", size - (loss == "buffer"))
+    leader.log.pop({"early": 2, "middle": 3}.get(loss), None)
+    leader.writer.collect()
+    leader.log.clear()
+    assert leader.sync().is_backed_up() and there.numbers("snapshots") == snapshots
+
+
+def test_entries_that_are_written_during_an_upload_follow_its_snapshot():
+    leader, there = backed_up("sehe")
+    leader.write()
+    there.run(leader.writer._upload_part())
+    upload, leader.writer._upload = leader.writer._upload, None
+    leader.write()
+    leader.append()
+    leader.writer._upload = upload
+    leader.log.clear()
+    leader.append()
+    assert (there.head.snapshot.sequence, there.head.segments) == (5, ((5, 5),))
+    there.remove(1, 2, 3, 4)
+    assert leader.is_backed_up()
+
+
+@pytest.mark.parametrize("case", ["newer", "emptied", "other snapshot", "other key"])
+def test_an_upload_that_the_head_has_left_behind_is_not_used(case):
+    leader, there = backed_up("se")
+    there.run(leader.writer._upload_part())
+    head, upload = there.head, leader.writer._upload
+    changes = {
+        "newer": {"sequence": 4},
+        "other snapshot": {"name": "x"},
+        "other key": {"lock": "x"},
+    }
+    head = attrs.evolve(head, snapshot=attrs.evolve(head.snapshot, **changes.get(case, {})))
+    head = attrs.evolve(head, sequence=1 if case == "emptied" else 5, index=2 + ("other" in case))
+    if case == "other key":
+        upload.parts.head = head
+    leader.writer.head = head
+    assert leader.writer._with_snapshot(upload) == head
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_a_snapshot_is_due_by_bytes_records_or_age(excess):
+    leader, there = backed_up()
+    for size, fields in [
+        (1, {"segment_bytes": writer.LOG_BYTES_MAX + excess}),
+        (2**40, {"segment_bytes": 2**40 + excess}),
+        (1, {"segments": ((1, 600 + excess),)}),
+        (2**25, {"segments": ((1, 1024 + excess),)}),
+        (1, {"age": 250 + excess}),
+    ]:
+        snapshot = attrs.evolve(there.head.snapshot, size=size)
+        leader.writer.head = attrs.evolve(there.head, snapshot=snapshot, **fields)
+        assert leader.writer._is_snapshot_due() == bool(excess), fields
+
+
+@pytest.mark.parametrize(
+    ("term", "is_change", "count"), [(1, True, 2), (2, False, 2), (2, True, 1)]
+)
+def test_each_leader_takes_a_snapshot_unless_it_was_just_restored(term, is_change, count):
+    leader, there = backed_up()
+    leader.replica.term = term
+    leader.write() if is_change else leader.put()
+    leader.elect()
+    assert leader.sync().sync().is_backed_up() and len(there.numbers("snapshots")) == count
+
+
+def test_no_snapshot_is_used_while_the_managers_differ():
+    leader, there = backed_up()
+    there.run(leader.writer._upload_part())
+    leader.checks.has_no_majority = True
+    with pytest.raises(FailedPrecondition, match="states differ"):
+        there.run(leader.writer._upload_part())
+    leader.append()
+    assert there.numbers() == [1]
+
+
+def test_an_upload_of_many_parts_repeats_only_a_broken_one(monkeypatch):
+    leader, there = backed_up("se")
+    monkeypatch.setattr(layout, "PART_BYTES", 1)
+    there.once(Create, lambda: there.update({there.requests[-1].name: b"half"}))
+    with pytest.raises(BackupUnavailable, match="broken upload"):
+        there.run(leader.writer._upload_part())
+    for _ in range(30):
+        leader.sync()
+    assert there.head.snapshot.parts == len(there) - 3 - there.record(1).snapshot.parts > 2
+    assert leader.is_backed_up()
+
+
+def test_nothing_after_a_new_unlock_key_is_written_under_the_old_one():
+    leader, there = backed_up()
+    there.run(leader.writer._upload_part())
+    leader.change_swarm(unlock_key=b"k" * 32)
+    leader.append(after=10)
+    assert (there.head.index, there.head.complete_time, there.head.snapshot.sequence) == (
+        1,
+        START,
+        1,
+    )
+    assert leader.sync().is_backed_up(unlock_key=b"k" * 32)
+    for key, text in (b"", "needs the"), (b"x", "not its"):
+        with pytest.raises(Locked, match=text):
+            leader.is_backed_up(unlock_key=key)
+
+
+def test_a_new_secret_opens_the_whole_history_and_the_old_one_nothing_later():
+    leader, there = backed_up("se")
+    old = there.codec().decode(2, there[name(2)])
+    leader.elect(b"new", former_seeds=[there.codec().seed])
+    leader.write()
+    assert leader.sync().is_backed_up(b"new")
+    assert leader.writer.head.earlier_keys == ((2, old.key),)
+    new = there.reader(b"new")
+    assert there.run(history.verify(new, ""))[0].sequence == 1
+    assert [there.run(history.has_used(new, there.codec(one))) for one in (b"secret", b"x")] == [
+        True,
+        False,
+    ]
+    with pytest.raises(WrongSecret):
+        there.restore()
+    there.forge(3, like=2)
+    new.likely_keys = [old.key]
+    with pytest.raises(WrongSecret):
+        there.run(new.read(3))
+
+
+@pytest.mark.parametrize("format", [5, 6, 7])
+def test_a_record_has_only_the_fields_of_its_swarms_format(format):
+    leader, there = backed_up("se", format=format, leaders=())
+    leader.skew -= 100
+    leader.write()
+    leader.log.clear()
+    leader.append(after=10)
+    head = there.head
+    assert head == leader.writer.head
+    assert (head.rewinds, head.clock_steps) == (((3,), 0) if format == 7 else ((), None))
+    assert bool(head.complete_time) == bool(head.snapshot.key_id) == (format > 5)
+    data, key = there[name(3)], leader.writer._head_key
+    fields = layout._unseal(key, f"{name(3)} description", msgpack.unpackb(data[13:])[1])
+    for field, since in {b"rewinds": 7, b"position": 6, b"key_id": 6, b"complete_time": 6}.items():
+        assert (field in fields) == (format >= since)
+    assert data[8] == 1 + (format > 5)
+    assert (key == layout.backup_key(leader.store.swarm)) == (format == 5)
+    leader.change_swarm(format=FORMAT)
+    assert leader.sync().is_backed_up() and there.head.rewinds == head.rewinds
+    assert there.run(history.verify(there.reader(), ""))[2] == 0
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_failed_record_is_written_once_whether_or_not_it_took_effect(is_stored):
+    leader, there = backed_up()
+    leader.write()
+    there.once(Create, outage)
+    with pytest.raises(BackupUnavailable):
+        leader.append()
+    if is_stored:
+        there.answer(there.requests[-1])
+    assert (leader.append(), len(there.requests), leader.writer.head) == (
+        1,
+        1 + is_stored,
+        there.head,
+    )
+    assert there.numbers() == [1, 2] and leader.is_backed_up()
+
+
+def test_after_a_conflict_the_writer_continues_from_the_other_record():
+    leader, there = backed_up()
+    leader.write()
+    there.once(Create, outage)
+    with pytest.raises(BackupUnavailable):
+        leader.append()
+    there.forge(2, like=1)
+    assert (leader.append(), leader.append(), there.sent(List)) == (0, 1, [])
+    assert there.head.segments == ((3, 3),) and leader.is_backed_up() and not leader.missing
+
+
+@pytest.mark.parametrize(("pause", "is_noticed"), [(19, False), (20, True)])
+def test_a_writer_that_was_silent_looks_for_a_successor_beyond_expired_records(pause, is_noticed):
+    leader, there = backed_up()
+    there.forge(9, like=1, owner="swarm/9", former_owners=(there.head.owner,))
+    assert (leader.append(after=pause) == 0) == is_noticed
+    if not is_noticed:
+        leader.check()
+    with pytest.raises(Superseded):
+        leader.append()
+    assert not there.sent(List)[0].may_guess
+    assert (leader.told[0].is_final, leader.writer.head) == (True, None)
+
+
+@pytest.fixture
+def small_segments(monkeypatch):
+    monkeypatch.setattr(writer, "SEGMENT_BYTES_MIN", 1000)
+    monkeypatch.setattr(writer, "SEGMENT_BYTES_MAX", 4000)
+
+
+@pytest.mark.usefixtures("small_segments")
+@pytest.mark.parametrize(("seconds", "next_count"), [(0, 3), (0.9, 2), (10, 1)])
+def test_a_large_record_follows_a_heartbeat_and_its_size_follows_the_link(seconds, next_count):
+    leader, there = backed_up()
+    for _ in range(6):
+        leader.write(900)
+    there.once(Create, lambda: there.answer(Pause(seconds)), skip=1)
+    assert leader.append(after=3) == 0
+    assert [one.limit_s for one in there.sent(Create)] == [inf, 12]
+    assert (there.head.index, there.head.complete_time, leader.writer.lag_s) == (
+        2,
+        START,
+        3 + seconds,
+    )
+    assert (leader.append(after=2), len(there.requests), there.head.index) == (0, 1, 2 + next_count)
+    assert "lagging" in there.restore().gap
+    leader.flush()
+    assert [there.record(n).is_closed for n in there.numbers()[-2:]] == [False, True]
+    assert leader.is_backed_up()
+
+
+@pytest.mark.usefixtures("small_segments")
+@pytest.mark.parametrize(("sizes", "failures", "snapshots"), [([400, 400], 1, 1), ([900], 3, 2)])
+def test_a_large_record_that_fails_is_split_or_replaced_by_a_snapshot(sizes, failures, snapshots):
+    leader, there = backed_up()
+    for size in sizes:
+        leader.write(size)
+    there.before = lambda request: getattr(request, "limit_s", 0) == 12 and outage()
+    for _ in range(failures):
+        with pytest.raises(BackupUnavailable):
+            leader.append()
+    assert leader.sync().is_backed_up() and len(there.numbers("snapshots")) == snapshots
+
+
+@pytest.mark.usefixtures("small_segments")
+def test_a_large_record_is_not_sent_if_its_heartbeat_conflicts():
+    leader, there = backed_up()
+    leader.write(900)
+    there.forge(2, like=1)
+    assert (leader.append(after=3), len(there.sent(Create))) == (0, 1)
+
+
+@pytest.mark.parametrize("fields", [{"index": 3}, {"term": 2}])
+def test_only_a_confirmed_leader_yields_to_entries_that_it_lacks(fields):
+    leader, there = backed_up("se")
+    there.forge(2, **fields)
+    leader.elect()
+    there.is_leader = False
+    leader.flush()
+    assert not leader.told
+    there.is_leader = True
+    there.run(leader.writer.append_records())
+    assert leader.told[0].is_final and there.numbers() == [1, 2]
+
+
+@pytest.mark.parametrize("is_writing", [False, True])
+def test_a_sibling_takes_over_only_a_silent_location(is_writing):
+    first, there = backed_up("see")
+    second = Leader(there, epoch=900 << 32)
+    for pause in 0, 19:
+        with pytest.raises(Unavailable, match="until it is certain"):
+            second.append(after=pause)
+    if is_writing:
+        first.append()
+        with pytest.raises(Superseded):
+            second.append(after=1)
+        assert not second.told[0].is_final
+        return
+    second.append(after=1)
+    assert (second.check(), there.requests, second.writer.is_current) == (1, [], False)
+    assert second.sync().is_backed_up() and there.head.former_owners == (there.record(1).owner,)
+    assert second.writer.owed_token_time == START + 20 + 3600
+
+
+def test_a_copy_holds_its_source_and_supersedes_it_for_now_once_it_is_used():
+    leader, there = backed_up()
+    there.forge(1, owner="swarm/9", former_owners=(there.head.owner,))
+    leader.elect()
+    with pytest.raises(FailedPrecondition):
+        leader.append()
+    for _ in range(2):
+        there.forge(2, like=there.numbers()[0])
+        with pytest.raises(Superseded):
+            leader.append()
+        there.remove(1)
+    assert [(one.is_by_copy, one.is_final) for one in leader.told] == [
+        (True, False),
+        (False, False),
+        (False, True),
+    ]
+
+
+def test_its_own_location_reinstates_a_swarm_unless_the_verdict_was_final():
+    leader, there = backed_up()
+    for refusal in None, "superseded":
+        leader.leadership = SimpleNamespace(
+            is_superseded=bool(refusal), write_refusal=lambda why=refusal: why
+        )
+        leader.elect()
+        leader.append()
+        assert leader.told == [Reinstate()] * bool(refusal)
+        assert there.sent(List)[0].may_guess == (not refusal)
+    leader.change_swarm(final_epoch=EPOCH)
+    with pytest.raises(Superseded):
+        leader.flush()
+
+
+@pytest.mark.parametrize(
+    ("lost", "oldest"),
+    [
+        ([4], 1),
+        ([3], 1),
+        ([1, 2, 4], 1),
+        ([1, 2, 3], 6),
+        (["part"], 1),
+        (["parts"], 6),
+        ([5], 1),
+        (["all"], 1),
+    ],
+)
+def test_a_missing_object_is_reported_once_and_made_up_for(lost, oldest):
+    leader, there = backed_up("sesee")
+    there.run(leader.writer._upload_part())
+    groups = {
+        "part": there.head.snapshot.names,
+        "parts": [n for n in there if n[0] == "s"],
+        "all": [*there],
+    }
+    there.remove(*groups.get(lost[0], lost))
+    leader.check()
+    leader.check()
+    leader.append()
+    assert lost == [5] or leader.writer.lag_s == 40
+    assert leader.sync().is_backed_up() and (len(leader.missing), there.head.oldest) == (1, oldest)
+    leader.append(after=10)
+    assert there.head.oldest == oldest
+
+
+def test_an_emptied_location_forgets_what_had_expired():
+    leader, there = backed_up("seese", keep=10)
+    leader.expire()
+    there.clear()
+    leader.check()
+    leader.append()
+    assert there.run(leader.writer._probe()) == 1
+    leader.sync().expire()
+    assert (there.head.oldest, there.head.age) == (1, 0) and leader.is_backed_up()
+
+
+def test_a_listing_that_lags_or_is_long_causes_no_repair(monkeypatch):
+    leader, there = backed_up("see")
+    there.unlisted = {*there}
+    assert leader.check() == 60
+    assert (leader.append(), there.requests, leader.missing) == (1, [], [])
+    there.unlisted = set()
+    monkeypatch.setattr(writer, "LISTED_NAMES_MAX", 1)
+    assert (leader.check(), there.sent(Get)) == (180, [])
+
+
+@pytest.mark.parametrize(
+    ("later", "like", "is_gap"), [([4], 2, True), ([3, 4], 2, False), ([3], 1, True)]
+)
+def test_records_that_were_written_into_a_gap_are_replaced_by_a_snapshot(later, like, is_gap):
+    leader, there = backed_up("se")
+    for sequence in later:
+        there.forge(sequence, like=like)
+    leader.check()
+    leader.append(after=8)
+    assert leader.sync().is_backed_up() and leader.missing == [name(3)] * is_gap
+    assert (len(there.numbers("snapshots")), there.head.oldest) == (1 + is_gap, 1)
+
+
+@pytest.mark.parametrize(
+    "fault", ["lost an object", "other contents", "does not list", "conditional"]
+)
+def test_the_probe_finds_a_store_from_which_no_restore_would_work(fault):
+    leader, there = backed_up()
+    assert there.run(leader.writer._probe()) == 86_400
+    there.before = {
+        "lost an object": lambda _: there.clear(),
+        "other contents": lambda _: there.update({name(1): b"x"}),
+        "does not list": lambda _: there.unlisted.update(there),
+        "conditional": lambda request: isinstance(request, Create) and there.clear(),
+    }[fault]
+    with pytest.raises((BackupUnavailable, FailedPrecondition), match=fault):
+        there.run(leader.writer._probe())
+
+
+@pytest.mark.parametrize("other", [NodeState.READY, NodeState.DOWN])
+@pytest.mark.parametrize("trouble", ["", "conflict", "missing", "no listing", "compacted"])
+def test_a_flush_writes_everything_and_the_last_manager_closes(other, trouble):
+    leader, there = backed_up("see")
+    leader.put(manager_node("n2", other), Node("worker", state=NodeState.READY))
+    {
+        "conflict": lambda: there.once(Create, lambda: there.forge(4, like=3)),
+        "missing": lambda: there.remove(2),
+        "no listing": lambda: there.once(List, outage),
+        "compacted": leader.log.clear,
+    }.get(trouble, tuple)()
+    leader.flush()
+    assert leader.is_backed_up() and there.head.is_closed == (other is NodeState.DOWN)
+    leader.flush()
+    assert not there.sent(Create)
+
+
+def test_a_flush_closes_a_current_backup_and_never_opens_it_again():
+    leader, there = backed_up()
+    there.once(Create, lambda: there.forge(2, like=1))
+    leader.flush()
+    assert there.head.is_closed
+    leader.put(manager_node("n2"))
+    leader.flush()
+    assert there.head.is_closed and leader.is_backed_up()
+
+
+@pytest.mark.parametrize("reason", ["", "has led", "leads", "ahead", "leader stopped", "no leader"])
+def test_a_stopped_manager_flushes_unless_a_running_leader_has_its_writes(reason):
+    own, up, down = Leader(), NodeState.READY, NodeState.DISCONNECTED
+    own.put(
+        manager_node("n1", up if reason == "ahead" else down),
+        manager_node("n2", down if reason == "leader stopped" else up),
+    )
+    own.leader = None if reason == "no leader" else SimpleNamespace(node_id="n2")
+    own.replica.leader = 1 if reason == "leads" else 2
+    assert writer.must_flush(own, has_led=reason == "has led") == bool(reason)
+
+
+def test_an_unsound_or_replaced_state_is_never_written():
+    empty, refused, restoring, replaced = (
+        Leader(),
+        Leader(),
+        Leader(),
+        Leader(superseded_epoch=EPOCH),
+    )
+    empty.store, refused.replica.disk_refusal, restoring.is_restoring = (
+        type(empty.store)(),
+        "old",
+        True,
+    )
+    assert not any(
+        writer.must_flush(one, has_led=True) for one in (empty, refused, restoring, replaced)
+    )
+
+
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({}, None),
+        ({"owner": "x/1"}, "backup-differs"),
+        ({"term": 0}, "backup"),
+        ({"node_id": "n2"}, "backup"),
+        ({"format": 99}, "backup-differs"),
+        (None, "backup-differs"),
+    ],
+)
+def test_a_follower_expects_a_record_of_its_leader(fields, code):
+    follower, there = backed_up()
+    follower.leader = SimpleNamespace(node_id="n1")
+    there.clear() if fields is None else there.forge(1, **fields)
+    fault = there.run(agreement.compare_location(follower, there.reader(), "there"))
+    assert (fault and fault[0]) == code and there.sent(List)[0].may_guess
+
+
+@pytest.mark.parametrize("format", [4, 5, 7])
+def test_only_a_follower_judges_its_leaders_backup(format):
+    def verdicts():
+        return (
+            agreement.has_older_leader(own),
+            agreement.must_compare(own),
+            bool(agreement.missing_location(own)),
+        )
+
+    own, labels = (
+        Leader(),
+        {"pyswarm.format": str(format)} | ({"pyswarm.backup": "1"} if format > 5 else {}),
+    )
+    own.put(manager_node("n2", description=NodeDescription(engine_labels=labels)))
+    assert not any(verdicts()) and not agreement.has_older_leader(None)
+    own.leader = SimpleNamespace(node_id="n2")
+    assert not any(verdicts())
+    own.replica.leader = 2
+    assert verdicts() == (format < 7, format > 4, format > 5)
+    own.is_restoring = True
+    assert not agreement.must_compare(own)
