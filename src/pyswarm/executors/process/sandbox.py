@@ -105,6 +105,8 @@ class _Tree:
     def stage(self, options: str) -> str:
         """Mount a new tmpfs in the staging directory, and return its path."""
         if not self.count:
+            if os.path.dirname(self.staging) in self.own:
+                os.makedirs(self.staging, exist_ok=True)
             mount("tmpfs", self.staging, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700,size=64k")
         self.count += 1
         path = f"{self.staging}/{self.count}"
@@ -447,6 +449,8 @@ def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
         plain = [part for part in options if part not in ("exec", "noexec")]
         mount("tmpfs", path, "tmpfs", flags, ",".join(plain))
         tree.own.append(path)
+        if is_inside(tree.staging, path):  # as with a tmpfs at /tmp and a temporary node
+            tree.staging, tree.count = f"{path}/.pyswarm", 0
     else:
         is_directory = stat.S_ISDIR(os.fstat(source).st_mode)
         path = tree.place(target, is_directory)
