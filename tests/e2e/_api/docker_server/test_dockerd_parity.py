@@ -20,7 +20,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.model import IPAMConfig, IPAMOptions, ReplicatedJob, TaskState
-from support.engines import IMAGE, EngineProcess, engine
+from support.engines import IMAGE, PROFILE, EngineProcess, engine
 
 pytestmark = pytest.mark.release
 
@@ -178,6 +178,7 @@ def test_settings_without_effect_are_refused(swarm: Cluster, tmp_path: Path) -> 
     assert swarm.services.list() == [] and swarm.stacks.list() == []
 
 
+@pytest.mark.skipif(PROFILE == "next", reason="Docker 29 needs API 1.44")
 def test_a_field_that_is_too_new_for_the_engine_is_refused(
     dockerd: EngineProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,6 +39,20 @@ KNOWN = {
 }
 """Patterns of paths within the answers, and why they differ."""
 
+KNOWN_AFTER_1_41 = {
+    **{
+        f"*/Networks/{name}/DNSNames": "the swarm's endpoints have the form of API 1.41"
+        for name in ("front", "closed", "ingress")
+    },
+    "/attached afterwards/*/DNSNames": "the same for a stopped container, which has no holder",
+    "*/Networks/*/Aliases": "they include the short id, as in API 1.41",
+    "/list/body/web.*/HostConfig/NetworkMode": "a task's is 'default', as in API 1.41",
+    "/inspect task/body/HostConfig/NetworkMode": "the same",
+    "/remove network local/body": "the engine's message lists the holder",
+    "/info/body/FirewallBackend/*": "the daemon asks the engine in an earlier API version",
+    "/info/body/*Commit/Expected": "the same",
+}
+
 PLACEHOLDERS = {
     r"\d{4}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)": "<time>",
     r"\b[0-9a-f]{64}\b|\b[0-9a-f]{12}\b|\b[0-9a-z]{25}\b": "<id>",
@@ -290,9 +304,10 @@ def test_responses_match_dockerd_swarm_mode():
             sides = [RecordingClient(one.address, version) for one in (real, daemon)]
             theirs, ours = threads.map(play, sides)
     assert len(theirs) > 500
+    known = KNOWN if version == "1.41" else KNOWN | KNOWN_AFTER_1_41
     unexplained = [
         f"{path}: Docker has {theirs.get(path)!r}, pyswarm {ours.get(path)!r}"
         for path in {**theirs, **ours}
-        if theirs.get(path) != ours.get(path) and not any(fnmatchcase(path, one) for one in KNOWN)
+        if theirs.get(path) != ours.get(path) and not any(fnmatchcase(path, one) for one in known)
     ]
     assert not unexplained, "\n".join(unexplained)
