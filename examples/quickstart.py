@@ -8,6 +8,7 @@ import asyncio
 import os
 import signal
 from collections import Counter
+from textwrap import indent
 
 from pyswarm import Blocked, Cluster, ServiceHandle
 from pyswarm.testing import LocalSwarm
@@ -18,7 +19,7 @@ async def show(cluster: Cluster, service: ServiceHandle) -> None:
     await service.wait_converged(timeout=60, check=True)
     names = {node.id: node.name for node in await cluster.nodes.list()}
     counts = Counter(names[task.node_id] for task in await service.running())
-    print(f"   {service.name}:", ", ".join(f"{name} {n}" for name, n in sorted(counts.items())))
+    print(f"   {service.name}:", ", ".join(f"{n} on {name}" for name, n in sorted(counts.items())))
 
 
 async def main() -> None:
@@ -65,7 +66,7 @@ async def main() -> None:
         await show(cluster, db)
 
         print("7. Ask what draining that node would do")
-        print(await cluster.plan(drain="node-5"))
+        print(indent(str(await cluster.plan(drain="node-5")), "   "))
     print("Leaving the block has stopped all nodes and tasks.")
 
 

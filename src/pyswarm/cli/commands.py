@@ -64,6 +64,14 @@ class SwarmGroup(AliasGroup):
     """A group whose commands report an error as one sentence and its hint, or as JSON."""
 
     aliases: ClassVar[Mapping[str, str]] = {"info": "status"}
+    sections: ClassVar[Mapping[str, str]] = {
+        "Run a swarm": "daemon swarm node credential",
+        "Run work": "service stack run secret config network volume rebalance",
+        "Observe and debug": "status ls ps logs stats events explain exec inspect check",
+        "Coordinate applications": "object objects lock",
+        "Back up and restore": "backup backups restore export",
+        "Plan and test": "whatif plan simulate demo",
+    }
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # A usage error can arise before the option is parsed; parsing it corrects this guess.

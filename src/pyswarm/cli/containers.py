@@ -259,7 +259,7 @@ async def _relay(execution: Execution, command: Command) -> int:
 @INSPECT_FORMAT
 @CONNECTING
 def inspect(reference: str) -> None:
-    """Print everything about the container or process of a task on this node, as JSON."""
+    """Print the details of a task on this node, as JSON."""
 
     async def read(client: EngineClient) -> Any:
         return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")

@@ -8,6 +8,12 @@ from pyswarm.model.parse import parse_host
 
 HELP = {
     "healthcheck": "A shell command that succeeds while the task is healthy.",
+    "health_interval": "The time between two health checks (default: 30s).",
+    "health_timeout": "How long one health check may take (default: 30s).",
+    "health_retries": "Failures in a row before a task is unhealthy (default: 3).",
+    "health_start_period": "For how long after a task's start failures do not count.",
+    "health_start_interval": "The time between two health checks during the start period.",
+    "env_secrets": "A variable whose value comes from a secret: VARIABLE=SECRET.",
     "log_options": "An option of the log driver, such as max-size=10m.",
     "pause_after": "Pause updates after this many replicas, until `service resume` or `rollback`.",
     "workdir": "The working directory.",

@@ -10,7 +10,7 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.options import CONNECTING, READING
+from pyswarm.cli.options import CONNECTING, READING, ListingGroup
 from pyswarm.cli.output import print_failure, print_result, print_rows, wants_json
 from pyswarm.cli.payloads import created
 from pyswarm.cli.waiting import waiting_for
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 CANNOT_RUN, NOT_FOUND = 126, 127  # the exit statuses that shells use
 
 
-@click.group()
+@click.group(cls=ListingGroup)
 @ON
 def lock() -> None:
     """Run a command under a lock, and list or release locks."""

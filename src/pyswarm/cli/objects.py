@@ -14,7 +14,7 @@ from pyswarm._base.machine import Caller
 from pyswarm.cli.address import ON, connected
 from pyswarm.cli.formatting import chosen_template, go_fields
 from pyswarm.cli.names import remove_each
-from pyswarm.cli.options import CONNECTING, READING
+from pyswarm.cli.options import CONNECTING, READING, ListingGroup
 from pyswarm.cli.output import (
     PRETTY,
     format_time,
@@ -137,7 +137,7 @@ def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **whe
         print_rows(rows, *columns, extra_template_fields=extra_template_fields)
 
 
-@click.group("object")
+@click.group("object", cls=ListingGroup)
 @ON
 def object_group() -> None:
     """List, print, apply, renew and remove the objects of applications."""

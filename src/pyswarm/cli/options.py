@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import wraps
@@ -31,8 +32,14 @@ class Seconds(click.FloatRange):
         return super().convert(value, param, ctx)
 
 
+class _OptionWithoutRange(click.Option):
+    def get_help_extra(self, ctx: click.Context) -> click.types.OptionHelpExtra:
+        return {}  # click would append "[x>0]"
+
+
 TIMEOUT = click.option(
     "--timeout",
+    cls=_OptionWithoutRange,
     type=Seconds(min=0, min_open=True),
     metavar="SECONDS",
     help="How long to wait, such as 90 or 5m (default: no limit).",
@@ -88,7 +95,28 @@ def list_matching(collection: Any, filters: Mapping[str, list[str]], **keywords:
     return [handle for handle in handles if handle in common]
 
 
-class AliasGroup(click.Group):
+class ListingGroup(click.Group):
+    """A group whose help shows the whole summary of each command."""
+
+    sections: ClassVar[Mapping[str, str]] = {}
+    """The names of the commands under each heading of the help. Any others come last."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by section, and wrap long summaries instead of cutting them."""
+        commands = {name: one for name, one in sorted(self.commands.items()) if not one.hidden}
+        width = max(map(len, commands), default=0)
+        rest = "Other commands" if self.sections else "Commands"
+        for heading, names in {**self.sections, rest: " ".join(commands)}.items():
+            listed = [name for name in names.split() if name in commands]
+            rows = [
+                (n.ljust(width), commands.pop(n).get_short_help_str(sys.maxsize)) for n in listed
+            ]
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)
+
+
+class AliasGroup(ListingGroup):
     """A group that also accepts Docker's names of its commands, or else points to ours."""
 
     aliases: ClassVar[Mapping[str, str]] = {"list": "ls", "remove": "rm"}

@@ -17,6 +17,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
+import attrs
 import click
 
 from pyswarm.cli.formatting import (
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
 LINE_MAX = 1_000_000  # a long string in YAML is not wrapped
 
+INTERNAL_FIELDS = ("spec_written", "spec_version", "previous_spec_version", "placement_format")
 USER_MAPPINGS = ("labels", "options", "sysctls")
 """The name suffixes of mappings with user-defined keys. Their empty values are meaningful, so
 pretty output keeps them."""
@@ -164,9 +166,8 @@ def print_inspected(
     """Print objects in full, or each one through the template of ``--format``."""
     template = _template(has_other_format=pretty)
     if template is None:
-        print_objects(
-            [obj if isinstance(obj, dict) else obj.to_dict() for obj in objects], pretty=pretty
-        )
+        plain = [obj if isinstance(obj, dict) else obj.to_dict() for obj in objects]
+        print_objects(_without_noise(objects, plain) if pretty else plain, pretty=pretty)
     else:
         print_output(
             "".join(f"{expand_template(template, to_engine_api(obj))}\n" for obj in objects)
@@ -201,6 +202,21 @@ def yaml_of(data: object) -> str:
     Dumper.add_representer(str, represent_string)
     Dumper.add_multi_representer(dict, yaml.SafeDumper.represent_dict)
     return yaml.dump(data, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=LINE_MAX)
+
+
+def _without_noise(value: Any, data: Any) -> Any:
+    """Return the plain ``data`` of a value without internal fields, and without the zeros that only
+    mean "not set"."""
+    if isinstance(value, list | tuple) and isinstance(data, list):
+        return list(map(_without_noise, value, data))
+    if not attrs.has(type(value)) or not isinstance(data, dict):
+        return data
+    defaults = {field.name: field.default for field in attrs.fields(type(value))}
+    return {
+        key: _without_noise(getattr(value, key, None), content)
+        for key, content in data.items()
+        if key not in INTERNAL_FIELDS and (content or defaults.get(key) != 0)
+    }
 
 
 def _without_empty(value: Any) -> Any:

@@ -214,7 +214,8 @@ def _line_display(as_json: bool) -> Show:
 
     def show(rows: Sequence[Row], error: str) -> None:
         for row in rows:
-            line = f"{row.name}: {row.done}/{row.total} {row.activity}".rstrip()
+            separator = " - " if row.activity.startswith(f"{row.name}.") else " "
+            line = f"{row.name}: {row.done}/{row.total}{separator}{row.activity}".rstrip()
             if is_new(row.name, "state", line) and not as_json:
                 print_line(line, err=True)
             if row.problem is not None and is_new(row.name, "problem", row.problem):

@@ -153,7 +153,7 @@ def _list_flags(is_update: bool) -> Iterator[click.Option]:
 def _health_flags() -> Iterator[click.Option]:
     for name in HEALTH_FIELDS:
         kind, metavar = (int, "N") if name == "retries" else (str, "DURATION")
-        text = f"The {name.replace('_', ' ')} of the health check."
+        text = docker_syntax.HELP[f"health_{name}"]
         yield _option(f"health_{name}", f"health_{name}", type=kind, metavar=metavar, help=text)
     text = "Disable the image's health check."
     yield _option("no_healthcheck", "no_healthcheck", is_flag=True, default=None, help=text)

@@ -76,8 +76,8 @@ class KeywordCommand(click.Command):
 def service() -> None:
     """Create, scale, update, inspect and remove services.
 
-    A command that changes a service shows its progress until the tasks have run for the monitor
-    period (5 s by default), and exits 1 if they cannot. Ctrl-C only stops waiting.
+    A command that changes a service shows its progress until the tasks have kept running for 5 s,
+    or for its --update-monitor, and exits 1 if they cannot. Ctrl-C only stops waiting.
     """
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -33,7 +34,7 @@ from pyswarm.cli.output import (
 )
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import NotFound, SwarmError, Unavailable
-from pyswarm.model import Node, Service, Task
+from pyswarm.model import Node, NodeState, Service, Task, TaskState
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.model.strings import abridged, quantity
 
@@ -143,28 +144,30 @@ def _print_status(cluster: Cluster) -> Health:
             "health": health.to_dict(),
         },
         *lines,
-        *(
-            f"  {'warning: ' if problem.severity == 'warning' else ''}{problem.message}"
-            for problem in health.problems
-        ),
-        *(f"  {row['service']}: {row['reason']}" for row in _explained(fields, health)),
+        *_problem_lines(health, fields.get("behind", ())),
     )
     return health
 
 
-def _explained(fields: Mapping[str, Any], health: Health) -> list[dict[str, Any]]:
-    """Return the services whose reason for pending tasks is not already in ``health.problems``."""
-    return [
-        row
-        for row in fields.get("behind", ())
-        if not any(row["reason"] in problem.message for problem in health.problems)
-    ]
+def _problem_lines(health: Health, degraded: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return one line for each problem. That of a service gains the specific reason, if known."""
+    reasons = {row["service"]: row["reason"] for row in degraded}
+    lines = []
+    for problem in health.problems:
+        text = problem.message
+        reason = reasons.get(text.partition(":")[0], "") if problem.code == "service" else ""
+        if reason not in text:
+            description, _, advice = text.rpartition("; ")
+            text = f"{description}: {reason}; {advice}"
+        lines.append(f"  {'warning: ' if problem.severity == 'warning' else ''}{text}")
+    return ["", "Problems", *lines] if lines else []
 
 
 def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
     """Describe the state of the swarm, as JSON fields and as lines."""
     from pyswarm._core.node.upgrade import describe_upgrade
     from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
+    from pyswarm.model.formats import FORMAT
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     is_stale = leader is None or node_status.is_catching_up
@@ -203,14 +206,40 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
         "rotation_waits_for": awaited,
     }
     storage = "; ".join(filter(None, (str(format or "unknown"), delay)))
+    degraded = f" ({len(behind)} degraded)" if behind else ""
+    lag = node_status.backup_lag_s
     return fields, [
-        f"managers  {members}, {no_leader if leader is None else f'{leader} leads'}",
+        f"managers  {members} ({no_leader if leader is None else f'leader: {leader}'})",
         f"nodes     {_format_counts(node_status.nodes)}{stale}",
-        f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
-        f"tasks     {_format_counts(node_status.tasks)}{stale}",
-        *([f"format    {storage}"] if format or delay else []),
+        f"services  {len(services) or 'none'}{degraded}{stale}",
+        f"tasks     {_format_counts(_task_counts(cluster, node_status, nodes))}{stale}",
+        *_lock_lines(cluster),
+        *([f"backup    {lag:.1f} s behind"] if lag is not None else []),
+        *([f"format    {storage}"] if delay or 0 < format < FORMAT else []),
         *([f"rotation  waiting for {abridged(awaited)}"] if awaited else []),
     ]
+
+
+def _task_counts(cluster: Cluster, node_status: Status, nodes: Sequence[Node]) -> Counter[str]:
+    """Count the tasks by state. Whether a task on a silent node still runs is unknown."""
+    counts = Counter(node_status.tasks)
+    if silent := [node.id for node in nodes if node.state is not NodeState.READY]:
+        tasks = cluster.tasks.list(node=silent, stale=True)
+        counts["unknown"] = sum(task.state is TaskState.RUNNING for task in tasks)
+        counts["running"] -= counts["unknown"]
+    return +counts
+
+
+def _lock_lines(cluster: Cluster) -> Iterator[str]:
+    try:
+        held = [lock for lock in cluster.locks.list(stale=True) if lock.is_held]
+    except SwarmError:  # a Docker swarm has no locks, and a credential may not list them
+        return
+    if names := sorted({lock.name for lock in held if not lock.partitions}):
+        yield f"locks     {abridged(names)}"
+    for name, total in {lock.name: lock.partitions for lock in held if lock.partitions}.items():
+        owned = sum(len(lock.owned) for lock in held if lock.name == name)
+        yield f"work      {name}: {owned} of {quantity(total, 'partition')} assigned"
 
 
 def _awaited_by_rotation(cluster: Cluster, nodes: Sequence[Node]) -> list[str]:

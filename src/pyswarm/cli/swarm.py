@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm.cli.address import ON, connected, connected_daemon
-from pyswarm.cli.options import CONNECTING, WAITING, Waiting, with_options
+from pyswarm.cli.options import CONNECTING, WAITING, ListingGroup, Waiting, with_options
 from pyswarm.cli.output import print_line, print_result, print_warning, wants_json
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
@@ -51,7 +51,7 @@ ROTATE = click.option("--rotate", is_flag=True, help="Replace it with a new one 
 QUIET = click.option("-q", "--quiet", is_flag=True, help="Print only the token or key.")
 
 
-@click.group()
+@click.group(cls=ListingGroup)
 @ON
 def swarm() -> None:
     """Create, join, leave, unlock, recover or configure a swarm.

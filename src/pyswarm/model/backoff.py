@@ -12,6 +12,7 @@ import re
 
 from pyswarm.model.objects import Task
 from pyswarm.model.states import RestartCondition, TaskState
+from pyswarm.model.stored_texts import NODE_RESTARTED as NODE_RESTARTED, NODE_UNFIT as NODE_UNFIT
 
 STEADY_S = 300.0  # a failure after running this long counts as the first in a row
 
@@ -22,11 +23,6 @@ FAILURE_WINDOW_MAX_S = 600.0
 """A failure counts for twice the lifetime of the failed task, within these limits in seconds. So a
 service in a crash loop never looks healthy in between."""
 
-NODE_RESTARTED = "node restarted"
-"""The error of a task that did not survive a restart of its node."""
-
-NODE_UNFIT = "assigned node no longer meets constraints"
-"""The error of a task that was rejected because its node changed."""
 
 DRIVER_ERROR = r"(secret|config) \S+: driver "
 """Matches the error of a task that was rejected because a secret driver failed."""

@@ -33,6 +33,11 @@ from pyswarm.model.specs import (
     VolumeSpec,
 )
 from pyswarm.model.states import NodeState, Role, TaskOrigin, TaskState, UpdateState
+from pyswarm.model.stored_texts import (
+    NODE_LEFT as NODE_LEFT,
+    UNHEALTHY as UNHEALTHY,
+    UNHEALTHY_REASON as UNHEALTHY_REASON,
+)
 from pyswarm.model.trust import (
     Certificate as Certificate,
     Demotion as Demotion,
@@ -42,15 +47,6 @@ from pyswarm.model.trust import (
     TLSInfo as TLSInfo,
 )
 from pyswarm.model.value import since, trusted_value, value
-
-UNHEALTHY = "unhealthy"
-"""The status message of a running task that failed its health check and is being stopped."""
-
-UNHEALTHY_REASON = "dockerexec: unhealthy container"
-"""The error of a task that was ended because it was unhealthy."""
-
-NODE_LEFT = "node left the swarm"
-"""The message of a node that is down because it has left on purpose."""
 
 NO_READING = "configured logging driver does not support reading"
 """The error for reading the log of a task whose log driver keeps none."""

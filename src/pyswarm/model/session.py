@@ -13,6 +13,7 @@ import attrs
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.objects import Network, Node, NodeDescription, Sealed, Task, TaskStatus
 from pyswarm.model.specs import Driver, PortConfig
+from pyswarm.model.stored_texts import WAITS_FOR_DRIVER as WAITS_FOR_DRIVER
 from pyswarm.model.value import since, value
 
 __all__ = [
@@ -57,10 +58,6 @@ restarts, in Base64."""
 
 DIGESTS_FORMAT = 9  # the first format in which nodes keep their tables from session to session
 MESH_TABLE = ""  # the name of the routing mesh's table; a network's table has the network's id
-
-WAITS_FOR_DRIVER = ": waiting for a secret driver"
-"""The end of the status message of a task that waits for payloads. It makes the leader fetch them,
-so it is part of the protocol."""
 
 
 @value

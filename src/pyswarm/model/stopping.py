@@ -5,11 +5,7 @@ from __future__ import annotations
 from pyswarm.model.defaults import stop_grace_period
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.states import NodeState
-
-STOPPING = "the node is stopping its tasks"
-STOPPED = "the node was stopped"
-"""The messages of a disconnected node. If ``STOPPED`` follows ``STOPPING``, its tasks have ended. A
-node whose tasks live on reports only ``STOPPED``."""
+from pyswarm.model.stored_texts import STOPPED as STOPPED, STOPPING as STOPPING
 
 
 def is_ending_tasks(node: Node) -> bool:

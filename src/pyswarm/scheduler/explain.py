@@ -69,14 +69,16 @@ class Candidate:
     """The sum of the weights of the affinities that the node meets. It ranks after ``branches``."""
 
     def __str__(self) -> str:
+        return f"{'*' if self.chosen else ' '} {self.place}. {self.node}: {self._counts()}"
+
+    def _counts(self) -> str:
         spread = "".join(
             f"{quantity(number, 'task')} in {value!r}, " for value, number in self.branches
         )
         failed = f"{self.failures} recent failures, " if self.failures else ""
         spread += f"affinity {self.affinity}, " if self.affinity else ""
-        mark = "*" if self.chosen else " "
         tasks = f"{quantity(self.service_tasks, 'task')} of the service, {self.tasks} in all"
-        return f"{mark} {self.place}. {self.node}: {spread}{failed}{tasks}"
+        return f"{spread}{failed}{tasks}"
 
 
 @attrs.frozen
@@ -106,16 +108,19 @@ class Explanation(Serializable):
     reservation: str = attrs.field(default="", metadata=since(4))
     """Where room is set aside for a waiting task, and which services have tasks there that must end
     first."""
+    task_name: str = attrs.field(default="", eq=False, metadata=since(9))
+    """The task's name in a swarm."""
 
     def _repr_html_(self) -> str:
         rows: list[tuple[object, ...]] = [
-            (candidate.node, "takes it" if candidate.chosen else f"rank {candidate.place}")
-            for candidate in self.ranking
+            (one.node, f"{'chosen' if one.chosen else f'rank {one.place}'}: {one._counts()}")
+            for one in self.ranking
         ]
         for name, rejected in self.rejections.items():
             rows += [(rejection.node, f"{name}: {rejection.missing}") for rejection in rejected]
         rows += [(self.node, self.lacks)] if self.lacks else []
-        return table(("node", "why"), rows, self.reason or f"placed on {self.node}")
+        verdict = self.reason or f"placed on {self.node}"
+        return table(("node", "why"), rows, f"{self.task_name or self.task_id}: {verdict}")
 
     def __str__(self) -> str:
         lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
@@ -133,7 +138,7 @@ class Explanations(tuple[Explanation, ...]):
 
     def __str__(self) -> str:
         return (
-            "\n".join(f"{explanation.task_id}: {explanation}" for explanation in self)
+            "\n".join(f"{one.task_name or one.task_id}: {one}" for one in self)
             or "no task is wanted"
         )
 

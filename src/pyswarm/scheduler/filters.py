@@ -22,6 +22,7 @@ from pyswarm.model.resources import NANO, GenericResource
 from pyswarm.model.shares import show_amount
 from pyswarm.model.states import Availability
 from pyswarm.model.strings import quantity
+from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo, is_up
 from pyswarm.scheduler.shape import NodeTest, Shape, has_plugin
@@ -181,9 +182,8 @@ class ConstraintFilter(ShapeFilter):
         failed = []
         for constraint in (*group.shape.node_constraints, *group.shape.constraints):
             if not constraint.matches(node.node):
-                actual = constraint.actual(node.node)
-                shown = "no such property" if actual is None else f"{actual!r}"
-                failed.append(f"needs {constraint}, {node.name} has {shown}{constraint.advice}")
+                actual = _actual_value(constraint, node)
+                failed.append(f"needs {constraint}, {node.name} {actual}{constraint.advice}")
         return "; ".join([*failed, *self._neighbours(node, group)])
 
     @staticmethod
@@ -196,6 +196,14 @@ class ConstraintFilter(ShapeFilter):
             yield f"needs {constraint}, {node.name} has {names}"
         if (other := party.avoided_by(node.node, tasks)) is not None:
             yield f"{node.name} has {other.name}, which must not be beside {party.name}"
+
+
+def _actual_value(constraint: Constraint, node: NodeInfo) -> str:
+    if (actual := constraint.actual(node.node)) is None:
+        return "has no such property"
+    if constraint.folded_key == "node.role":
+        return f"is a {node.node.role}"
+    return "lacks that label" if constraint.label and not actual else f"has {actual!r}"
 
 
 class PlatformFilter(ShapeFilter):

@@ -19,13 +19,12 @@ from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
 from pyswarm.model.session import TUNNEL_LABEL
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
+from pyswarm.model.stored_texts import RECONNECTING as RECONNECTING
 from pyswarm.scheduler.constraint import IPAddress, parse_ip
 from pyswarm.scheduler.units import Free, Units, units_of
 
 Port = tuple[str, int]  # a host port: protocol and number
 
-RECONNECTING = 'Node moved to "unknown" state due to leadership change in cluster'
-"""The message of a node that a new leader has not heard from yet, and expects to reconnect."""
 
 ClassKey = tuple[object, ...]
 

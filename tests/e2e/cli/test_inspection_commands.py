@@ -64,7 +64,7 @@ def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_pa
         return json.loads(done.output) if "--json" in line else done.output
 
     reason = "no suitable node (scheduling constraints not satisfied on 1 node)"
-    assert "managers  1, node-1 leads" in say("status")
+    assert "managers  1 (leader: node-1)" in say("status")
     assert f"lost: 0 of 1 tasks run: {reason}" in say("status")
     assert [one["service"] for one in say("status --json")["behind"]] == ["lost"]
     assert {one["name"]: one["running"] for one in say("ls --json")} == {"web": 2, "lost": 0}
@@ -79,8 +79,8 @@ def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_pa
     plan = say("whatif --drain node-1 --scale web=3 --json")
     assert (len(plan["stop"]), plan["start"], plan["wait"][0]["tasks"]) == (2, [], 3)
     assert "web.3: node-1" in say("whatif --scale web=3")
-    assert "2 tasks stop" in say("whatif --drain self")
-    assert "2 tasks stop" in say("whatif --lose node.hostname=node-1")
+    assert "2 tasks would stop" in say("whatif --drain self")
+    assert "2 tasks would stop" in say("whatif --lose node.hostname=node-1")
     assert say("check") == "no violations\n"
     exported = say(f"export {tmp_path}/out --json")
     assert exported["files"] == ["swarm.yml", "BY-HAND.txt"]

@@ -75,7 +75,7 @@ async def test_the_other_managers_go_on_and_report_it_until_the_write_ends(tmp_p
             for cluster in others:
                 problem = await report_of(cluster)
                 assert problem.code in ("manager-unreachable", "node-down")
-                assert "hanging disk" in problem.message
+                assert "restart it" in problem.message
 
         flag.unlink()
         with trio.fail_after(60):

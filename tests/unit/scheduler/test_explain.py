@@ -17,7 +17,7 @@ def test_nodes_that_lack_the_same_are_named_together() -> None:
             Rejected("node-10", "needs 2 GiB of memory, node-10 has 1 GiB free of 1 GiB"),
             Rejected("node-2", "node-2 is down"),
             Rejected("node-3", f"{needs}, node-3 has 'node-3'"),
-            Rejected("node-4", "needs node.labels.disk==ssd, node-4 has ''"),
+            Rejected("node-4", "needs node.labels.disk==ssd, node-4 lacks that label"),
         ]
     ) == [
         "needs 2 GiB of memory, each of 2 nodes has 1 GiB free of 1 GiB (node-1, node-10)",

@@ -39,7 +39,7 @@ def test_explanation_says_what_each_node_lacks() -> None:
     assert shown == {
         "ready": [("node-1", "node-1 has availability drain")],
         "resources": [("node-3", "needs 2.0 CPUs, node-3 has 0.5 free of 4.0")],
-        "constraints": [("node-2", "needs node.role==worker, node-2 has 'MANAGER'")],
+        "constraints": [("node-2", "needs node.role==worker, node-2 is a manager")],
     }
     assert "needs 2.0 CPUs, node-3 has 0.5 free of 4.0" in answer.explain("web")
 

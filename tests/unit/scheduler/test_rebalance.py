@@ -65,7 +65,7 @@ def test_a_task_returns_to_where_its_constraints_hold() -> None:
     nodes = [{"name": "a"}, {"name": "b", "labels": {"disk": "ssd"}}]
     services = [{"name": "db", "constraints": ["node.labels.disk==ssd"]}]
     (move,) = moves(nodes, services, {"db": ["a"]})
-    assert (move.target, move.reason) == ("b", "needs node.labels.disk==ssd, a has ''")
+    assert (move.target, move.reason) == ("b", "needs node.labels.disk==ssd, a lacks that label")
 
 
 def test_preferences_come_before_the_number_of_tasks() -> None:

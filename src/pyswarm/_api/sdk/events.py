@@ -185,8 +185,9 @@ class Event(Serializable):
         }
 
     def __str__(self) -> str:
-        state = f" {self.new.state}" if isinstance(self.new, Task | Node) else ""
-        return f"{self.kind} {self.name} {self.action}{state}: {self.reason}"
+        from pyswarm._core.orchestrator.event_messages import describe_event
+
+        return describe_event(self.kind, self.name, self.old, self.new, self.because)
 
 
 def events_of(commit: Commit, epoch: int = 0) -> list[Event]:

@@ -43,25 +43,18 @@ from pyswarm.model.work import WORK_FORMAT
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
-SILENCE_ADVICE = (
-    "if it still runs, look for a hanging disk, or for a failing transport in its log and its own "
-    "health"
-)
-"""A node that is frozen or cut off cannot tell the others why."""
+NODE_ADVICE = "restart it, or remove it if it is gone for good"
 
 ADVICE: Mapping[str, str] = {
     "no-leader": "an election is in progress; if it lasts, check the links between the managers",
     "quorum-lost": (
-        "the others are down, or else cut off and may have a leader, so check them and the links "
-        "to them, and start those that have stopped; never use `pyswarm swarm recover` while they "
-        "may still form a quorum"
+        "start or reconnect the others, and use `pyswarm swarm recover` only if they are gone for "
+        "good"
     ),
     "no-session": "check that the managers run, and that this node can reach them",
     "stopped": "fix the cause, and start the node again",
-    "manager-unreachable": (
-        f"start it again, see its log if that fails, or remove it if it is lost; {SILENCE_ADVICE}"
-    ),
-    "node-down": f"start it again, or remove it if it is lost; {SILENCE_ADVICE}",
+    "manager-unreachable": NODE_ADVICE,
+    "node-down": NODE_ADVICE,
     "node": "see that node's log",
     "executor": "repair or restart the engine that runs its tasks",
     "network": "check that host's ports and firewall",
@@ -80,9 +73,7 @@ ADVICE: Mapping[str, str] = {
 """What to do about each kind of problem. A fault that is not listed here has its advice in its own
 message."""
 
-REPLACEMENT_ADVICE = (
-    f"check that the platform starts another replica, which then takes its vote; {SILENCE_ADVICE}"
-)
+REPLACEMENT_ADVICE = "check that the platform starts another replica, which then takes its vote"
 
 QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
 """The shares of the state's quota from which it is a problem. Callers are refused before the last
@@ -247,7 +238,8 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
     # A manager cannot tell whether its peers are down or only cut off, so it speaks for itself.
     text = "this manager has no leader, so nothing can change through it"
     if voters and 2 * answering <= len(voters):
-        yield _problem("quorum-lost", text, f"only {answering} of {len(voters)} voters answer")
+        reachable = f"this manager reaches only {answering} of {len(voters)} voters"
+        yield _problem("quorum-lost", "no quorum, and so no leader", reachable)
     elif "disk" in status.faults:
         advice = "a manager cannot vote or lead while its disk or storage fails"
         yield _problem("no-leader", text, status.faults["disk"], advice=advice)

@@ -93,6 +93,7 @@ class NodeHandle(Handle[Node], target="node"):
         node = self.value
         return {
             "node": self.name,
+            "id": node.id,  # tasks refer to their nodes by id
             "role": node.role,
             "state": node.state,
             "availability": node.spec.availability,

@@ -321,8 +321,8 @@ class ServiceHandle(Handle[Service], target="service"):
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if the service cannot converge until it or
-        the swarm is changed. With ``monitored``, every task must also have run for the service's
-        monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
+        the swarm is changed. With ``monitored``, every task must also have run for 5 s or the
+        service's ``update_monitor``, and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
         """

@@ -69,7 +69,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
-from pyswarm.model.strings import trimmed
+from pyswarm.model.strings import quantity, trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader, Store
@@ -111,7 +111,7 @@ class StackOutcome(Serializable):
 
     def __str__(self) -> str:
         if self.is_converged:
-            return f"{self.stack}: {len(self.outcomes)} services converged"
+            return f"{self.stack}: {quantity(len(self.outcomes), 'service')} converged"
         return describe_problems(self.problems)
 
 

@@ -43,7 +43,8 @@ from pyswarm._io.ioutil.paths import absolute_path
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.tls_server import TlsAcceptor
-from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
+from pyswarm.model import NodeState
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -168,6 +169,10 @@ class WebServer:
             handle = await (cluster.services if of_service else cluster.tasks).get(id)
             if isinstance(handle, ServiceHandle):
                 tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
+            elif handle.node_id:
+                node = await cluster.nodes.get(handle.node_id, default=None)
+                if node is not None and node.state is NodeState.DOWN:
+                    raise Unavailable(f"No log: {node.name} is down")
             async with handle.logs(follow=True, tail=tail) as lines:
                 while (batch := await lines.take(LOG_LINES)) is not None:
                     yield message("lines", [_log_row(line) for line in batch])

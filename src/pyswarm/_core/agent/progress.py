@@ -29,6 +29,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.session import WAITS_FOR_DRIVER
 from pyswarm.model.states import TaskState
 from pyswarm.model.step_notes import with_note
+from pyswarm.model.stored_texts import INTERRUPTED as INTERRUPTED
 
 
 @attrs.frozen
@@ -55,9 +56,6 @@ STEPS: dict[TaskState, TaskStep] = {
 """The step from each state that is not final."""
 
 SHUT_DOWN = TaskStep(Operation.SHUTDOWN, TaskState.SHUTDOWN, "shutdown")
-
-INTERRUPTED = "stopped with its node"
-"""The saved message of a task that its node stopped in order to shut down."""
 
 
 def next_step(state: TaskState, desired: TaskState) -> TaskStep | None:

@@ -318,7 +318,7 @@ def repeated_failure(
         failed = [task for task in current if task.state in states and ended_by_itself(task)]
         if len(failed) >= FAILURES_MAX:
             last = max(failed, key=lambda task: task.status_at)
-            return Failed(service, f"{last.err}; {len(failed)} tasks in a row", (last,))
+            return Failed(service, f"{last.err} (failed {len(failed)} times in a row)", (last,))
     return None
 
 

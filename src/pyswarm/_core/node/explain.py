@@ -59,7 +59,10 @@ def _placement_explainer(
             volumes = ["it stays on the node of its volumes, whatever that node's rank"]
         note = "; ".join(filter(None, (current_problem, history, waits.get(task.id), *volumes)))
         return attrs.evolve(
-            explainer.explain(task), note=note, lacks=_attachment_problem(view, task)
+            explainer.explain(task),
+            note=note,
+            lacks=_attachment_problem(view, task),
+            task_name=task.name,
         )
 
     return explain
@@ -69,7 +72,7 @@ def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanat
     """Explain which address or port a task waits for before it can be scheduled."""
     error = allocator.allocation_error(view, task)
     reason = ": ".join(filter(None, (error.message, error.hint))) if error is not None else ""
-    return Explanation(task.id, "", reason or describe_problem(task), {}, ())
+    return Explanation(task.id, "", reason or describe_problem(task), {}, (), task_name=task.name)
 
 
 def explain_service(

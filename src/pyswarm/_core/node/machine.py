@@ -435,7 +435,12 @@ class NodeMachine:
             leader = self.manager.leader if self.manager is not None else own_leader
             leader_addr = leader.addr if leader and leader.node_id != self.node_id else ""
             refusal = SessionRefused(
-                message.session_id, "unavailable", "this manager is not the leader", leader_addr
+                message.session_id,
+                "unavailable",
+                "this manager is not the leader"
+                if leader_addr
+                else "no leader has been elected yet",
+                leader_addr,
             )
             self._out.send(identity.node_id, addr, refusal)
             return
@@ -765,6 +770,7 @@ class NodeMachine:
         if self.is_leader and self.manager is not None:
             with contextlib.suppress(SwarmError):
                 self.manager.replica.transfer_leadership()
+                self.manager.hands_over = self._shutdown is not None
 
     def _leave(self, token: int) -> None:
         """Leave the swarm. A worker notifies the leader; a manager must have been demoted first."""

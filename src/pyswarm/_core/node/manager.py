@@ -188,6 +188,7 @@ class Manager:
         self.times: Timings = Timings()
         self._timers = ExpiryTimers()
         self._suspects: Suspects | None = None
+        self.hands_over: bool = False  # whether the node passes on its leadership in order to stop
         self.undo_window: UndoWindow = UndoWindow(self.store)
         self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
         self.clock.follow(self.store, self.applied_term, now)
@@ -574,7 +575,7 @@ class Manager:
         elif self._still_leads():
             return
         else:
-            self.resign("leadership was lost")
+            self.resign("leadership was handed over" if self.hands_over else "leadership was lost")
         if self.is_restoring or not self.replica.is_leader_ready:
             return
         if self.store.has_swarm or self.config.bootstrap is not None:

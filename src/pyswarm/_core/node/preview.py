@@ -38,6 +38,7 @@ from pyswarm.errors import Internal
 from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
 from pyswarm.model.objects import KINDS, Node
 from pyswarm.model.specs import ReplicatedJob
+from pyswarm.model.strings import quantity
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 
@@ -329,6 +330,6 @@ def quorum_warning(nodes: Iterable[Node]) -> str:
     if up >= needed or not managers:
         return ""
     return (
-        f"{up} of {len(managers)} managers would be left, and {needed} are needed to decide: "
+        f"{up} of {quantity(len(managers), 'manager')} would be left, so the quorum would be lost: "
         f"nothing would start until {needed - up} more {'is' if needed - up == 1 else 'are'} back"
     )

@@ -71,7 +71,7 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
     if tx.by_name("service", spec.name) is not None:
         raise AlreadyExists(
             f"name conflicts with an existing object: service {spec.name} already exists",
-            hint="choose another name, or update the service (services.apply does either)",
+            hint="choose another name, or update the existing service",
         )
     status = None
     if schedule_of(spec) is not None:

@@ -239,13 +239,12 @@ class WhatIf(Serializable):
         return self.placement._repr_html_()
 
     def __str__(self) -> str:
+        stops = f"{quantity(len(self.stopped), 'task')} would stop"
         if self.warning:  # the placement applies only once there is a quorum again
-            return printable_lines([self.warning, f"{len(self.stopped)} tasks stop"])
-        lines = [f"{len(self.stopped)} tasks stop, {len(self.placement.assignments)} start"]
-        for row in self.placement.assignments:
-            lines.append(f"  {row.service}.{row.slot or row.node}: {row.node}")
+            return printable_lines([self.warning, stops])
+        lines = [f"{stops}, and {len(self.placement.assignments)} would start", *self._starts()]
         for service, count, reason in self.placement.pending_counts():
-            lines.append(f"  {service}: {count} tasks wait: {reason}")
+            lines.append(f"  {service}: {quantity(count, 'task')} would be pending: {reason}")
         for change in self.changes:
             if isinstance(change.new, Service) and (note := self._note(change.new)):
                 lines.append(f"  {change.new.spec.name}: {note}")
@@ -256,6 +255,17 @@ class WhatIf(Serializable):
         lines += [f"  {name}: {reason}" for name, reason in self.unfinished_drains.items()]
         lines += [f"  {warning}" for warning in self.left_volumes]
         return printable_lines(lines)
+
+    def _starts(self) -> Iterator[str]:
+        plan = self.placement
+        before = {(task.service_id, task.slot): task.node_id for task in self.stopped if task.slot}
+        for row in plan.assignments:
+            name = f"{row.service}.{row.slot}" if row.slot else row.service
+            source = plan.scheduler.by_id.get(before.get((row.task.service_id, row.slot), ""))
+            if source is not None and source.id != row.task.node_id:
+                yield f"  {name} would move from {plan.name_of(source)} to {row.node}"
+            else:
+                yield f"  {name} would start on {row.node}"
 
     def _note(self, service: Service) -> str:
         status = service.update_status

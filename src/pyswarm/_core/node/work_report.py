@@ -114,7 +114,9 @@ def _record_problems(
     failing = {one.partition: one for one in record.failures if _keeps_failing(one, now)}
     if failing:
         last = max(failing.values(), key=lambda failure: failure.last_at)
-        text = f"{_functions(failing)} keeps failing, last on {_node_name(view, last.node_id)}"
+        what = "its function" if WHOLE in failing else _named(list(failing))
+        verb = "keep" if what.startswith("partitions") else "keeps"
+        text = f"{what} {verb} failing, last on {_node_name(view, last.node_id)}"
         yield "work-failing", f"{subject}: {text}: {last.error.rstrip('.')}"
     if not _is_vacant(record, holders, now) or now - record.vacant_since < VACANT_S:
         return

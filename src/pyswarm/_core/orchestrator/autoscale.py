@@ -142,7 +142,11 @@ class ScalingLimits:
         ``InvalidArgument`` for an answer that is not a number."""
         count, reason = answer if isinstance(answer, tuple) and len(answer) == 2 else (answer, "")
         if count is None:
-            count, reason = load.replicas, ""
+            if load.replicas < self.min:
+                return self.min, f"raised to the minimum of {self.min}"
+            if load.replicas > self.max:
+                return self.max, f"lowered to the maximum of {self.max}"
+            return load.replicas, "the rule asked for no change"
         is_number = isinstance(count, int) or (isinstance(count, float) and isfinite(count))
         if isinstance(count, bool) or not is_number:
             raise InvalidArgument(

@@ -40,8 +40,8 @@ STARTS = {
 STATES = {
     TaskState.NEW: "waits for a node",
     TaskState.PENDING: "waits for a node",
-    TaskState.ASSIGNED: "was given to {0}",
-    TaskState.ACCEPTED: "was given to {0}",
+    TaskState.ASSIGNED: "was assigned to {0}",
+    TaskState.ACCEPTED: "was assigned to {0}",
     TaskState.PREPARING: "is being prepared on {0}",
     TaskState.READY: "is about to start on {0}",
     TaskState.STARTING: "is starting on {0}",
@@ -54,6 +54,8 @@ STATES = {
     TaskState.ORPHANED: "was abandoned, as {0} has been down for too long",
 }
 """The description of a task in each state; ``{0}`` is its node."""
+
+_NODE_PHRASE = re.compile(r" on \{0\}$")
 
 STEPS = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.READY, TaskState.STARTING)
 """Transient states on the way to RUNNING, which are not reported."""
@@ -132,6 +134,19 @@ def describe_change(old: Any, new: Any, because: Reason, nodes: Mapping[str, str
         case Node():
             return _describe_node_change(old, new)
     return ""
+
+
+def describe_event(kind: str, name: str, old: Any, new: Any, because: Reason) -> str:
+    """Describe any change, for a reader who does not know the names of the nodes."""
+    if isinstance(task := new or old, Task):
+        name = task.service_name + (f".{task.slot}" if task.has_slot_number else "")
+        if old is not None and new is not None and old.state is not new.state:
+            state = _NODE_PHRASE.sub("", STATES[task.state]).format("its node")
+            return f"task {name} {state}" + (f": {describe_problem(task)}" if task.err else "")
+    elif text := describe_change(old, new, because, {}):
+        return f"{kind} {text}" + (f": {because.args[-1]}" if because.code == "scaled" else "")
+    action = "created" if old is None else "removed" if new is None else "updated"
+    return f"{kind} {name} was {action}: {sentence(because)}"
 
 
 def _describe_task_change(

@@ -78,8 +78,8 @@ FAREWELL_S = 2.5 * PAUSE_MAX_S
 """How long a replica that cannot use the backup still answers, so that its peers learn why."""
 
 FOUNDING = (
-    "no peer has state and there is no backup to restore, so this replica founds an empty swarm; "
-    "if data was expected, stop the replicas, and check their volumes and the backup location"
+    "no peer has state and there is no backup to restore, so this replica is creating a new, "
+    "empty swarm; if data was expected, stop the replicas, and check their volumes and backup"
 )
 
 

@@ -205,7 +205,8 @@ class Supervisor:
         if manager is None or not manager.has_caught_up or not is_forming(machine):
             return "this replica to catch up"
         count = self._startup.policy.bootstrap_expect
-        return f"{count} replicas to join the swarm, which accepts no write until then"
+        joined = manager.store.count("node")
+        return f"more replicas to join ({joined} of {count} so far); writes wait until then"
 
     def _check_member(self, survey: Survey) -> SwarmError | None:
         """Call ``check_member``, which returns or raises an error about peers of another swarm.

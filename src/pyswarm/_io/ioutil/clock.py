@@ -124,8 +124,8 @@ slept."""
 
 
 BUSY_HINT = (
-    "other work in this process is delaying the node: with Cluster, pass own_process=True, or, if "
-    "that work only blocks your trio loop, own_thread=True"
+    "this process or its host is busy; if your own code is the cause, pass own_process=True, or "
+    "own_thread=True if it only blocks your trio loop"
 )
 OWN_PROCESS_HINT = (
     "the node has its own process: check whether the host lacks CPU or memory, and whether a "

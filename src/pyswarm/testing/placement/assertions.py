@@ -101,6 +101,8 @@ def _check_placed(
     waiting = sum(pending.service == service for pending in plan.pending)
     missing = max(waiting, getattr(subject, "missing", {}).get(service, 0))
     rest = f"{waiting} wait" if missing == waiting else f"{missing} are missing"
+    if isinstance(subject, Fleet) and tasks is None and (why := subject._why_nowhere(service)):
+        _fail(plan, service, f"expected all placed, but it has no task: {why}")
     if on is None:
         is_placed = (total > 0 and not missing) if tasks is None else total == tasks
         if not is_placed:

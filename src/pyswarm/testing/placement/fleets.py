@@ -51,6 +51,7 @@ from pyswarm.model import (
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL, drained, is_graceful, with_labels
 from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
+from pyswarm.model.strings import quantity
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
 from pyswarm.scheduler.neighbours import on_neighbours
@@ -630,6 +631,14 @@ class Fleet:
         names = [self._service(name).name for name in given] or [s.name for s in self.services]
         return Losses(self._step, names, ignores_timing=self._ignores_timing, quorum=quorum)
 
+    def _why_nowhere(self, name: str) -> str:
+        """Return why a global service has no task, or "" for any other service."""
+        store = self._preview.store
+        service = store.service(name)
+        if service is None or not runs_nowhere(service, store.tasks_of_service(name)):
+            return ""
+        return no_node_reason(service, {node.id: node for node in store.nodes()})
+
     def _incomplete_error(self, when: str, names: Iterable[str]) -> AssertionError:
         missing, updates = self.missing, self.unfinished_updates
         problems, details = [], []
@@ -640,10 +649,8 @@ class Fleet:
                 problems.append(f"{name} lacks {missing[name]} of its tasks")
             else:
                 continue
-            why = self.plan.explain(name) or "its restart policy does not replace them"
-            store = self._preview.store
-            if runs_nowhere(service := store.need("service", name), store.tasks_of_service(name)):
-                why = no_node_reason(service, {node.id: node for node in store.nodes()})
+            why = self._why_nowhere(name) or self.plan.explain(name)
+            why = why or "its restart policy does not replace them"
             details.append(f"{name}: {why}")
         head = f"{when}, {'; '.join(problems)}"
         return AssertionError("\n\n".join([head, *details, str(self.plan)]))
@@ -655,7 +662,8 @@ class Fleet:
         return self.plan._repr_html_()
 
     def __repr__(self) -> str:
-        return f"<Fleet of {len(self.nodes)} nodes, {len(self.services)} services>"
+        nodes = quantity(len(self.nodes), "node")
+        return f"<Fleet of {nodes}, {quantity(len(self.services), 'service')}>"
 
 
 fleet = Fleet

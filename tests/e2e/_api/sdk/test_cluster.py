@@ -353,7 +353,7 @@ async def test_what_if_changes_nothing() -> None:
         assert len(removed.stopped) == 2
         changed = await cluster.plan(ChangeService(spec("web", "reader", replicas=2)))
         assert any(change.kind == "service" for change in changed.changes)
-        assert "tasks stop" in str(drained)
+        assert "would stop" in str(drained)
 
         assert (await cluster.status()).version == version
         assert [service.name for service in await cluster.services.list()] == ["web"]

@@ -78,7 +78,7 @@ async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(
                 await cluster.configs.create(f"run-{number}", b"x")
                 assert len(await names(cluster)) == number + 1
                 assert [one.id for one in await cluster.nodes.list()] == [cluster.node_id]
-    assert caplog.text.count("founds an empty swarm") == 1
+    assert caplog.text.count("creating a new, empty swarm") == 1
 
 
 async def test_three_replicas_scale_to_zero_and_back(tmp_path, monkeypatch):

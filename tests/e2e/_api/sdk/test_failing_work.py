@@ -105,7 +105,7 @@ async def test_a_failing_partition_is_named_while_the_others_run(swarm):
     await swarm.run_on_managers(lambda cluster: cluster.partitions("orders", 8, consume))
     await swarm.advance(50)
     assert list(found := await problems(swarm)) == ["work-failing"]
-    assert found["work-failing"].startswith("partitions orders: the function of partition 5")
+    assert found["work-failing"].startswith("partitions orders: partition 5")
     assert any("partition 5 of orders fails on" in line for line in swarm.timeline)
     assert any("node-1 holds partitions" in line for line in swarm.timeline)
 

@@ -19,7 +19,7 @@ async def test_objects_plans_and_explanations_are_tables() -> None:
         assert "running" in (await service.tasks())._repr_html_()
         assert "web" in service._repr_html_()
         (explanation,) = await service.explain()
-        assert "takes it" in explanation._repr_html_()
+        assert "chosen: " in explanation._repr_html_()
         plan = await cluster.plan(Drain("node-1"))
         assert "no suitable node" in plan._repr_html_()
 

@@ -40,7 +40,7 @@ def test_reprs_and_tables_show_state_without_secrets(caller: Caller) -> None:
         assert repr(web) == f"<ServiceHandle web {web.id} tasks=1 image='greeter'>"
         tasks = await done(web.tasks())
         assert "state=running" in repr(tasks) and "running" in tasks._repr_html_()
-        assert "takes it" in (await done(web.explain()))._repr_html_()
+        assert "chosen: " in (await done(web.explain()))._repr_html_()
         assert repr(web.logs()).startswith("<Stream new: read it with")
         status = await done(cluster.status())
         assert "tasks={'running': 1}" in repr(status) and len(repr(status)) < 300

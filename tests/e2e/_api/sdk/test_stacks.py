@@ -373,7 +373,7 @@ networks: {front: , inner: }
         ),
         (
             "{image: sleeper, deploy: {placement: {constraints: [node.labels.zone == a]}}}",
-            ["blocked: ", "needs node.labels.zone==a, node-1 has ''"],
+            ["blocked: ", "needs node.labels.zone==a, node-1 lacks that label"],
         ),
         (
             "{image: failer, deploy: {restart_policy: {condition: none}}}",

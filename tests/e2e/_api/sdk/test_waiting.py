@@ -141,7 +141,10 @@ async def test_monitoring_covers_the_first_tasks_of_a_service() -> None:
         options = {"update_monitor": WAIT_S, "restart_delay": 0.05}
         bad = await cluster.services.create("bad", image="crashes", **options)
         outcome = await bad.wait_converged(timeout=WAIT_S, monitored=True)
-        assert isinstance(outcome, Failed) and "RuntimeError; 3 tasks in a row" in outcome.reason
+        assert (
+            isinstance(outcome, Failed)
+            and "RuntimeError (failed 3 times in a row)" in outcome.reason
+        )
 
 
 async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:

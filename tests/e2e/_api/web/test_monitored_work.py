@@ -28,7 +28,7 @@ DOCS = Path(__file__).parents[4] / "docs"
 PROBLEMS = {"work-failing": 2, "work-stuck": 1, "work-unowned": 1}
 MESSAGES = (
     "singleton billing: its function keeps failing",
-    "partitions orders: the function of partition 2 keeps failing",
+    "partitions orders: partition 2 keeps failing",
     "was cancelled but still runs",
     "singleton mailer: no process has run it",
 )

@@ -50,7 +50,7 @@ export function bar([kind, offered], reserved, inFull = false) {
     : `${reserved ? show(reserved) : 0} / ${show(offered)}`;
   const meter = make("progress", { max: offered, value: reserved, ariaLabel: `${name} reserved` });
   meter.classList.toggle("full", reserved >= 0.9 * offered);
-  return make("div", { className: "bar" }, make("span", {}, name), make("span", {}, text), meter);
+  return make("div", { className: "bar" }, make("span", {}, inFull ? name : `${name} reserved`), make("span", {}, text), meter);
 }
 
 const round = (number) => String(Number(number.toFixed(number < 10 ? 2 : 1)));

@@ -1,0 +1,39 @@
+"""Messages that are also state: nodes store or send them, and other releases compare them.
+
+Never reword one. To show better words, translate it in ``orchestrator/event_messages.py``. Give a
+new state a field instead of a text.
+"""
+
+UNHEALTHY = "unhealthy"
+"""The status message of a running task that failed its health check and is being stopped."""
+
+UNHEALTHY_REASON = "dockerexec: unhealthy container"
+"""The error of a task that was ended because it was unhealthy."""
+
+NODE_LEFT = "node left the swarm"
+"""The message of a node that is down because it has left on purpose."""
+
+NODE_RESTARTED = "node restarted"
+"""The error of a task that did not survive a restart of its node."""
+
+NODE_UNFIT = "assigned node no longer meets constraints"
+"""The error of a task that was rejected because its node changed."""
+
+INTERRUPTED = "stopped with its node"
+"""The saved message of a task that its node stopped in order to shut down."""
+
+WAITS_FOR_DRIVER = ": waiting for a secret driver"
+"""The end of the status message of a task that waits for payloads. It makes the leader fetch them,
+so it is part of the protocol."""
+
+STOPPING = "the node is stopping its tasks"
+STOPPED = "the node was stopped"
+"""The messages of a disconnected node. If ``STOPPED`` follows ``STOPPING``, its tasks have ended. A
+node whose tasks live on reports only ``STOPPED``."""
+
+RECONNECTING = 'Node moved to "unknown" state due to leadership change in cluster'
+"""The message of a node that a new leader has not heard from yet, and expects to reconnect."""
+
+SILENT_MANAGER_MESSAGE = f"{RECONNECTING}, and has not answered the new leader"
+"""The status message of a manager whose failure may have caused the election. Such a manager gets
+no new tasks."""

@@ -1,0 +1,24 @@
+"""The texts that serve as state are those that the releases store and compare."""
+
+from pyswarm.model import stored_texts
+
+RELEASED = {
+    "UNHEALTHY": "unhealthy",
+    "UNHEALTHY_REASON": "dockerexec: unhealthy container",
+    "NODE_LEFT": "node left the swarm",
+    "NODE_RESTARTED": "node restarted",
+    "NODE_UNFIT": "assigned node no longer meets constraints",
+    "INTERRUPTED": "stopped with its node",
+    "WAITS_FOR_DRIVER": ": waiting for a secret driver",
+    "STOPPING": "the node is stopping its tasks",
+    "STOPPED": "the node was stopped",
+    "RECONNECTING": 'Node moved to "unknown" state due to leadership change in cluster',
+    "SILENT_MANAGER_MESSAGE": (
+        'Node moved to "unknown" state due to leadership change in cluster, a'
+        "nd has not answered the new leader"
+    ),
+}
+
+
+def test_no_stored_text_is_reworded():
+    assert {name: text for name, text in vars(stored_texts).items() if name.isupper()} == RELEASED
