@@ -125,16 +125,20 @@ class Campaign:
         is_undecided = tests != candidates
         while failure := self._first_failure(tests, mutant):
             test, is_timeout = failure
-            if self._is_caused_by(mutant, test):
+            if self._is_caused_by(mutant, test, is_timeout):
                 if not is_timeout:
                     test.catches.update([mutant.path, (mutant.path, mutant.function)])
                 return Verdict(mutant, len(candidates), test.item.nodeid, is_timeout)
             tests = tests[tests.index(test) + 1 :]
         return Verdict(mutant, len(candidates), None, is_undecided=is_undecided)
 
-    def _is_caused_by(self, mutant: Mutant, test: _Test) -> bool:
-        """Return whether the test, run alone, passes without the mutant and fails again with it."""
-        if test.passes_alone is None:
+    def _is_caused_by(self, mutant: Mutant, test: _Test, is_timeout: bool) -> bool:
+        """Return whether the test, run alone, passes without the mutant and fails again with it.
+
+        A test that waits for another process is slower on a busy machine. After a timeout, it must
+        therefore pass without the mutant again, under the present load.
+        """
+        if test.passes_alone is None or is_timeout:
             test.passes_alone = not self._first_failure([test], None)
             if not test.passes_alone:
                 self._say(f"left out, because it fails alone without a mutant: {test.item.nodeid}")
@@ -173,5 +177,6 @@ class Campaign:
 def _passes(item: pytest.Item) -> bool:
     """Run a test with all its fixtures, also those that it would share with its neighbours."""
     failures = item.session.testsfailed
+    item.repr_failure = lambda excinfo: excinfo.typename  # a traceback is slow to format
     item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
     return item.session.testsfailed == failures

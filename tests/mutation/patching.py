@@ -54,6 +54,7 @@ class Patcher:
         gc.freeze()
 
     def plant(self, mutant: Mutant) -> None:
+        _keep_only_function_at(mutant.module, mutant.node.lineno)
         self._edit(mutant.path, mutant.module, {mutant.node}, lambda _: _mutated(mutant))
 
     def observe(self, mutants: list[Mutant]) -> Probe:
@@ -81,6 +82,19 @@ class Patcher:
             match codes[function.__code__.co_qualname, function.__code__.co_firstlineno]:
                 case [code]:  # two lambdas on one line cannot be told apart
                     _replace_code(function, code)
+
+
+def _keep_only_function_at(scope: ast.Module | ast.ClassDef, line: int) -> None:
+    """Drop all other definitions, since editing and compiling them takes longer than most tests."""
+    kept = []
+    for node in scope.body:
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            kept.append(node)
+        elif node.lineno <= line <= node.end_lineno:
+            kept.append(node)
+            if isinstance(node, ast.ClassDef):
+                _keep_only_function_at(node, line)
+    scope.body = kept
 
 
 def _replace_code(function: FunctionType, code: CodeType) -> None:

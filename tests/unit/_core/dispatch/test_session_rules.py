@@ -1,0 +1,112 @@
+"""The deadlines of stopping nodes, the limits of reports, and what an agent is told."""
+
+import pytest
+
+from pyswarm._base.env import Rng
+from pyswarm._core.dispatch import Dispatcher
+from pyswarm.model import (
+    ContainerSpec,
+    ManagerStatus,
+    Network,
+    NetworkAttachment,
+    NetworkSpec,
+    Node,
+    NodeState,
+    Task,
+    TaskSpec,
+    TaskState,
+    TaskStatus,
+    replace,
+)
+from pyswarm.model.session import SessionChanged
+from pyswarm.model.stopping import STOPPED, STOPPING
+from support.dispatcher_harness import MANAGERS, PERIOD, DispatcherHarness
+
+
+def task(id, grace, state=TaskState.RUNNING):
+    return Task(
+        id=id,
+        service_id="s",
+        spec=TaskSpec(container=ContainerSpec(image="web", stop_grace_period=grace)),
+        node_id="n",
+        state=state,
+    )
+
+
+@pytest.mark.parametrize(
+    ("grace", "deadline", "stopped_at", "then"), [(60, 165, 110, 125), (1, 130, 120, 130)]
+)
+def test_a_stopping_node_is_not_down_while_its_tasks_may_run(grace, deadline, stopped_at, then):
+    harness, node = (
+        DispatcherHarness("n"),
+        Node("n", state=NodeState.DISCONNECTED, message=STOPPING),
+    )
+    harness.commit(
+        task("a", 0), task("b", grace), task("c", 999, TaskState.FAILED), Node("n", addr="a")
+    )
+    assert harness.dispatcher.wake_at() == 130
+    harness.commit(node)
+    assert Dispatcher(harness.store, 100, Rng(1), period=PERIOD).wake_at() == deadline
+    harness.now = stopped_at
+    harness.commit(replace(node, addr="b"))
+    assert harness.dispatcher.wake_at() == deadline
+    harness.commit(replace(node, message=STOPPED))
+    assert harness.dispatcher.wake_at() == then
+
+
+def test_a_session_has_its_own_deadline_and_ends_with_a_stop():
+    harness = DispatcherHarness("down", state=NodeState.DOWN)
+    harness.commit(Node("down", state=NodeState.DOWN, addr="a"))
+    assert harness.dispatcher.wake_at() is None
+    assert harness.dispatcher.admits(Node("n"), "n", "n", 100)
+    harness.commit(Node("n"))
+    assert harness.dispatcher.wake_at() == 115
+    harness.dispatcher.opened(Node("n"), "n", harness.store, MANAGERS, 105)
+    assert (deadline := harness.dispatcher.wake_at()) == 105 + 3 * harness.said()[0].period
+    (refusal,) = harness.commit(Node("n", state=NodeState.DISCONNECTED))
+    harness.dispatcher.opened(Node("n"), "n", harness.store, MANAGERS, 105)
+    assert (refusal.code, harness.dispatcher.session_ids()) == ("unavailable", {})
+    harness.dispatcher.slept(0.1)
+    assert harness.dispatcher.expired(harness.store, deadline + 0.05)
+
+
+def test_only_a_restart_after_a_working_session_resets_the_rate_limit():
+    def admits(is_first):
+        return harness.dispatcher.admits(Node("n"), "n", "n", harness.now, is_first=is_first)
+
+    harness = DispatcherHarness("n")
+    *_, session = (harness.open("n") for _ in range(4))
+    assert not admits(True)
+    harness.dispatcher.heartbeat("n", "n", session, harness.now)
+    assert not admits(False) and admits(True)
+
+
+def test_a_report_is_split_by_bytes_and_has_the_latest_status_of_each_task():
+    harness = DispatcherHarness("n")
+    session, own = harness.open("n"), harness.dispatcher
+    for sequence, message in (7, "old"), (6, "new"):
+        status = TaskStatus(state=TaskState.RUNNING, at=1.0, message=message)
+        own.reported("n", "n", session, sequence, [(id, status) for id in "abc"])
+    assert [*own.take_reports(9, bytes_max=6)] == [("n", 0, (("a", status), ("b", status)))]
+    assert [*own.take_reports(9, bytes_max=6)] == [("n", 7, (("c", status),))]
+
+
+def test_an_agent_gets_numbered_notices_of_only_what_concerns_it():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    assert (
+        harness.commit(
+            replace(harness.store.swarm, data_path_port=1), Network("o", NetworkSpec("o"))
+        )
+        == []
+    )
+    node = replace(harness.store.node("n"), manager=ManagerStatus(1, "n:1", 1))
+    attached = replace(node, attachments=(NetworkAttachment("gone"), NetworkAttachment("o")))
+    notices = [
+        one
+        for changed in (node, attached)
+        for one in harness.commit(changed)
+        if isinstance(one, SessionChanged)
+    ]
+    assert [[network.id for network in one.networks] for one in notices] == [[], ["o"]]
+    assert harness.dispatcher._sessions["n"].changes == 2

@@ -1,0 +1,93 @@
+"""What a transaction reads and counts after its own writes and rollbacks."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from pyswarm._base.machine import Caller, Reason
+from pyswarm._core.store import Store
+from pyswarm.model import Node, Task, TaskSpec
+from support.control_harness import WHY
+from support.stored_state import State, stored
+
+
+def test_every_query_follows_writes_and_rollbacks():
+    def check(*ids):
+        assert sorted(one.id for one in tx.all("resource")) == [*ids]
+        assert sorted(one.id for one in tx.select("resource", "kind", "Key")) == [*ids]
+        assert tx.count("resource") == tx.count_selected("resource", "kind", "Key") == len(ids)
+        assert tx.ids_with_prefix("resource", "a") == [id for id in ids if id[0] == "a"]
+        (copy := state.begin()).replay(tx.changes_since(0))
+        assert (copy.size, copy.count("resource"), copy.changes()) == (
+            tx.size,
+            len(ids),
+            tx.changes(),
+        )
+
+    state = State(stored("a1"), stored("a2"))
+    tx, follower, points = state.begin(), Mock(), []
+    tx.follow(follower)
+    for id in "a3", "b1", "a1", "a3", "a1":
+        check(*(ids := sorted(one.id for one in tx.all("resource"))))
+        points.append((tx.savepoint(), ids))
+        tx.delete("resource", id, WHY) if id in ids else tx.create(stored(id), WHY)
+        tx.create(Node(str(len(points))), WHY)
+    for savepoint, ids in reversed(points):
+        tx.rollback(savepoint)
+        check(*ids)
+    assert (tx.size, follower.undo.call_count) == (0, 5)
+
+
+def test_a_rollback_does_not_skip_writes_that_an_index_has_yet_to_see():
+    tx = State().begin()
+    assert tx.count_selected("resource", "kind", "Key") == 0
+    tx.create(stored("a"), WHY)
+    tx.rollback(tx.savepoint())
+    assert tx.count_selected("resource", "kind", "Key") == 1
+
+
+def test_writes_have_the_format_that_the_swarm_has_at_that_point():
+    tx = State(format=7).begin()
+    start = tx.savepoint()
+    assert not tx.create(stored("a", deadline=9.0), WHY).deadline
+    assert not tx.update(stored("a", deadline=9.0), WHY).deadline
+    tx.change(tx.swarm, WHY, format=8)
+    assert tx.update(stored("a", deadline=9.0), WHY).deadline
+    tx.rollback(start)
+    assert tx.format == 7
+
+
+def test_a_write_is_stamped_even_if_it_has_a_part_of_the_stamp():
+    tx = State().begin()
+    stamp = {"version": tx.version, "created_at": tx.now, "updated_at": tx.now}
+    for field in stamp:
+        assert tx.create(stored(field, **stamp | {field: 1}), WHY) == stored(field, **stamp)
+        written = tx.update(stored(field, error="x", **stamp | {field: 1}), WHY)
+        assert (written.version, written.updated_at) == (tx.version, tx.now)
+
+
+@pytest.mark.parametrize("format", [2, 3])
+def test_a_net_change_has_the_reason_of_its_creation_or_else_the_last(format):
+    tx = State(Node("old"), format=format).begin()
+    tx.create(Node("new"), Reason("created"))
+    for code in "first", "last":
+        tx.caller = Caller(user=code)
+        for id in "new", "old":
+            tx.change(tx.node(id), Reason(code), addr=code)
+    assert [one.because for one in tx.changes()] == [
+        Reason("created"),
+        Reason("last", (), tx.caller if format == 3 else None),
+    ]
+    assert tx.changes()[1].because.caller == (tx.caller if format == 3 else None)
+
+
+def test_reconcilers_do_not_see_what_is_set_aside():
+    task = Task(id="t", spec=TaskSpec(), service_id="a")
+    tx = State(task, stored("a"), stored("b"), token_floor=1e6).begin()
+    tx.set_aside, tx.hides = ["a"], tx.is_set_aside
+    assert ([one.id for one in tx.all("resource")], tx.select("task", "service", "a")) == (
+        ["b"],
+        [],
+    )
+    assert len(tx.select("resource", "kind", "Key")) == 2 and tx.committed().is_fork
+    assert (tx.as_of, Store().begin(1, 9.0).as_of) == ((1e6, tx.version), (9.0, 1))
