@@ -98,7 +98,6 @@ def describe(number: int) -> NodeDescription:
 
 async def zone(addr: str, token: str, numbers: list[int]) -> None:
     """Run workers, and answer each question with the bytes received since the last one."""
-    os.nice(10)  # real workers do not take CPU time from managers
     received, open_envelope, kind = 0, wire.open_envelope, wire.kind_of(Assignments)
 
     def counting(data: bytes, *limit: int) -> Any:

@@ -46,6 +46,7 @@ class NodeAnswers(Generic[T]):
         self._volatile = []
         for index in changed:
             info = state.nodes[index]
+            state._work += 0 if info is None else 4 + 2 * len(info.tasks)
             answer, is_stable = (None, True) if info is None else evaluate(info)
             if answer is None:
                 self.by_node.pop(index, None)
@@ -53,4 +54,5 @@ class NodeAnswers(Generic[T]):
                 self.by_node[index] = answer
             if not is_stable:
                 self._volatile.append(index)
+        state._work += len(self.by_node) // 4
         return self.by_node

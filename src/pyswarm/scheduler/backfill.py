@@ -138,6 +138,7 @@ class Backfill:
     def _try_reserve(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
         """Reserve a node for a task if it will fit there, and return whether it will."""
         state = self._state
+        state._work += 4 + len(info.tasks)
         if (trial := self._trials.get(info.index)) is None:
             trial = self._trials[info.index] = without(
                 info, lambda other: self._will_end(other, since)

@@ -26,12 +26,13 @@ class ChangeLog:
         return self.start + len(self.entries)
 
     def record(self, index: int, nodes: int) -> None:
-        """Add a node. Drop all entries if reading them would cost more than reading every one of
-        the ``nodes``."""
+        """Add a node. Drop the older entries if reading them would cost more than reading every
+        one of the ``nodes``."""
         self.entries.append(index)
         if len(self.entries) > ENTRIES_MIN + 2 * nodes:
-            self.start += len(self.entries)
-            self.entries.clear()
+            dropped = len(self.entries) // 2
+            self.start += dropped
+            del self.entries[:dropped]
 
     def since(self, position: int) -> list[int] | None:
         """Return the nodes changed since ``position``, each once; None if entries were dropped."""

@@ -339,6 +339,8 @@ class Contention(GroupPlacement):
             search.search(waiting, [self.by_id[node_id] for node_id in own.values()])
             self._held_back |= search.held_back
             is_ready = len(search.reservations) == len(waiting)
+            if is_ready and len(waiting) < limit - len(decisions) and self._unpark(groups[0]):
+                return self._set_room_aside(groups, decisions, limit)  # they choose together
             if (is_ready or not policy.is_gang) and not self._has_read_more():
                 placeholders = search.reservations
                 why = f"preempted by {waiting[0][1].service_name}"
@@ -361,6 +363,10 @@ class Contention(GroupPlacement):
         if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
             self.reservations.must_renew = True  # more tasks may follow in the next call
         return is_ready
+
+    def _unpark(self, group: TaskGroup) -> bool:
+        """Add parked tasks to a pending group, and return whether there were any."""
+        return False
 
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
         """Remember that a task found no room, if the same must be true for equal tasks of other

@@ -6,8 +6,9 @@ nodes have no tasks of the service yet, and the pool that all groups of the same
 used. If that would skip too many nodes with tasks of the service, the service gets a pool of its
 own.
 
-Affinities, and plug-ins whose answers cannot be cached, need a score for every node instead. A task
-with a ``volume_node`` goes to that node whatever its rank, if it passes the filters.
+Affinities and the other strategies use a tree of scores. Plug-ins whose answers cannot be cached
+need a score for every node instead. A task with a ``volume_node`` goes to that node whatever its
+rank, if it passes the filters.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from pyswarm.scheduler.strategy import (
     best_nodes,
     strategy_of,
 )
-from pyswarm.scheduler.tree import Tree
+from pyswarm.scheduler.tree import Scorer, Tree
 from pyswarm.scheduler.verdicts import LABEL_LIMITS, PASSES, REPLICAS, Verdicts, first_rejection
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
@@ -122,6 +123,7 @@ class GroupPlacement(Rankings):
         self.by_shape: bool = self.guarded_strategy.by_shape or self._follows_demand
         self._has_plugins = bool(self.filters) or self.guarded_strategy is not self.strategy
         self._watches_load = False  # whether a plug-in's answer can change when a task is placed
+        self._logs_load = not self.spreads
         self.load_changed: ChangeLog = ChangeLog()
         """Nodes that changed or whose load changed, for strategies with scores."""
         self.pending: dict[Shape, PendingShape] = {}
@@ -236,7 +238,10 @@ class GroupPlacement(Rankings):
         penalties = self.failures.penalties
         if penalties and key[:2] in penalties:
             return False
-        info = self._pool(shape).top()
+        ranked = self._unsized(shape) if shape.dynamic else shape
+        info = self._pool(ranked).top()
+        if ranked is not shape and info is not None and not shape.fits(info):
+            info = self._pool(shape).top()
         if info is None:
             return False
         counts = self.services.get(key[0])
@@ -320,14 +325,18 @@ class GroupPlacement(Rankings):
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
     ) -> int:
         """Place tasks with the fastest method that applies. Return how many were placed."""
-        needs_scan = group.full and not (self.spreads and limit_levels(group))
-        if self._watches_load or group.policy.affinities or needs_scan or self._has_read_more():
+        is_spread = self.spreads and not group.policy.affinities
+        needs_scan = group.full and not (is_spread and limit_levels(group))
+        is_cacheable = self.spreads or self.by_shape
+        if self._watches_load or needs_scan or not is_cacheable or self._has_read_more():
             return self._place_by_score(group, tasks, decisions)
-        if self.spreads:
+        if is_spread:
             return self._spread(group, tasks, decisions)
-        if self.by_shape and not group.levels and group.key[:2] not in self.failures.penalties:
+        if not (
+            group.levels or group.policy.affinities or group.key[:2] in self.failures.penalties
+        ):
             return self._place_by_shape(group, tasks, decisions)
-        return self._place_by_score(group, tasks, decisions)
+        return self._from_scored_tree(group, tasks, decisions)
 
     def _place_by_shape(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
@@ -340,7 +349,7 @@ class GroupPlacement(Rankings):
             demand, pool = self._demand(), self._scored_pool(group)
             full: list[tuple[tuple[float, ...], int]] = []
             while placed < len(tasks) and demand == self._demand():
-                pool.catch_up(group, self.load_changed)
+                self._work += pool.catch_up(group, self.load_changed)
                 while (info := pool.top()) is not None and group.count_on(info) >= limit:
                     full.append(pool.set_aside())
                 if info is None or (self._has_plugins and self._has_read_more()):
@@ -384,6 +393,7 @@ class GroupPlacement(Rankings):
         placed = 0
         while True:  # all nodes are scored again when the demand has changed
             demand = self._demand()
+            self._work += 4 * len(self.by_id)
             ranked = best_nodes(self.score, group, self.nodes, accepts)
             for task, info in zip(tasks[placed:], ranked, strict=False):
                 if self._has_read_more() or demand != self._demand():
@@ -395,40 +405,90 @@ class GroupPlacement(Rankings):
 
     def _spread(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> int:
         """Place tasks with the strategy ``spread``. Return how many were placed."""
-        penalties = self.failures.penalties.get(group.key[:2])
-        placed = 0
+        penalties = self.failures.penalties.get(group.key[:2], NO_PENALTIES)
+        placed, shapes = 0, dict.fromkeys((self._unsized(group.shape), group.shape))
         if not (group.levels or penalties or group.full or view_key(group) in self.views):
-            placed, exhausted = self._from_pool(group, tasks, decisions)
-            if exhausted:
-                return placed
-        view = self._view(group, penalties or NO_PENALTIES)
-        shape = group.shape
+            for shape in [group.shape] if group.replaced else shapes:
+                count, is_final = self._from_pool(group, shape, tasks[placed:], decisions)
+                placed += count
+                if is_final:
+                    return placed
+        if levels := limit_levels(group) or group.levels:
+            for shape in shapes:
+                if placed < len(tasks):
+                    tree = self._tree(group, shape, levels, penalties, self.freed, None, ())
+                    placed += self._from_tree(tree, None, group, tasks[placed:], decisions)
+            return placed
+        view = self._view(group, penalties)
         for index in group.replaced:
-            if isinstance(view, Tree):
-                view.count(index, -1)
             view.refresh(index)
-        for task in tasks[placed:]:
-            if isinstance(view, Tree) and (group.full or not group.levels):
-                full = [value for _, value in group.full]
-                info = view.top_outside(full, spreads=bool(group.levels))
-            else:
-                info = view.top()
-            if info is None:
-                break
-            self._assign(task, info, shape, MESSAGE_ASSIGNED, decisions)
+        while placed < len(tasks) and (info := view.top()) is not None:
+            self._assign(tasks[placed], info, group.shape, MESSAGE_ASSIGNED, decisions)
             placed += 1
-        if isinstance(view, Tree):
-            for index in group.replaced:
-                view.count(index, 1)
+        return placed
+
+    def _from_scored_tree(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> int:
+        """Place tasks by scores that are cached in a tree. Return how many were placed."""
+        shape, limit = group.shape, group.max_replicas or NO_LIMIT
+        penalties = self.failures.penalties.get(group.key[:2], NO_PENALTIES)
+
+        def score(info: NodeInfo) -> Score | None:
+            fits = shape.admits(info) and shape.fits(info) and group.count_on(info) < limit
+            return self.score(info, group) if fits else None
+
+        self._logs_load, placed = True, 0
+        while True:  # another demand needs another tree
+            demand = self._demand()
+            tree = self._tree(
+                group, shape, group.levels, penalties, self.load_changed, score, demand
+            )
+            placed += self._from_tree(tree, score, group, tasks[placed:], decisions)
+            for index in group.replaced:  # their scores hold for this placement only
+                self._note_load_change(self.node_at(index))
+            if placed == len(tasks) or demand == self._demand():
+                return placed
+
+    def _from_tree(
+        self,
+        tree: Tree,
+        score: Scorer | None,
+        group: TaskGroup,
+        tasks: Sequence[Task],
+        decisions: list[Decision],
+    ) -> int:
+        for index in group.replaced:
+            tree.count(index, -1)
+        placed, demand, changed = 0, self._demand(), group.replaced
+        for task in tasks:
+            if changed:
+                tree.refresh(changed, score)
+            if group.full or not group.levels:
+                full = [value for _, value in group.full]
+                info = tree.top_outside(full, spreads=bool(group.levels))
+            else:
+                info = tree.top()
+            if info is None or (self._has_plugins and self._has_read_more()):
+                break
+            if tree.shape is not group.shape and not group.shape.fits(info):
+                break
+            self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
+            placed += 1
+            changed = (info.index,) if score else ()
+            if score and demand != self._demand():
+                break
+        for index in group.replaced:
+            tree.count(index, 1)
         return placed
 
     def _from_pool(
-        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+        self, group: TaskGroup, ranked: Shape, tasks: Sequence[Task], decisions: list[Decision]
     ) -> tuple[int, bool]:
         """Place tasks on nodes that have no tasks of the service. Return how many were placed, and
-        whether that result is final. If it is not, the service needs its own pool for the rest."""
+        whether that result is final. If it is not, the service needs another pool for the rest."""
         shape = group.shape
-        pool, counts = self._pool(shape), group.counts
+        pool, counts = self._pool(ranked), group.counts
         heap = pool.heap
         skipped: list[int] = []
         vacated = self._vacated_ranks(group, pool) if group.replaced else []
@@ -442,6 +502,8 @@ class GroupPlacement(Rankings):
             elif info.index in counts:
                 skipped.append(heappop(heap))
                 continue
+            elif ranked is not shape and not shape.fits(info):
+                break
             self._assign(tasks[placed], info, shape, MESSAGE_ASSIGNED, decisions)
             placed += 1
         nothing_left = not heap and not skipped
@@ -521,12 +583,16 @@ class GroupPlacement(Rankings):
         if self._watches_load:  # a custom filter may depend on a node's other tasks
             self.touch_freed(info)
 
+    def _recount(self, info: NodeInfo, task: Task) -> None:
+        super()._recount(info, task)
+        self._note_load_change(info)
+
     def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
         super()._touch_reserved(info, is_freed)
         self._note_load_change(info)
 
     def _note_load_change(self, info: NodeInfo) -> None:
-        if not self.spreads:
+        if self._logs_load:
             self.load_changed.record(info.index, len(self.by_id))
 
     def close(self, group: TaskGroup) -> None:

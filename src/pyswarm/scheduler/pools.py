@@ -132,6 +132,8 @@ class Pool:
             rank = self.rank(info)
             if rank > entry:
                 heapreplace(heap, rank)
+                while heap[0] == entry:  # duplicates would be corrected again and again
+                    heappop(heap)
             elif not dynamic or self.fits(info):
                 return info
             else:
@@ -163,3 +165,7 @@ class ServicePool(Pool):
         if self.max_replicas and self.counts.get(info.index, 0) >= self.max_replicas:
             return False
         return not self.shape.dynamic or self.shape.fits(info)
+
+    def best(self) -> tuple[int] | None:
+        """Return the key of the best node, as a leaf of a tree."""
+        return None if self.top() is None else (self.heap[0],)

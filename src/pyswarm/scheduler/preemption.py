@@ -157,6 +157,7 @@ class Preemption:
         def offer(index: int, room: Room | None) -> None:
             nonlocal offers
             rooms[index] = room
+            state._work += 4
             if room is not None and self._is_below_replica_limit(room.node, group):
                 info, offers = room.node, offers + 1
                 score = state.guarded_strategy.score(info, group)
@@ -199,6 +200,7 @@ class Preemption:
         state = self._state
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
+            state._work += sum(len(info.tasks) for info in infos)
             return {info.index: self._room(info, group) for info in infos}
         shared_search = Preemption(state, self._priority)
 

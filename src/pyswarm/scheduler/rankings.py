@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
 
+import attrs
+
 from pyswarm.model.objects import Node
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.equivalence import EquivalentNodes
@@ -18,7 +20,7 @@ from pyswarm.scheduler.pools import Pool, ServicePool
 from pyswarm.scheduler.shape import FITS, Level, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import ScoredPool
-from pyswarm.scheduler.tree import Tree
+from pyswarm.scheduler.tree import Scorer, Tree
 
 POOL_ENTRIES_MIN = 1 << 18  # the smallest budget for the entries of all pools (10 MB)
 POOL_ENTRIES_PER_NODE = 8  # the budget is also at least this many entries for each node
@@ -34,6 +36,9 @@ CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
 RANKINGS_PER_SKIP = 8
 EXCLUSIONS_MAX = 64  # kinds of services whose custom filters' answers are kept
 FILTERED_SHAPES_MAX = 256  # for each of these kinds
+FEW_SHAPES = 8  # with more, shapes that differ only in size share rankings where they can
+TREE_OVERHEAD = 1024  # the fixed cost of a tree, measured in entries
+SHARED_TREE_NODES_MAX = 64  # a service on more nodes gets a tree of its own
 
 
 def limit_levels(group: TaskGroup) -> tuple[Level, ...]:
@@ -72,14 +77,17 @@ class Rankings(ClusterState):
         super().__init__()
         self.pools: dict[Shape, Pool] = {}
         self.last_pool: Pool | None = None
-        self.views: dict[GroupKey, ServicePool | Tree] = {}
+        self.views: dict[GroupKey, ServicePool] = {}
         """The rankings of the groups that cannot use the shared pool of their shape."""
+        self._cached_trees: dict[tuple[str, Hashable], Tree] = {}
+        """By the service that owns the tree, or "" if it is shared, and by what it ranks for."""
         self.scored: dict[tuple[Shape, bool, Hashable], ScoredPool] = {}
         """The pools of strategies that score nodes. The key is (shape, whether the pool scores
         every node, the demand for generic resources on which the scores depend)."""
         self.equivalents: EquivalentNodes = EquivalentNodes()
         self._exclusions: dict[Hashable, Exclusions] = {}
         self._nodes_changed = ChangeLog()
+        self._unsized_needs: dict[Shape, Needs] = {}
         self._trims_to_skip = 0
 
     def upsert_node(self, node: Node) -> None:
@@ -95,6 +103,7 @@ class Rankings(ClusterState):
         exclusions = self._exclusions.pop(reads.key(group), None) or Exclusions()
         changed = self._nodes_changed.since(exclusions.position)
         exclusions.position = self._nodes_changed.end
+        self._work += 2 * len(self.nodes if changed is None else changed)
         for index in range(len(self.nodes)) if changed is None else changed:
             info = self.nodes[index]
             if info is None or all(plugin.check(info, group) for plugin in filters):
@@ -130,57 +139,97 @@ class Rankings(ClusterState):
                 candidates += [self.nodes[index] for index in members]
         return candidates
 
+    def _unsized(self, shape: Shape) -> Shape:
+        """Return the shape without its CPUs and memory, if it is worth asking its ranking first.
+
+        Each placement outdates an entry in every ranking, so they should be few. If the best node
+        for the result has room for ``shape``, it is also the best node for ``shape``.
+        """
+        if len(self.shapes) <= FEW_SHAPES or not self.is_cached(shape):
+            return shape
+        if (needs := self._unsized_needs.get(shape)) is None:
+            needs = self._unsized_needs[shape] = attrs.evolve(
+                shape.needs, nano_cpus=0, memory_bytes=0
+            )
+        return self.shapes.get(needs) or self.shapes.setdefault(needs, Shape(needs))
+
     def _pool(self, shape: Shape) -> Pool:
         pool = self.pools.get(shape)
         if pool is not None and pool is self.last_pool and pool.position == self.freed.end:
             return pool
         self.pools.pop(shape, None)  # move it to the end: the dict is in order of use
         pool = pool or Pool(self.nodes, shape)
+        self._work += min(self.freed.end - pool.position, len(self.nodes)) // 2
         if not pool.catch_up(self.freed):
             pool.fill(self._candidates(shape), self.freed.end)
         self.pools[shape] = self.last_pool = pool
         return pool
 
-    def _view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
-        """Return the ranking for this group alone, created or brought up to date."""
+    def _view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool:
+        """Return the pool for this group alone, created or brought up to date."""
         view = self.views.pop(key := view_key(group), None)
-        levels = limit_levels(group) or group.levels
-        is_current = (
+        shape, counts = group.shape, group.counts
+        self._work += min(self.freed.end - (view.position if view else 0), len(self.nodes)) // 2
+        if not (
             view is not None
-            and view.shape is group.shape
-            and view.counts is group.counts
-            and (view.levels if isinstance(view, Tree) else ()) == levels
+            and view.shape is shape
+            and view.counts is counts
             and view.penalties is penalties
-            and (
-                view.catch_up(self.freed)
-                if isinstance(view, ServicePool)
-                else view.catch_up(self.freed, self.layout)
-            )
-        )
-        if view is None or not is_current:
-            if isinstance(view, Tree):
-                self._drop_tree(group.service_id, view)
-            view = self._new_view(group, levels, penalties)
+            and view.catch_up(self.freed)
+        ):
+            view = ServicePool(self.nodes, shape, counts, penalties, group.max_replicas)
+            view.fill_with(self._pool(shape).live())
+            view.position = self.freed.end
         self.views[key] = view
         return view
 
-    def _new_view(
-        self, group: TaskGroup, levels: tuple[Level, ...], penalties: dict[str, int]
-    ) -> ServicePool | Tree:
-        admitted, position = self._pool(group.shape).live(), self.freed.end
-        shape, counts, limit = group.shape, group.counts, group.max_replicas
-        if not levels:
-            pool = ServicePool(self.nodes, shape, counts, penalties, limit)
-            pool.fill_with(admitted)
-            pool.position = position
-            return pool
-        tree = Tree(self.nodes, shape, levels, counts, penalties, limit, position, self.layout)
-        tree.fill(admitted)
-        self.trees.setdefault(group.service_id, []).append(tree)
+    def _tree(
+        self,
+        group: TaskGroup,
+        shape: Shape,
+        levels: tuple[Level, ...],
+        penalties: dict[str, int],
+        changes: ChangeLog,
+        score: Scorer | None,
+        demand: Hashable,
+    ) -> Tree:
+        """Return a tree that ranks for this group, and is up to date with ``changes``."""
+        service_id, limit = group.service_id, group.max_replicas
+        owner = service_id if len(group.counts) > SHARED_TREE_NODES_MAX else ""
+        key = owner, (shape, levels, limit, group.policy.affinities, demand)
+        tree = self._cached_trees.get(key)
+        changed = changes.since(tree.position) if tree and tree.layout == self.layout else None
+        is_new = changed is None
+        if tree is None or changed is None:
+            if tree is not None:
+                self._take_back(tree)
+            changed = [info.index for info in self._pool(shape).live()]
+            tree = Tree(self.nodes, shape, levels, limit, bool(score), self.layout, len(changed))
+        self._cached_trees.pop(key, None)
+        self._cached_trees[key] = tree  # at the end: the dict is in order of use
+        failed = map(self.by_id.get, (*tree.penalties, *penalties))
+        special = [info.index for info in failed if info is not None]
+        if tree.counts is not group.counts or tree.penalties is not penalties:
+            if not is_new:
+                self._take_back(tree)
+                for index, count in self.counts_of(tree.service_id).items():
+                    tree.count(index, -count)
+                    special.append(index)
+            tree.lend(service_id, group.counts, penalties)
+            self.trees.setdefault(service_id, []).append(tree)
+            for index, count in group.counts.items():
+                tree.count(index, count)
+            special += group.counts if score else ()  # a pool corrects ranks that have grown
+        if not is_new:
+            changed = list(dict.fromkeys(changed + special))
+        tree.refresh(changed, score, is_new=is_new)
+        tree.position = changes.end
+        self._work += len(changed) * (3 if score else 1)
         return tree
 
-    def _drop_tree(self, service_id: str, tree: Tree) -> None:
-        trees = self.trees[service_id]
+    def _take_back(self, tree: Tree) -> None:
+        """Stop counting the tasks of the service that a tree was lent to."""
+        trees = self.trees[service_id := tree.service_id]
         trees.remove(tree)
         if not trees:
             del self.trees[service_id]
@@ -192,7 +241,7 @@ class Rankings(ClusterState):
             return
         # The cost of this check grows with the number of rankings, so it runs less often when there
         # are many.
-        rankings = len(self.pools) + len(self.scored) + len(self.views)
+        rankings = len(self.pools) + len(self.scored) + len(self.views) + len(self._cached_trees)
         self._trims_to_skip = rankings // RANKINGS_PER_SKIP
         wanted = min(POOLS_WANTED * len(self.by_id), POOLS_WANTED_ENTRIES_MAX)
         budget = max(POOL_ENTRIES_MIN, wanted, POOL_ENTRIES_PER_NODE * len(self.by_id))
@@ -210,11 +259,24 @@ class Rankings(ClusterState):
             is_current = latest[key[0]] == key and view.counts is self.services.get(key[0])
             if (views > budget and len(self.views) > 1) or not (is_current or key in self.groups):
                 views -= self.views.pop(key).members
-                if isinstance(view, Tree):
-                    self._drop_tree(key[0], view)
+        self._trim_trees(budget)
         for shape in self.pools:
             if len(shape.classes) > 2 * len(self.members) + CLASSES_SLACK:
                 shape.classes.clear()  # most belong to deleted classes
         if self.trim_shapes(SHAPES_MAX):
+            self._unsized_needs.clear()
             self.pools = {key: pool for key, pool in self.pools.items() if self.is_cached(key)}
             self.scored = {key: pool for key, pool in self.scored.items() if self.is_cached(key[0])}
+
+    def _trim_trees(self, budget: int) -> None:
+        trees = self._cached_trees
+        size = sum(tree.members + TREE_OVERHEAD for tree in trees.values())
+        for key, tree in list(trees.items()):
+            has_lost_owner = key[0] and key[0] not in self.services
+            if (
+                has_lost_owner
+                or tree.layout != self.layout
+                or size > max(budget, tree.members + TREE_OVERHEAD)
+            ):
+                size -= tree.members + TREE_OVERHEAD
+                self._take_back(trees.pop(key))

@@ -15,12 +15,16 @@ chooses the nodes.
 A group that finds no node becomes *pending*, and is filed under its shape. It is tried again only
 after a change that may give it a node or a reservation, and its reason is written again when the
 filters' verdicts have changed.
+
+A swarm's leader must not compute for long at a time. For it, :meth:`Scheduler.schedule` pauses
+after a counted amount of work, and the next call continues with the same decisions.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from math import inf
 from operator import attrgetter
 
 from pyswarm._base.arguments import as_tuple, check_type
@@ -35,6 +39,7 @@ from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.contention import Contention
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, LabelLimitFilter
 from pyswarm.scheduler.group import TaskGroup, Turn
+from pyswarm.scheduler.job_lines import JobLines
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
 from pyswarm.scheduler.plugins import Scope
@@ -50,6 +55,9 @@ from pyswarm.scheduler.verdicts import (
 )
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
+
+GROUP_WORK, DECISION_WORK = 4, 4  # in the units of `_work`
+SLICES_MAX = 16  # after this many pauses, the decisions so far are returned
 
 
 class Scheduler(Contention):
@@ -74,12 +82,20 @@ class Scheduler(Contention):
         self._seen = 0  # the position in the log `freed` up to which pending groups were woken
         self.queue: list[Turn] = []
         """The turns of the due groups, in reverse order. Some entries may be out of date."""
+        self._lines = JobLines()  # only a swarm's leader parks tasks
+        self._slice_work = self._pause_at = inf
+        self._paused: Generator[None, None, list[Decision]] | None = None
+        """The rest of a call that has done ``_slice_work``. Nothing may be reported meanwhile."""
+        self._pauses = 0
 
     @property
     def is_due(self) -> bool:
         """Whether :meth:`schedule` has decisions to make without any further change."""
         is_unfinished = (
-            self._has_freed_room or self._needs_another_pass or self.reservations.must_renew
+            self._has_freed_room
+            or self._needs_another_pass
+            or self.reservations.must_renew
+            or self._lines.has_work
         )
         return bool(self.due or self.preassigned_due or self.to_shut_down or is_unfinished)
 
@@ -87,6 +103,8 @@ class Scheduler(Contention):
         """Forget the answers of plug-ins, and try every waiting task again."""
         self._exclusions.clear()
         self.scored.clear()
+        self._cached_trees.clear()
+        self.trees.clear()
         self.regroup()
 
     def upsert_service(self, service: Service | ServiceSpec) -> None:
@@ -177,6 +195,29 @@ class Scheduler(Contention):
         """
         check_type("now", now, float | int, "a number of seconds")
         check_type("limit", limit, float | int, "a number")
+        slices, self._paused = self._paused or self._decide(now, limit, version), None
+        try:
+            next(slices)
+        except StopIteration as end:
+            decisions: list[Decision] = end.value
+            return decisions
+        self._paused = slices
+        return []
+
+    def _is_slice_over(self, decisions: list[Decision]) -> bool:
+        """Count one more group, and return whether to pause before it."""
+        self._work += GROUP_WORK
+        work = self._work + DECISION_WORK * len(decisions)
+        if work < self._pause_at:
+            return False
+        self._pause_at = work + self._slice_work
+        self._pauses += 1
+        return True
+
+    def _decide(
+        self, now: float, limit: int, version: int | None
+    ) -> Generator[None, None, list[Decision]]:
+        self._pause_at, self._pauses = self._work + self._slice_work, 0
         if self._unreported:
             self.infer_policies()
         self.now = now
@@ -188,10 +229,11 @@ class Scheduler(Contention):
         self._lowest_placed = None
         self._refused.clear()
         self.regroup_changed()
+        self._lines.fill_fronts(self)
         self._wake_held_back()
         while len(decisions) < limit:
             start = len(decisions) if self.filters else 0
-            self._serve_queue(self._wake(), decisions, limit)
+            limit = yield from self._serve_queue(self._wake(), decisions, limit)
             if self.filters and self.filters_read_tasks and (self.pending or self.preassigned):
                 # A filter may accept a waiting task now that it sees the new ones.
                 self._needs_another_pass |= any(one.placed for one in decisions[start:])
@@ -203,7 +245,8 @@ class Scheduler(Contention):
                 break
         if self.reservations.owners:
             self.reservations.update_nodes()
-        self._write_reasons(decisions, limit)
+        yield from self._write_reasons(decisions, limit)
+        self._lines.write_reasons(self, decisions, limit)
         if self.filters:  # they may have read more for the reasons
             self._follow_reads()
         self._trim_rankings()
@@ -478,11 +521,18 @@ class Scheduler(Contention):
 
     def _serve_queue(
         self, preassigned: list[tuple[Turn, str]], decisions: list[Decision], limit: int
-    ) -> None:
-        """Serve due tasks in order, until room is freed that an earlier task may want."""
-        queue, due = self.queue, self.due
-        is_ordinary = not (self.policies or self._has_plugins or self.reservations.owners)
+    ) -> Generator[None, None, int]:
+        """Serve due tasks in order, until room is freed that an earlier task may want. Return
+        ``limit``, which is lowered after long work, since other requests wait for the result."""
+        queue, due, parked = self.queue, self.due, self._lines.line_of
+        may_pause = self._slice_work < inf
+        is_ordinary = not (self.policies or self._has_plugins or self.reservations.owners or parked)
         while (queue or preassigned) and len(decisions) < limit and not self._has_freed_room:
+            if may_pause and self._is_slice_over(decisions):
+                yield
+                if self._pauses >= SLICES_MAX and decisions:
+                    limit = len(decisions)
+                    break
             if preassigned and (not queue or preassigned[-1][0] < queue[-1]):
                 task_id = preassigned.pop()[1]
                 self.preassigned_due.pop(task_id, None)
@@ -498,6 +548,9 @@ class Scheduler(Contention):
                     if self._refused and self._is_refused(group):
                         continue
                     self._serve_group(group, self._rival_of(group), decisions, limit)
+                    if parked:
+                        self._lines.follow(self, group)
+                        self._enqueue()
                 if turn[3] in due:
                     _insert(queue, due[turn[3]].turn)
             if self._has_plugins and self._follow_reads():
@@ -505,6 +558,14 @@ class Scheduler(Contention):
         if not due:
             queue.clear()
             self.fresh.clear()
+        return limit
+
+    def _unpark(self, group: TaskGroup) -> bool:
+        size = len(group.tasks)
+        self._lines.double(self, group)
+        if has_grown := len(group.tasks) > size:
+            del self.due[group.key]
+        return has_grown
 
     def _rival_of(self, group: TaskGroup) -> Turn | None:
         """Return the next turn in the queue that belongs to another group."""
@@ -515,7 +576,7 @@ class Scheduler(Contention):
 
     # Pending groups
 
-    def _write_reasons(self, decisions: list[Decision], limit: int) -> None:
+    def _write_reasons(self, decisions: list[Decision], limit: int) -> Iterator[None]:
         """Write the reasons of pending tasks, where they have changed."""
         freed_end = self.freed.end
         for pending in self.pending.values():
@@ -524,6 +585,7 @@ class Scheduler(Contention):
                 # The reason of a gang also depends on how much of its set-aside room other tasks
                 # leave free.
                 pending.stale |= any(g.policy.is_gang for g in pending.groups.values())
+            self._work += min(self.altered.end - verdicts.position, len(self.nodes))
             changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
@@ -540,6 +602,8 @@ class Scheduler(Contention):
             pending.stale = False
             common = ""  # shared by the groups whose reason depends only on the shape
             for group in pending.groups.values():
+                if self._is_slice_over(decisions):
+                    yield
                 if self.filters or not self._is_plain(group):
                     text = self.reason(group, verdicts)
                 else:
@@ -577,6 +641,7 @@ class Scheduler(Contention):
         if self.filters or group.policy.max_replicas_per:
             group.counts = self.counts_of(group.service_id)
             self.note_full_labels(group)
+            self._work += 2 * len(self.by_id)
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self.guarded_filters), 0)
             for info in self.by_id.values():
                 rejected = self.rejected_by(own.get(info.index, info), group)

@@ -91,6 +91,8 @@ class ClusterState:
         self.preassigned_by_node: dict[str, dict[str, None]] = {}
         self.preassigned_due: dict[str, None] = {}
         self.to_shut_down: dict[str, Task] = {}  # waiting tasks that are to be shut down
+        self._work = 0
+        """Counts the work so far, in units of about one node's check (a few microseconds)."""
         self.failures: Failures = Failures()
         self.freed: ChangeLog = ChangeLog()
         self.altered: ChangeLog = ChangeLog()

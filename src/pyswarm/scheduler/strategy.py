@@ -16,14 +16,13 @@ strategy is an object with a name and a score, such as ``binpack`` or::
 ``by_shape`` promises that a score depends only on the node and on what the task needs
 (``group.shape``), not on its service. The nodes are then kept in order for each shape, and only the
 nodes whose load changed are scored again. Without the promise, every node that fits is scored once
-for each group, and again after it gets a task. The same happens with affinities, with filters that
-read a node's load, and with placement preferences, which come first: the strategy then ranks the
-nodes within a branch.
+for each group, and again after it gets a task. The same happens with filters that read a node's
+load. Placement preferences come first: the strategy ranks the nodes within a branch.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush, heapreplace
 from math import isfinite
 from typing import TYPE_CHECKING, Protocol
@@ -240,14 +239,14 @@ class ScoredPool:
     scores: dict[int, Score] = attrs.Factory(dict)
     position: int = -1
 
-    def catch_up(self, group: TaskGroup, changes: ChangeLog) -> None:
-        """Score the nodes that changed again, or all nodes if the log was trimmed."""
+    def catch_up(self, group: TaskGroup, changes: ChangeLog) -> int:
+        """Score the nodes that changed, or all if the log was trimmed. Return their number."""
         if self.equivalents is not None:
             self.equivalents.catch_up(self.nodes, changes)
             changes = self.equivalents.changes
         if self.position == changes.end:
-            return
-        changed: Iterable[int] | None = changes.since(self.position)
+            return 0
+        changed: Collection[int] | None = changes.since(self.position)
         self.position = changes.end
         shape, needs = self.shape, self.shape.needs
         candidates = None if self.equivalents is None else self.equivalents.candidates(needs)
@@ -275,6 +274,7 @@ class ScoredPool:
         if len(heap) > 2 * len(scores) + SLACK:
             self.heap = [(score, index) for index, score in scores.items()]
             heapify(self.heap)
+        return len(changed)
 
     def top(self) -> NodeInfo | None:
         """Return the best node that can take one more task; None if there is none."""

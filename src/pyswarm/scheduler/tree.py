@@ -15,127 +15,146 @@ in the arbitrary order of a map.
 Ties between branches are decided by the next level, then by the rank of their best nodes: the order
 is that of the tuples (tasks of branch, tasks of branch below, …, rank of node). As in pools, keys
 that grew are corrected at the top of a heap, and keys that shrank are added as new entries.
+
+Building a tree visits every node, so small services share one. It is *lent* to each in turn, which
+only visits the nodes that have tasks or failures of that service or of the previous one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from heapq import heapify, heappop, heappush, heapreplace
+from collections.abc import Callable, Collection, Iterable, Mapping
+from heapq import heappop, heappush, heapreplace
+from typing import Any
 
 import attrs
 
-from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import INDEX_MASK, SLACK, Nodes, ServicePool
 from pyswarm.scheduler.shape import Level, Shape
 
-Key = tuple[int, ...]
+Key = tuple[Any, ...]
+Scorer = Callable[[NodeInfo], Key | None]  # None for a node that cannot take a task
+
+
+@attrs.define(eq=False)
+class ScoredLeaf:
+    """A leaf for affinities, and for strategies other than ``spread``. Scores can change in both
+    directions, so the tree puts every changed node again."""
+
+    heap: list[Key] = attrs.Factory(list)
+    keys: dict[int, Key] = attrs.Factory(dict)  # the valid entries of the heap, by node index
+
+    def put(self, index: int, score: Key | None) -> None:
+        if score is None:
+            self.keys.pop(index, None)
+        elif self.keys.get(index) != (key := (score, index)):
+            self.keys[index] = key
+            heappush(self.heap, key)
+
+    def sweep(self) -> None:
+        if len(self.heap) > 2 * len(self.keys) + SLACK:
+            self.heap = sorted(self.keys.values())
+
+    def best(self) -> Key | None:
+        heap = self.heap
+        while heap and self.keys.get(heap[0][1]) is not heap[0]:
+            heappop(heap)
+        return heap[0] if heap else None
 
 
 @attrs.define(eq=False)
 class Branch:
     """One label value, with its branches or its pool of nodes."""
 
-    order: int = 0  # a unique number, so that heaps never have to compare Branch objects
-    pool: ServicePool | None = None
+    order: int = 0  # its position among its siblings
+    pool: ServicePool | ScoredLeaf | None = None
     tasks: int = 0
+    entry: tuple[Key, int] | None = None  # its valid entry in the heap of its parent
     children: dict[str, Branch] = attrs.Factory(dict)
-    heap: list[tuple[Key, int, Branch]] = attrs.Factory(list)
+    by_order: list[Branch] = attrs.Factory(list)  # the children again
+    heap: list[tuple[Key, int]] = attrs.Factory(list)
 
     def best(self) -> Key | None:
         """Return the key of the best node that can take a task, without this branch's own count."""
         if self.pool is not None:
-            return None if self.pool.top() is None else (self.pool.heap[0],)
+            return self.pool.best()
         heap = self.heap
         while heap:
-            key, order, child = heap[0]
-            below = child.best()
-            if below is None:
-                heappop(heap)  # refresh() adds it when a node fits again
-                continue
-            current = (child.tasks, *below)
-            if current == key:
-                return current
-            heapreplace(heap, (current, order, child))
+            key, order = heap[0]
+            child = self.by_order[order]
+            if child.entry is not heap[0]:
+                heappop(heap)
+            elif (below := child.best()) is None:
+                child.entry = None  # it is offered again when a node fits
+            elif (current := (child.tasks, *below)) == key:
+                return key
+            else:
+                child.entry = current, order
+                heapreplace(heap, child.entry)
         return None
 
     def offer(self, child: Branch) -> None:
-        """Add a child, or add it again, with its current key."""
-        below = child.best()
-        if below is None:
+        """Add a child whose key may have shrunk."""
+        if (below := child.best()) is None:
             return
-        heappush(self.heap, ((child.tasks, *below), child.order, child))
-        if len(self.heap) > 2 * len(self.children) + SLACK:
-            self.sort()
-
-    def sort(self) -> None:
-        """Rebuild the order of the children, without duplicates."""
-        self.heap = []
-        for child in self.children.values():
-            below = child.best()
-            if below is not None:
-                self.heap.append(((child.tasks, *below), child.order, child))
-        heapify(self.heap)
+        entry = (child.tasks, *below), child.order
+        if child.entry is None or entry < child.entry:
+            child.entry = entry
+            heappush(self.heap, entry)
+            if len(self.heap) > 2 * len(self.children) + SLACK:
+                self.heap = sorted([one.entry for one in self.by_order if one.entry])
 
 
 @attrs.define(eq=False)
 class Tree:
-    """The nodes that a shape admits, in the order for one service with placement preferences."""
+    """The nodes that a shape admits, in the order for one service at a time."""
 
     nodes: Nodes
     shape: Shape
     levels: tuple[Level, ...]
-    counts: dict[int, int]
-    penalties: Mapping[str, int]
     max_replicas: int
-    position: int  # in the change log
+    is_scored: bool
     layout: int  # the version of the nodes and their labels
-    members: int = 0
+    members: int
+    position: int = -1  # in the change log
+    service_id: str = ""
+    counts: dict[int, int] = attrs.Factory(dict)
+    penalties: Mapping[str, int] = attrs.Factory(dict)
     root: Branch = attrs.Factory(Branch)
-    paths: dict[int, list[Branch]] = attrs.Factory(dict)
+    _paths_by_class: dict[int, list[Branch]] = attrs.Factory(dict)
+    _pools: list[ServicePool] = attrs.Factory(list)
 
-    def fill(self, admitted: list[NodeInfo]) -> None:
-        """Add the nodes to a new tree."""
-        self.members = len(admitted)
-        by_leaf: dict[int, list[NodeInfo]] = {}
-        for info in admitted:
-            leaf = self.path(info)[-1]
-            by_leaf.setdefault(leaf.order, []).append(info)
-        for index, count in self.counts.items():
-            if count:
-                self.count(index, count)
-        self._fill_branch(self.root, by_leaf)
-
-    def _fill_branch(self, branch: Branch, by_leaf: dict[int, list[NodeInfo]]) -> None:
-        if branch.pool is not None:
-            branch.pool.fill_with(by_leaf.get(branch.order, []))
-            return
-        for child in branch.children.values():
-            self._fill_branch(child, by_leaf)
-        branch.sort()
+    def lend(self, service_id: str, counts: dict[int, int], penalties: Mapping[str, int]) -> None:
+        """Rank for another service. The caller must count its tasks, and refresh the nodes."""
+        self.service_id, self.counts, self.penalties = service_id, counts, penalties
+        for pool in self._pools:
+            pool.counts, pool.penalties = counts, penalties
 
     def path(self, info: NodeInfo) -> list[Branch]:
         """Return the branches from the first level to the leaf that ``info`` is in."""
-        branches = self.paths.get(info.index)
+        branches = self._paths_by_class.get(info.class_id)
         if branches is None:
             branches, branch = [], self.root
-            for depth, level in enumerate(self.levels, 1):
-                value = level.value(info.node)
-                if value not in branch.children:
-                    self._grow(branch, value, depth == len(self.levels))
-                branch = branch.children[value]
+            values = [level.value(info.node) for level in self.levels] or [""]
+            for depth, value in enumerate(values, 1):
+                branch = branch.children.get(value) or self._grow(
+                    branch, value, depth == len(values)
+                )
                 branches.append(branch)
-            self.paths[info.index] = branches
+            self._paths_by_class[info.class_id] = branches
         return branches
 
-    def _grow(self, branch: Branch, value: str, leaf: bool) -> None:
-        pool = None
-        if leaf:
-            pool = ServicePool(
+    def _grow(self, branch: Branch, value: str, is_leaf: bool) -> Branch:
+        child = branch.children[value] = Branch(len(branch.children))
+        branch.by_order.append(child)
+        if is_leaf and self.is_scored:
+            child.pool = ScoredLeaf()
+        elif is_leaf:
+            child.pool = ServicePool(
                 self.nodes, self.shape, self.counts, self.penalties, self.max_replicas
             )
-        order = (branch.order << 20) + len(branch.children) + 1
-        branch.children[value] = Branch(order, pool)
+            self._pools.append(child.pool)
+        return child
 
     def count(self, index: int, delta: int) -> None:
         """Add ``delta`` to the service's tasks on a node."""
@@ -144,37 +163,40 @@ class Tree:
             for branch in self.path(info):
                 branch.tasks += delta
 
-    def catch_up(self, changes: ChangeLog, layout: int) -> bool:
-        """Apply the logged changes. Return False if the tree must be rebuilt."""
-        if self.layout != layout:
-            return False
-        changed = changes.since(self.position)
-        if changed is None:
-            return False
-        self.position = changes.end
-        for index in changed:
-            self.refresh(index)
-        return True
-
-    def refresh(self, index: int) -> None:
-        """Add a node that may rank better or fit again, with all branches above it."""
-        info = self.nodes[index]
-        if info is None:
-            return  # the node was removed, so the tree will be rebuilt
-        path = self.path(info)
-        pool = path[-1].pool
-        assert pool is not None
-        pool.refresh(index)
-        pool.sweep()
-        for parent, child in zip(reversed([self.root, *path[:-1]]), reversed(path), strict=True):
-            parent.offer(child)
+    def refresh(
+        self, indexes: Iterable[int], score: Scorer | None, *, is_new: bool = False
+    ) -> None:
+        """Add nodes that may rank better or fit again, with all branches above them. A new tree
+        gets only nodes that its shape admits."""
+        by_leaf: dict[Branch, list[NodeInfo]] = {}
+        for info in filter(None, map(self.nodes.__getitem__, indexes)):
+            by_leaf.setdefault(self.path(info)[-1], []).append(info)
+        parents: list[dict[Branch, Branch]] = [{} for _ in range(len(self.levels) or 1)]
+        for leaf, infos in by_leaf.items():
+            pool, parent = leaf.pool, self.root
+            assert pool is not None
+            if isinstance(pool, ScoredLeaf):
+                assert score is not None
+                for info in infos:
+                    pool.put(info.index, score(info))
+            elif is_new:
+                pool.fill_with(infos)
+            else:
+                for info in infos:
+                    pool.refresh(info.index)
+            pool.sweep()
+            for depth, branch in enumerate(self.path(infos[0])):
+                parents[depth][branch], parent = parent, branch
+        for level in reversed(parents):
+            for branch, parent in level.items():
+                parent.offer(branch)
 
     def top(self) -> NodeInfo | None:
         """Return the best node that can take one more task; None if there is none."""
         key = self.root.best()
         if key is None:
             return None
-        return self.nodes[key[-1] & INDEX_MASK]
+        return self.nodes[int(key[-1]) & INDEX_MASK]
 
     def top_outside(self, values: Collection[str], *, spreads: bool) -> NodeInfo | None:
         """Return the best node outside the first level's branches with these values. Unless
@@ -185,4 +207,4 @@ class Tree:
             if value not in values and (below := child.best()) is not None
         )
         key = min(keys, default=None)
-        return None if key is None else self.nodes[key[-1] & INDEX_MASK]
+        return None if key is None else self.nodes[int(key[-1]) & INDEX_MASK]

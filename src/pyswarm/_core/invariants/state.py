@@ -360,7 +360,7 @@ def check_rebuilt_reconcilers(
     if any(at is not None and at <= now for at in deadlines):
         return []
     tx = store.fork(now)
-    rebuilt = [type(reconciler)(store, now) for reconciler in originals]
+    rebuilt = [_rebuilt(reconciler, store, now) for reconciler in originals]
     Reconcilers((reconciler, rng.child(type(reconciler).__name__)) for reconciler in rebuilt).run(
         tx, now
     )
@@ -376,6 +376,15 @@ def check_rebuilt_reconcilers(
             name = type(reconciler).__name__
             violations.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
     return violations or _check_leaks(originals, rebuilt)
+
+
+def _rebuilt(live: Any, store: Store, now: float) -> Any:
+    if not getattr(live, "parks_jobs", False):
+        return type(live)(store, now)
+    placer = type(live)(store, now, in_steps=True)
+    for _ in placer.loading:
+        pass
+    return placer
 
 
 def _check_leaks(live: Iterable[Any], rebuilt: Iterable[Any]) -> list[Violation]:

@@ -113,10 +113,6 @@ QUEUE_MAX = 10_000
 """The maximum number of requests that wait for a turn. Further requests are rejected with
 ``Unavailable``, to bound memory."""
 
-OBJECTS_PER_STEP = 2_000
-"""The number of objects read in one step of rebuilding the reconcilers. Most objects take 1 to 3
-µs, and an object with leases takes 30 µs."""
-
 UNKNOWN_NODES_PER_TURN = TURN_CHANGES_MAX // 2
 """The number of nodes that a new leader sets to *unknown* in one turn."""
 
@@ -223,7 +219,7 @@ class Leadership:
         self._move_at = now + REGISTRATION_S  # the earliest time of the next move to a new format
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
-        self._built_in_this_step = False
+        self._awaits_wake = False  # whether long work has paused until `on_wake`
         self.first_index: int = replica.last_index
         """The index after which the entries of this leadership begin."""
         self.mark: Mark | None = self._new_mark()
@@ -259,8 +255,7 @@ class Leadership:
     def _start_components(self, now: float) -> None:
         """Start rebuilding the reconcilers from the committed store; sessions may open at once."""
         self._supervisor.start(self.clock.at(now))
-        self._rebuild_reconcilers(now)
-        self._built_in_this_step = bool(self._supervisor.unbuilt)
+        self._rebuild_reconcilers()
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(
             self._store, now, self._rng.child("dispatch"), period=period, is_paced=True
@@ -272,15 +267,11 @@ class Leadership:
             run = partial(_mark_nodes_unknown, node_ids=batch, replica=self._replica)
             self._queue.appendleft(Work(run, size=UNKNOWN_BATCH_BYTES))
 
-    def _rebuild_reconcilers(self, now: float) -> None:
-        """Rebuild the next reconcilers; in a large swarm, only one per step. If the leader sent
-        nothing until all were rebuilt, the followers would elect another leader, which would have
-        the same problem."""
-        object_count = sum(map(self._store.count, ("task", "node", "service")))
-        objects_read = 0
-        while self._supervisor.unbuilt and objects_read < OBJECTS_PER_STEP:
-            self._supervisor.build_next(self.clock.at(now))
-            objects_read += object_count
+    def _rebuild_reconcilers(self) -> None:
+        """Do one step of rebuilding. If the leader sent nothing until all reconcilers were rebuilt,
+        the followers would elect another leader, which would have the same problem."""
+        self._supervisor.build_next()
+        self._awaits_wake = bool(self._supervisor.unbuilt)
         if not self._supervisor.unbuilt:
             self._share_leases()
 
@@ -504,15 +495,12 @@ class Leadership:
             self._submit_confirmed_demotions()
         if self._turn is not None or not self.clock.is_set:
             return
-        if self.dispatcher is not None and self.dispatcher.is_loading:
+        if self._awaits_wake or (self.dispatcher is not None and self.dispatcher.is_loading):
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.submit_internal(SetNodeStates(silent))
         if self._supervisor.unbuilt:
-            # That step already spent time on building the dispatcher.
-            if not self._built_in_this_step:
-                self._rebuild_reconcilers(now)
-            self._built_in_this_step = False
+            self._rebuild_reconcilers()
             return
         if self._schedules.are_used:
             self._run_schedules(now)
@@ -532,7 +520,9 @@ class Leadership:
                 break
 
     def on_wake(self, now: float) -> None:
-        """Let the dispatcher continue. If every input did so, a queue of them would take long."""
+        """Let long work continue. If every input ran a slice of it, the followers' answers would
+        wait for seconds behind the agents' messages."""
+        self._awaits_wake = False
         if self.dispatcher is not None and self.dispatcher.has_backlog:
             self.dispatcher.resume(self._store, now)
 
@@ -567,7 +557,7 @@ class Leadership:
                 work.done(None, internal_error(problem))
             raise
         else:
-            self._deciding = deciding
+            self._deciding, self._awaits_wake = deciding, True
             return False
         if not entry:
             self._report_bugs(turn)

@@ -148,6 +148,10 @@ class Reconcilers:
                     is_due and member.due_at is not None and member.due_at <= now
                 ):
                     self._reconcile(member, tx, changed, now)
+                    while tx.has_paused:
+                        yield
+                        tx.begin_slice()
+                        self._reconcile(member, tx, (), now)
                     self._stale_deadlines[index] = member
                     mark = tx.mark()
                     if mark - since >= SLICE_CHANGES:

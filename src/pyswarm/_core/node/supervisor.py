@@ -18,7 +18,8 @@ when the trial passes, so a turn never fails again for it. A service records tha
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import islice, repeat
 from typing import NamedTuple
 
 from pyswarm._base.backoff import backoff
@@ -27,6 +28,7 @@ from pyswarm._core.node.clock import earlier
 from pyswarm._core.node.outbox import Outbox
 from pyswarm._core.node.reconcilers import SLICE_CHANGES, Reconcilers
 from pyswarm._core.node.turn import reserve_for_reconcilers
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.order import Reconciler, rebuild
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.update import AdmitRollback
@@ -47,6 +49,10 @@ trials. If more objects fail at once, the reconciler is assumed to be at fault."
 RETRY_FIRST_S = 5.0
 RETRY_MAX_S = 300.0
 """The delay before a suspect is retried doubles from ``RETRY_FIRST_S`` up to this limit."""
+
+OBJECTS_PER_STEP = 2_000
+"""The number of objects read in one step of rebuilding the reconcilers. Most objects take 1 to 3
+µs, and an object with leases takes 30 µs."""
 
 ERROR_CHARACTERS_MAX = 500  # the longest exception message that is stored as the reason
 
@@ -78,6 +84,7 @@ class ReconcilerSupervisor:
         self._out = out
         self.reconcilers: Reconcilers = Reconcilers()
         self.unbuilt: deque[type[Reconciler]] = deque()
+        self._building: Iterator[None] = iter(())
         self.set_aside: dict[str, str] = {}
         """The error for each suspect that is set aside, by the object's id or the reconciler's
         name."""
@@ -92,12 +99,18 @@ class ReconcilerSupervisor:
             service.id: service.set_aside for service in self._store.services() if service.set_aside
         }
         self.reconcilers = Reconcilers(set_aside=self.set_aside)
+        self._building = self._build(now)
         self._schedule_retry(now)
 
-    def build_next(self, now: float) -> None:
-        """Build one reconciler. If that fails, the next turn searches for the cause."""
+    def _build(self, now: float) -> Iterator[None]:
+        while self.unbuilt:
+            yield from self._add(self.reconcilers, self.unbuilt[0], now)
+            self.unbuilt.popleft()
+
+    def build_next(self) -> None:
+        """Do one step's share of building. If that fails, the next turn searches for the cause."""
         try:
-            self._add(self.reconcilers, self.unbuilt.popleft(), now)
+            _read_some(self._building)
         except Exception as problem:
             self._report_failure(problem)
             self._is_broken = True
@@ -129,13 +142,20 @@ class ReconcilerSupervisor:
             self._retry_at = tx.now
         return decided
 
-    def _add(self, reconcilers: Reconcilers, cls: type[Reconciler], now: float) -> None:
+    def _add(self, reconcilers: Reconcilers, cls: type[Reconciler], now: float) -> Iterator[None]:
+        """Build a reconciler, and yield for each object that it reads."""
         view = reconcilers.view_for(cls, self._store, now)
-        reconciler = rebuild(cls, view, now, self._make_scheduler, self._admit_rollback)
+        reconciler = rebuild(
+            cls, view, now, self._make_scheduler, self._admit_rollback, in_steps=True
+        )
+        if isinstance(reconciler, LoadsInSteps):
+            yield from reconciler.loading
+        yield from repeat(None, min(view.count("service") + view.count("node"), OBJECTS_PER_STEP))
         reconcilers.add(reconciler, self._rngs[cls])
 
     def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, DecidedTurn]:
         reserve_for_reconcilers(tx)
+        tx.is_sliced = True
         yield from reconcilers.slices(tx, tx.now)
         # This runs reconciler code too, so a failure must count for this turn.
         reconcilers.wake_at()
@@ -210,7 +230,9 @@ class ReconcilerSupervisor:
         try:
             for cls in self._rngs:
                 if cls.__name__ not in ignored:
-                    self._add(reconcilers, cls, requests.now)
+                    building = self._add(reconcilers, cls, requests.now)
+                    while _read_some(building):
+                        yield
                     yield
             tx = requests.replay(self._store)
             _record(tx, self.set_aside)
@@ -258,6 +280,11 @@ class _Requests(NamedTuple):
         tx = store.begin(self.version, self.now)
         tx.replay(self.writes)
         return tx
+
+
+def _read_some(building: Iterator[None]) -> bool:
+    """Advance by one step's objects, and return whether more may follow."""
+    return len(list(islice(building, OBJECTS_PER_STEP))) == OBJECTS_PER_STEP
 
 
 def _record(tx: Transaction, set_aside: Mapping[str, str]) -> None:

@@ -7,6 +7,7 @@ caches, which their constructors rebuild from the store.
 
 A turn has a limited number of writes (``tx.room``). When they are used up, the turn is *full*: a
 reconciler keeps its remaining work queued, and its ``wake_at`` returns 0.0 to ask for another turn.
+Within a turn, it returns whenever ``tx.must_pause()``, and continues in the next slice.
 An object that is *set aside* made a reconciler fail, and is hidden from the reconcilers (see
 :mod:`pyswarm._core.node.supervisor`).
 

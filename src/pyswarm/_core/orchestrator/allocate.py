@@ -18,13 +18,14 @@ the same addresses.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.address_usage import NetworkLeases, awaits_subnets
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.leases import Leases
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.ports import IngressPorts, is_ingress
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.recent import Age
@@ -58,12 +59,12 @@ _POOLS: Missing = ("pools", "")
 _INGRESS: Missing = ("network", "")
 
 
-class Allocator:
+class Allocator(LoadsInSteps):
     """Allocates and releases addresses and ports."""
 
     watches: frozenset[str] = frozenset({"swarm", "network", "service", "node", "task"})
 
-    def __init__(self, view: Reader, now: float) -> None:
+    def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         """Lease the addresses and ports of the stored objects, then mark as dirty every object that
         may still need an allocation."""
         self._networks: dict[str, NetworkLeases] = {}  # by network
@@ -84,15 +85,22 @@ class Allocator:
         self._tasks: Backlog[tuple[bool, Age]] = Backlog()
         self._blocked: dict[Missing, dict[tuple[str, str], None]] = {}
 
+        self._start_loading(self._load(view), in_steps)
+
+    def _load(self, view: Reader) -> Iterator[None]:
         for network in view.networks():
+            yield
             self._on_network(None, network)
         for service in view.services():
+            yield
             self._restore_service(service)
             self._dirty["service"][service.id] = None
         for node in view.nodes():
+            yield
             self._restore_node(node)
             self._dirty["node"][node.id] = None
         for task in view.tasks():
+            yield
             self._restore_task(task)
             self._count_usage(task, 1)
             if task.state is TaskState.NEW:
@@ -375,9 +383,10 @@ class Allocator:
     def _allocate_dirty(
         self, tx: Transaction, kind: str, allocate: Callable[[Transaction, Any], None]
     ) -> None:
-        while self._dirty[kind] and tx.room > 0:  # one allocation may free what another needs
+        # One allocation may free what another needs.
+        while self._dirty[kind] and tx.room > 0 and not tx.has_paused:
             for obj in sorted(self._take_dirty(kind, tx), key=_age):
-                if tx.room <= 0:
+                if tx.room <= 0 or tx.must_pause():
                     self._dirty[kind][obj.id] = None
                 else:
                     allocate(tx, obj)
@@ -475,7 +484,7 @@ class Allocator:
     def _allocate_tasks(self, tx: Transaction) -> None:
         dirty = self._take_dirty("task", tx)
         self._tasks.update((not succeeds_stopped_task(task), _age(task)) for task in dirty)
-        while tx.room > 0 and (entry := self._tasks.pop()) is not None:
+        while tx.room > 0 and not tx.must_pause() and (entry := self._tasks.pop()) is not None:
             task = tx.task(entry[1][-1])
             if task is None or task.state is not TaskState.NEW:
                 continue

@@ -13,12 +13,13 @@ fit, gets its task at once, so the outcome does not depend on timing.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog, ServiceBacklog
 from pyswarm._core.orchestrator.conditions import has_never_run
 from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import WRITES_PER_TASK
 from pyswarm._core.orchestrator.runs import Run, SlotState, slot_state
@@ -43,12 +44,12 @@ RUNS_KEPT = 5
 all of them."""
 
 
-class Jobs:
+class Jobs(LoadsInSteps):
     """Creates the tasks of replicated and global jobs."""
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self, view: Reader, now: float) -> None:
+    def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         """Create the reconciler with every job queued, except jobs that have obviously finished."""
         self._due = ServiceBacklog()  # jobs to reconcile
         self._global: dict[str, None] = {}  # all global jobs
@@ -56,7 +57,11 @@ class Jobs:
         # read when it is next reconciled.
         self._runs: dict[str, Run] = {}  # replicated jobs
         self._nodes: dict[str, Backlog[str]] = {}  # global jobs: the nodes to check again
+        self._start_loading(self._load(view), in_steps)
+
+    def _load(self, view: Reader) -> Iterator[None]:
         for service in view.services():
+            yield
             if not _has_finished(view, service):
                 self._on_service(None, service)
 
@@ -74,7 +79,7 @@ class Jobs:
             elif change.kind == "node" and may_change_fit(change.old, change.new):
                 for service_id in self._global:
                     self._queue_node(service_id, change.id)
-        while (due := self._due.first(tx)) is not None:
+        while (due := self._due.first(tx)) is not None and not tx.must_pause():
             service = tx.service(due)
             if service is not None and is_job(service) and not self._reconcile(tx, service, rng):
                 return

@@ -22,6 +22,7 @@ restarted until one runs. A forced drain stops the incumbent after the first fai
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -37,6 +38,7 @@ from pyswarm._core.orchestrator.leaving import (
     must_leave,
     waits_for_successor,
 )
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.restart import continuing_wait, restart, why_stopped
 from pyswarm._core.orchestrator.rollout import settings
@@ -108,16 +110,20 @@ class _ServiceMoves:
             queue.discard(number)
 
 
-class Moves:
+class Moves(LoadsInSteps):
     """Creates candidates for the tasks that are to move, and promotes them once they run."""
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self, view: Reader, now: float) -> None:
+    def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         """Create the reconciler, tracking every task that may have to move."""
         self._services: dict[str, _ServiceMoves] = {}
         self._due: Backlog[str] = Backlog()  # services to check
+        self._start_loading(self._load(view), in_steps)
+
+    def _load(self, view: Reader) -> Iterator[None]:
         for task in view.tasks():
+            yield
             if is_wanted(task) and (task.move_to or task.takes_over or _must_leave(view, task)):
                 self._touch(task)
 
@@ -133,7 +139,12 @@ class Moves:
                 self._on_service(tx, change)
             elif change.kind == "node" and may_change_fit(change.old, change.new):
                 self._touch_affected(tx, tx.tasks_of_node(change.id))
-        while self._due and tx.room > 0 and (service_id := self._due.pop()) is not None:
+        while (
+            self._due
+            and tx.room > 0
+            and not tx.must_pause()
+            and (service_id := self._due.pop()) is not None
+        ):
             service = tx.service(service_id)
             if service is None or not is_replicated(service):
                 del self._services[service_id]

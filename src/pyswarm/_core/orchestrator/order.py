@@ -17,6 +17,7 @@ from pyswarm._core.orchestrator.enforce import Enforcer
 from pyswarm._core.orchestrator.global_ import GlobalServices
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.key_manager import KeyManager
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.moves import Moves
 from pyswarm._core.orchestrator.orphan import Orphans
 from pyswarm._core.orchestrator.owners import OwnedObjects
@@ -77,10 +78,13 @@ def rebuild(
     now: float,
     make_scheduler: MakeScheduler,
     admit_rollback: AdmitRollback,
+    *,
+    in_steps: bool = False,
 ) -> Reconciler:
     """Rebuild a reconciler from the store, with the application's plug-ins if it uses any."""
     if issubclass(cls, Updates):
         return cls(view, now, admit_rollback)
     if issubclass(cls, Placer):
-        return cls(view, now, make_scheduler)
-    return cls(view, now)
+        return cls(view, now, make_scheduler, in_steps=in_steps)
+    options = {"in_steps": in_steps} if issubclass(cls, LoadsInSteps) else {}
+    return cls(view, now, **options)

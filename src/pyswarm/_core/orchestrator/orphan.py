@@ -10,10 +10,13 @@ executor: it marks that node as down when its grace period ends at ``down_at``.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.backlog import Backlog
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
@@ -25,20 +28,25 @@ ORPHAN_AFTER = 24 * 3600.0  # seconds that a node is down before its tasks are o
 REMOVED_MESSAGE = "Task belonged to a node that has been deleted"
 
 
-class Orphans:
+class Orphans(LoadsInSteps):
     """Marks nodes with a lasting outage as down, and orphans the tasks of nodes that were removed
     or have been down too long."""
 
     watches: frozenset[str] = frozenset({"node"})
 
-    def __init__(self, view: Reader, now: float) -> None:
+    def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         """Create the reconciler with the deadlines of nodes that are down, and queue the removed
         nodes that still have tasks."""
         self._deadlines: Deadlines[str] = Deadlines()  # by node id
         self._due: Backlog[str] = Backlog()  # nodes whose deadline has passed
+        self._start_loading(self._load(view), in_steps)
+
+    def _load(self, view: Reader) -> Iterator[None]:
         for node in view.nodes():
+            yield
             self._update_deadline(node)
         for task in view.tasks():
+            yield
             if may_hold_node(task) and view.node(task.node_id) is None:
                 self._due.add(task.node_id)
 

@@ -9,20 +9,24 @@ come back as changes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from math import inf
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.gangs import prepare_successor
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.slot import change_slot
 from pyswarm._core.orchestrator.task import is_wanted, new_task, predecessor, successor_origin
 from pyswarm._core.store import Change, Changes, Reader, Transaction
+from pyswarm._core.store.transaction import SLICE_WORK
 from pyswarm.model import Task, replace
 from pyswarm.model.policies import policy_of, with_slot_nodes
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.scheduler.scheduler import SLICES_MAX
 
 PLACED = because("placed")
 CONFIRMED = because("confirmed")
@@ -32,27 +36,50 @@ NEVER_PLACED = because("never-placed")
 
 def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
     """Give ``scheduler`` the networks, nodes and services of ``view``, and ``tasks``; return it."""
-    scheduler.infers_policies = False  # a task without a service is about to be removed
-    for network in view.networks():
-        scheduler.upsert_network(network)
-    for node in view.nodes():
-        scheduler.upsert_node(node)
-    for service in view.services():
-        scheduler.upsert_service(service)
+    for _ in _load_all_but_tasks(scheduler, view):
+        pass
     for task in tasks:
         scheduler.upsert_task(task)
     return scheduler
 
 
-class Placer:
+def _load_all_but_tasks(scheduler: Scheduler, view: Reader) -> Iterator[None]:
+    scheduler.infers_policies = False  # a task without a service is about to be removed
+    for network in view.networks():
+        scheduler.upsert_network(network)
+    for node in view.nodes():
+        scheduler.upsert_node(node)
+        yield
+    for service in view.services():
+        scheduler.upsert_service(service)
+        yield
+
+
+class Placer(LoadsInSteps):
     """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
 
     watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
 
-    def __init__(self, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> None:
+    def __init__(
+        self,
+        view: Reader,
+        now: float,
+        make_scheduler: MakeScheduler = Scheduler,
+        *,
+        in_steps: bool = False,
+    ) -> None:
         """Create the placer with a new scheduler, in which every pending task is queued."""
-        self.scheduler: Scheduler = load_scheduler(make_scheduler(), view, view.tasks())
+        self.scheduler: Scheduler = make_scheduler()
+        self.parks_jobs: bool = in_steps  # all but a leader ask the scheduler about waiting tasks
+        self._sticky: dict[str, None] = {}  # services whose slots may have new nodes
         self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
+        self._start_loading(self._load(view, now), in_steps)
+
+    def _load(self, view: Reader, now: float) -> Iterator[None]:
+        yield from _load_all_but_tasks(self.scheduler, view)
+        for task in view.tasks():
+            self._report_task(task)
+            yield
         for node_id in self.scheduler.failures.expire(now):
             self.scheduler.improve(node_id)
         self.scheduler.warm()
@@ -68,9 +95,9 @@ class Placer:
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Tell the scheduler what changed, then write the decisions that fit into the turn."""
-        sticky: dict[str, None] = {}  # services whose slots may have new nodes
+        sticky = self._sticky
         for change in changed:
-            self._report(change)
+            self._report(tx, change)
             if change.kind == "swarm" and change.old and change.old.format != change.new.format:
                 self._upgraded_in = tx.version
             service = change.new if change.kind == "service" else None
@@ -80,7 +107,13 @@ class Placer:
             self._upgraded_in = 0
             self._reload_reservations(tx)
         policies, evicted = self.scheduler.policies, []
-        for decision in self.scheduler.schedule(now, max(0, tx.room), version=tx.version):
+        self.scheduler._slice_work = SLICE_WORK if tx.is_sliced else inf
+        decisions = self.scheduler.schedule(now, max(0, tx.room), version=tx.version)
+        if self.scheduler._paused is not None:
+            tx.has_paused = True
+            return
+        self._sticky = {}
+        for decision in decisions:
             new = decision.new
             if policies and self.scheduler.policy(new.service_id).is_sticky:
                 sticky[new.service_id] = None
@@ -95,6 +128,8 @@ class Placer:
             _requeue(tx, task, now, rng)
         for service_id in sticky:
             _record_slot_nodes(tx, service_id)
+        if self.scheduler._pauses >= SLICES_MAX and decisions:
+            tx.changes_max = tx.mark()  # the turn has taken long enough
 
     def _reload_reservations(self, view: Reader) -> None:
         """Drop the reservations that an older format did not store, so that they are made again."""
@@ -102,13 +137,19 @@ class Placer:
             if (task := view.task(task_id)) is not None:
                 self.scheduler.upsert_task(task)
 
-    def _report(self, change: Change) -> None:
+    def _report_task(self, task: Task) -> None:
+        may_park = task.job_iteration is not None and self.parks_jobs
+        if not (may_park and self.scheduler._lines.park(self.scheduler, task)):
+            self.scheduler.upsert_task(task)
+
+    def _report(self, view: Reader, change: Change) -> None:
         kind, new = change.kind, change.new
         scheduler = self.scheduler
         if kind == "task":
             if new is not None:
-                scheduler.upsert_task(new)
+                self._report_task(new)
             else:
+                scheduler._lines.remove(change.old.id)
                 scheduler.remove_task(change.old.id)
         elif kind == "node":
             if new is None:
@@ -125,10 +166,15 @@ class Placer:
             else:
                 scheduler.remove_network(change.old.id)
         elif kind == "service":
+            policy, parked = scheduler.policy(change.id), scheduler._lines.line_of
             if new is not None:
                 scheduler.upsert_service(new)
             else:
                 scheduler.remove_service(change.old.id)
+            if parked and scheduler.policy(change.id) != policy:
+                for task in view.tasks_of_service(change.id):
+                    if task.id in parked:  # it may belong to another line now
+                        self._report_task(parked[task.id].parked[task.id])
         elif kind == "swarm" and change.old and change.old.reschedules != new.reschedules:
             scheduler.reschedule()
 

@@ -38,14 +38,15 @@ class PublishedPorts:
         self, service_key: ServiceKey, before: Sequence[PortUse], after: Sequence[PortUse]
     ) -> None:
         """Replace the ports of a service, ``before``, by ``after``."""
-        for use in before:
-            if use not in after:
+        old, new = dict.fromkeys(before), dict.fromkeys(after)
+        for use in old:
+            if use not in new:
                 holders = self._services_by_port[use]
                 del holders[bisect_left(holders, service_key)]
                 if not holders:
                     del self._services_by_port[use]
         for use in after:
-            if use not in before:
+            if use not in old:
                 insort(self._services_by_port.setdefault(use, []), service_key)
 
     def check(self, reader: Reader, spec: ServiceSpec, service_id: str) -> None:
@@ -138,7 +139,9 @@ class IngressPorts:
         wanted = service.spec.endpoint.ports if service.spec.endpoint else ()
         if not wanted and service.id not in self._held:
             return ()
-        before = service.endpoint.ports if service.endpoint else ()
+        before: dict[object, list[PortConfig]] = {}
+        for old in service.endpoint.ports if service.endpoint else ():
+            before.setdefault(_target_key(old), []).append(old)
         held = dict.fromkeys(self._held.get(service.id, ()))
         holder = Holder(service.spec.name, service.id)
         taken: list[PortKey] = []  # new leases
@@ -183,7 +186,7 @@ class IngressPorts:
         requested = _requested_ports(service)
         kept = tuple([key for key in held if key in requested])
         for key in held:
-            if key not in kept:
+            if key not in requested:
                 self._leases.release(*key)
         self._held[service.id] = kept
         return len(kept) < len(held)
@@ -224,13 +227,13 @@ def _requested_ports(service: Service) -> set[PortKey]:
 
 def _previous_port(
     port: PortConfig,
-    before: Sequence[PortConfig],
+    before: dict[object, list[PortConfig]],
     held: dict[PortKey, None],
     keep: dict[PortKey, None],
 ) -> PortKey:
     """Return the port chosen earlier for this target; number 0 if there is none."""
-    for old in before:
+    for old in before.get(_target_key(port), ()):
         key = _key(old)
-        if _target_key(old) == _target_key(port) and key in held and key not in keep:
+        if key in held and key not in keep:
             return key
     return str(port.protocol), 0

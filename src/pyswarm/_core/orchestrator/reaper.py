@@ -17,8 +17,11 @@ times (``jobs.RUNS_KEPT``). Only its failed attempts count as history.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.slot import Slot, change_slot
 from pyswarm._core.orchestrator.task import (
@@ -41,12 +44,12 @@ from pyswarm.model.states import TaskOrigin, TaskState
 SlotName = tuple[str, int, str]  # service id, slot, and node id (global services only)
 
 
-class Reaper:
+class Reaper(LoadsInSteps):
     """Deletes removed tasks, and history beyond its limit."""
 
     watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
-    def __init__(self, view: Reader, now: float) -> None:
+    def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         """Create the reaper, and queue every task marked for removal and every slot with several
         tasks."""
         self._deleted_services: dict[str, None] = {}  # services whose tasks are not all marked yet
@@ -54,8 +57,12 @@ class Reaper:
         self._slots: Backlog[SlotName] = Backlog()  # slots that may exceed their limit
         # By service, the slots that exceed their limit until a replacement has finished.
         self._over_limit: dict[str, dict[SlotName, None]] = {}
+        self._start_loading(self._load(view), in_steps)
+
+    def _load(self, view: Reader) -> Iterator[None]:
         seen: dict[SlotName, None] = {}
         for task in view.tasks():
+            yield
             name = self._triage(view, task)
             if name in seen:
                 self._slots.add(name)
@@ -80,7 +87,12 @@ class Reaper:
             self._mark_removed(tx)
         if self._removed:
             self._delete_removed(tx)
-        while self._slots and tx.room > 0 and (name := self._slots.first()) is not None:
+        while (
+            self._slots
+            and tx.room > 0
+            and not tx.must_pause()
+            and (name := self._slots.first()) is not None
+        ):
             if not self._trim_slot(tx, name):
                 return
             self._slots.discard(name)

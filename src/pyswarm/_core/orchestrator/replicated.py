@@ -63,7 +63,11 @@ class Replicated:
                     self._dirty.add(change.new.id)
             elif change.kind == "task" and _may_kill_slot(tx, change):
                 self._dirty.add(change.old.service_id)
-        while tx.room > 0 and (service_id := self._dirty.first(tx)) is not None:
+        while (
+            tx.room > 0
+            and (service_id := self._dirty.first(tx)) is not None
+            and not tx.must_pause()
+        ):
             service = tx.service(service_id)
             done = service is None or not is_replicated(service) or _reconcile(tx, service, rng)
             if not done:

@@ -30,6 +30,8 @@ the node accepts no tasks or no longer fits.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
@@ -39,6 +41,7 @@ from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import meets_constraints, neighbours_fit
 from pyswarm._core.orchestrator.gangs import prepare_successor, stop_rest_of_gang
 from pyswarm._core.orchestrator.leaving import must_leave, serves_drain, stays_for_now
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.schedules import may_overlap
 from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
@@ -74,20 +77,24 @@ from pyswarm.model.stopping import grace_period_of
 from pyswarm.scheduler.failures import failures_to_record
 
 
-class Restarts:
+class Restarts(LoadsInSteps):
     """Replaces ended tasks according to the restart policy, and starts their successors when they
     are due."""
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self, view: Reader, now: float) -> None:
+    def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         """Create the reconciler, and queue every task that may need a restart or a start."""
         self._to_check: Backlog[str] = Backlog()  # tasks to check
         self._delays: Deadlines[str] = Deadlines()  # by task id
         self._waiting: dict[str, dict[str, None]] = {}  # old task -> successors waiting for its end
         # Service -> tasks that start after it.
         self._waiting_for_service: dict[str, dict[str, None]] = {}
+        self._start_loading(self._load(view), in_steps)
+
+    def _load(self, view: Reader) -> Iterator[None]:
         for task in view.tasks():
+            yield
             if _needs_check(task, view):
                 self._to_check.add(task.id)
 
@@ -105,7 +112,12 @@ class Restarts:
             elif change.kind == "service" and self._waiting_for_service:
                 self._to_check.update(self._waiting_for_service.pop(change.id, ()))
         self._to_check.update(self._delays.pop_due(now))
-        while self._to_check and tx.room > 0 and (task_id := self._to_check.pop()) is not None:
+        while (
+            self._to_check
+            and tx.room > 0
+            and not tx.must_pause()
+            and (task_id := self._to_check.pop()) is not None
+        ):
             task = tx.task(task_id)
             if task is not None and task.desired_state <= TaskState.COMPLETE:
                 self._check_task(tx, task, now, rng)

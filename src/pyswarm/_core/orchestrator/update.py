@@ -120,7 +120,7 @@ class Updates:
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
         for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
-            if tx.room <= 0:
+            if tx.room <= 0 or tx.must_pause():
                 return
             if self._reconcile_service(tx, service_id, now, rng):
                 self._due.pop(service_id, None)

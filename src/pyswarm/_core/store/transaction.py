@@ -34,6 +34,11 @@ TURN_CHANGES_MAX = 4096
 to 100 ms on the leader, which does nothing else meanwhile, and a third of a MiB of log. This is far
 below an election timeout."""
 
+SLICE_WORK = 6_000
+WRITE_WORK, PIECE_WORK = 8, 4
+"""A reconciler pauses after ``SLICE_WORK``, which takes about 20 ms. Each selected object counts 1,
+and these are the counts of a write, and of a service, node or task that it examines."""
+
 CALLERS_FORMAT = 3  # the format that introduced callers in requests and in the log
 
 KIND_OF: dict[type, str] = {cls: kind for kind, cls in KINDS.items()}  # class → kind
@@ -112,6 +117,10 @@ class Transaction(Reader):
         "_sizer",
         "_sizes",
         "_tables",
+        "_work",
+        "_pause_at",
+        "is_sliced",
+        "has_paused",
         "based_on",
         "bytes_max",
         "caller",
@@ -149,6 +158,9 @@ class Transaction(Reader):
         self.now: float = now
         self.is_fork: bool = is_fork
         self.changes_max: int = changes_max
+        self.is_sliced: bool = False  # whether a reconciler that pauses is called again
+        self.has_paused: bool = False
+        self._work, self._pause_at = 0, SLICE_WORK
         self.caller: Caller | None = None
         """The origin of the request that is running; it is recorded with each write."""
         self.bytes_max: int | None = None
@@ -344,6 +356,19 @@ class Transaction(Reader):
             return 0
         return room
 
+    def must_pause(self) -> bool:
+        """Count one piece of work, and return whether the reconciler must return before it. It is
+        then called again in the turn's next slice, without changes."""
+        self._work += PIECE_WORK
+        work = self._work + WRITE_WORK * len(self._log)
+        if not self._pause_at:  # so that every slice makes progress
+            self._pause_at = work + SLICE_WORK
+        self.has_paused |= self.is_sliced and work > self._pause_at
+        return self.has_paused
+
+    def begin_slice(self) -> None:
+        self.has_paused, self._pause_at = False, 0
+
     @property
     def size(self) -> int:
         """The estimated bytes of the writes so far, as a log entry."""
@@ -421,6 +446,7 @@ class Transaction(Reader):
     def select(self, kind: str, index: str, key: Any) -> list[Any]:
         table, overlay = self._tables[kind], self._overlays[kind]
         ids, rows = table.index(index).ids(key), table.rows
+        self._work += len(ids)
         if not overlay:
             objects = [rows[id] for id in ids] if ids else []
         else:

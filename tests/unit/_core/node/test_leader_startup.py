@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm._core.node import leadership
+from pyswarm._core.node import leadership, supervisor
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService
@@ -16,7 +16,7 @@ def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(
 ) -> None:
     cluster = SteppedCluster.formed(3, 1)
     cluster.ask("m1", CreateService(service_spec("before", image="web", replicas=3)))
-    monkeypatch.setattr(leadership, "OBJECTS_PER_STEP", 1)
+    monkeypatch.setattr(supervisor, "OBJECTS_PER_STEP", 20)
     cluster.crash("m1")
     leader = cluster.new_leader(besides="m1")
     first = leader.leadership

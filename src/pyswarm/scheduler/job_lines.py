@@ -1,0 +1,166 @@
+"""Keeps the back of a long queue of jobs away from the scheduler.
+
+Job tasks with equal needs and priority form a *line*. While one of them finds neither a node nor a
+reservation, those behind it cannot find one either. So the scheduler knows only the front of each
+line, and its work does not grow with the queue. The other tasks are *parked*. They get the front's
+reason when they arrive, and keep it until they reach the front.
+"""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+from itertools import islice
+
+import attrs
+
+from pyswarm.model.objects import Task
+from pyswarm.model.replace import replace
+from pyswarm.model.states import TaskState
+from pyswarm.scheduler.contention import Contention
+from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key
+from pyswarm.scheduler.placement import Decision
+from pyswarm.scheduler.shape import Needs
+
+FRONT_TASKS = 64
+
+Kind = tuple[Needs, int]  # with the priority
+Order = tuple[float, str, GroupKey, int, str]  # as in the scheduler's queue; it ends with the id
+
+
+@attrs.define(eq=False)
+class _Line:
+    kind: Kind
+    front: dict[str, Order] = attrs.Factory(dict)
+    parked: dict[str, Task] = attrs.Factory(dict)
+    heap: list[Order] = attrs.Factory(list)  # it may still have tasks that have left
+    firsts: list[Order] = attrs.Factory(list)  # a heap with the first task of each job
+    without_reason: dict[str, None] = attrs.Factory(dict)
+
+    def add(self, task: Task) -> None:
+        last = next(reversed(self.parked.values()), None)
+        self.parked[task.id] = task
+        is_first = last is None or last.service_id != task.service_id
+        for heap in (self.heap, self.firsts) if is_first else (self.heap,):
+            heappush(heap, _order(task))
+            if len(heap) > 2 * len(self.parked):
+                heap[:] = sorted({order: None for order in heap if order[-1] in self.parked})
+
+
+class JobLines:
+    """The lines in front of one scheduler, which each method gets as ``state``."""
+
+    def __init__(self) -> None:
+        self._lines: dict[Kind, _Line] = {}
+        self.line_of: dict[str, _Line] = {}  # by the id of each parked task
+        self.has_work: bool = False
+
+    def park(self, state: Contention, task: Task) -> bool:
+        """Take a new version of a job's task, or return False if it is for the scheduler."""
+        kind, line = _kind_of(state, task), self.line_of.get(task.id)
+        if line is not None and line.kind == kind and task.err:
+            line.parked[task.id] = task
+            return True
+        self.remove(task.id)
+        if kind is None:
+            return False
+        line = self.line_of[task.id] = self._lines.setdefault(kind, _Line(kind))
+        line.add(task)
+        if not task.err:
+            line.without_reason[task.id] = None
+        self.has_work = True
+        return True
+
+    def remove(self, task_id: str) -> None:
+        if (line := self.line_of.pop(task_id, None)) is not None:
+            del line.parked[task_id]
+            line.without_reason.pop(task_id, None)
+
+    def fill_fronts(self, state: Contention) -> None:
+        for line in list(self._lines.values()):
+            self._advance(state, line)
+            if not line.front:
+                del self._lines[line.kind]
+
+    def follow(self, state: Contention, served: TaskGroup) -> None:
+        """Fill the front of a served group's line if nothing holds the line up any more."""
+        line = self._lines.get((served.shape.needs, served.policy.priority))
+        if line is None:
+            return
+        if not self._blockers(state, line, 1):
+            self._advance(state, line)
+        elif not state.reservations.owners.keys().isdisjoint(served.tasks):
+            # If a job waits for stopping tasks, the line's backfill reservation goes to the next.
+            others = (order for id, order in line.front.items() if id in state.waiting)
+            has_next = any(order[:3] > served.turn[1:] for order in others)
+            while line.firsts and not has_next and state.stopping:
+                has_next = self._admit(state, line, heappop(line.firsts))
+
+    def double(self, state: Contention, group: TaskGroup) -> None:
+        """Give a group as many tasks again as it has, if they are next in its line."""
+        line, size = self._lines.get((group.shape.needs, group.policy.priority)), len(group.tasks)
+        while line and line.heap and line.heap[0][2] == group.key and len(group.tasks) < 2 * size:
+            self._admit(state, line, heappop(line.heap))
+
+    def write_reasons(self, state: Contention, decisions: list[Decision], limit: int) -> None:
+        self.has_work = False
+        for line in self._lines.values():
+            for first in self._blockers(state, line, 1) if line.without_reason else ():
+                count = max(0, limit - len(decisions)) if first.err else 0
+                for id in list(islice(line.without_reason, count)):
+                    del line.without_reason[id]
+                    old = line.parked[id]
+                    line.parked[id] = replace(old, err=first.err, status_at=state.now)
+                    decisions.append(Decision(old, line.parked[id]))
+            self.has_work |= bool(line.without_reason)
+
+    def _advance(self, state: Contention, line: _Line) -> None:
+        line.front = {id: order for id, order in line.front.items() if id in state.waiting}
+        missing = FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
+        while missing and line.parked:
+            missing -= self._admit(state, line, heappop(line.heap))
+
+    def _admit(self, state: Contention, line: _Line, order: Order) -> bool:
+        """Give the scheduler a task if it is parked. Return whether it now holds up the line."""
+        if (task := line.parked.get(order[-1])) is None:
+            return False
+        self.remove(task.id)
+        state.upsert_task(task)
+        line.front[task.id] = order
+        return _is_blocking(state, task.id, line.kind)  # a new neighbour may have changed its needs
+
+    def _blockers(self, state: Contention, line: _Line, most: int) -> list[Task]:
+        """Return tasks of the front that are ahead of all parked tasks, and hold them up."""
+        while line.heap and line.heap[0][-1] not in line.parked:
+            heappop(line.heap)
+        if not line.heap:
+            return []
+        ahead = (id for id, order in reversed(line.front.items()) if order < line.heap[0])
+        blocking = (id for id in ahead if _is_blocking(state, id, line.kind))
+        return [state.waiting[id].tasks[id] for id in islice(blocking, most)]
+
+
+def _is_blocking(state: Contention, task_id: str, kind: Kind) -> bool:
+    group = state.waiting.get(task_id)
+    if group is None or task_id in state.reservations.owners or task_id in state._held_back:
+        return False
+    has_own_rules = group.has_limits or group.policy.is_gang
+    return not has_own_rules and (group.shape.needs, group.policy.priority) == kind
+
+
+def _kind_of(state: Contention, task: Task) -> Kind | None:
+    """Return the line of a task that waits for its first node, if only its needs decide whether it
+    gets one."""
+    if task.state is not TaskState.PENDING or task.desired_state is not TaskState.COMPLETE:
+        return None
+    has_past = task.replaces or task.queued_at or task.failures or task.id in state.waiting
+    has_node = task.node_id or task.reserved_on or task.kept_room or task.volume_node
+    policy = state.policy(task.service_id)
+    has_limits = task.spec.placement.max_replicas or policy.max_replicas_per
+    if has_past or has_node or has_limits or policy.is_gang or policy.is_sticky or state.filters:
+        return None
+    needs = state.shape(task).needs
+    return None if needs.party or task.id in state.tasks else (needs, policy.priority)
+
+
+def _order(task: Task) -> Order:
+    return task.created_at, task.service_name, group_key(task), task.slot, task.id

@@ -1,0 +1,132 @@
+"""A leader's placer parks the back of a queue and pauses often, without changing a placement."""
+
+from __future__ import annotations
+
+import cProfile
+import random
+
+import attrs
+import pytest
+
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.reconcilers import Reconcilers
+from pyswarm._core.orchestrator import place
+from pyswarm._core.store import Store
+from pyswarm.model import Service, Task, TaskState
+from pyswarm.scheduler import Scheduler, job_lines, scheduler
+from pyswarm.testing.placement import node, service
+
+
+class Queue:
+    def __init__(self, is_leader=True, strategy="spread"):
+        self.store, self.is_leader, self.slices = Store(), is_leader, []
+        placer = place.Placer(
+            self.store, 0, lambda: Scheduler(strategy=strategy), in_steps=is_leader
+        )
+        list(placer.loading)
+        self.reconcilers, self.now = Reconcilers([(placer, Rng(1))]), 0
+
+    def write(self, *objects, gone=()):
+        self.now += 1
+        while objects or gone or self.reconcilers.wake_at() is not None:
+            tx = self.store.begin(self.store.version + 1, self.now)
+            tx.is_sliced = self.is_leader
+            for obj in objects:
+                is_new = tx.get(type(obj).__name__.lower(), obj.id) is None
+                (tx.create if is_new else tx.update)(obj, Reason("test"))
+            for id in gone:
+                tx.delete("task", id, Reason("test"))
+            self.slices.append(len(list(self.reconcilers.slices(tx, self.now))))
+            self.store.install(tx)
+            objects = gone = ()
+
+    def places(self):
+        return {task.id: (task.node_id, task.desired_state) for task in self.store.tasks()}
+
+    def running(self):
+        return [task.id for task in self.store.tasks() if task.node_id]
+
+
+def job(name, tasks=1, cpus=1, **options):
+    spec = service(name, mode="replicated-job", reserve_cpu=cpus, **options)
+    task = Task("", name, spec.task, spec_version=1, service_name=name, job_iteration=0)
+    states = {"state": TaskState.PENDING, "desired_state": TaskState.COMPLETE}
+    slots = (attrs.evolve(task, id=f"{name}.{n}", slot=n, **states) for n in range(tasks))
+    return Service(name, spec, spec_version=1), *slots
+
+
+@pytest.mark.parametrize("priorities", [[0], [0, 0, 5]], ids=["equal", "preempting"])
+@pytest.mark.seeds("seed", range(6))
+def test_parking_and_pausing_change_no_placement(seed, priorities, monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
+    monkeypatch.setattr(place, "SLICE_WORK", 30)
+    monkeypatch.setattr(scheduler, "SLICES_MAX", 10**6)
+    monkeypatch.setattr(place, "SLICES_MAX", 10**6)
+    monkeypatch.setattr(place, "_requeue", lambda *_: None)
+    rng, leader, plain = random.Random(seed), Queue(), Queue(is_leader=False)
+    for step in range(80):
+        objects, gone, choice = (), (), rng.random()
+        if step % 25 == 0:
+            objects = [node(f"n{step}", cpus=6)]
+        elif choice < 0.4 or not plain.running():
+            size = rng.choice([1, 1, 6]), rng.choice([1, 1, 3])
+            objects = job(f"j{step}", *size, priority=rng.choice(priorities))
+        else:
+            gone = dict.fromkeys(
+                rng.choices(plain.running() if choice < 0.9 else [*plain.places()], k=2)
+            )
+        for queue in leader, plain:
+            queue.write(*objects, gone=gone)
+        assert leader.places() == plain.places(), step
+        assert all(task.node_id or task.err for task in leader.store.tasks())
+
+
+def test_a_parked_job_moves_ahead_when_its_priority_is_raised(monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
+    queue = Queue()
+    queue.write(node("n", cpus=1), *job("first", 5), *job("last"))
+    queue.write(job("last", priority=5)[0], gone=queue.running())
+    assert queue.running() == ["last.0"]
+
+
+@pytest.mark.parametrize("is_one_job", [False, True])
+def test_submitting_ending_and_joining_cost_the_same_in_a_longer_queue(is_one_job, monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 8)
+
+    def costs(size):
+        queue = Queue()
+        jobs = [job("j", size)] if is_one_job else [job(f"j{n}") for n in range(size)]
+        queue.write(node("a", cpus=2), *(obj for one in jobs for obj in one))
+        for objects, gone in (job("new"), ()), ((), queue.running()), ([node("b", cpus=2)], ()):
+            with cProfile.Profile() as profile:
+                queue.write(*objects, gone=gone)
+            yield sum(entry.callcount for entry in profile.getstats())
+        assert len(queue.running()) == 4
+
+    for short, long in zip(costs(30), costs(300), strict=True):
+        assert long < 1.5 * short
+
+
+class ByName:
+    name = "by-name"
+
+    def score(self, node, group):
+        return (node.index + len(group.service_name)) % 7
+
+
+@pytest.mark.parametrize("work", ["strategy", "preemption", "backfill"])
+def test_long_searches_pause_and_take_several_turns(work, monkeypatch):
+    monkeypatch.setattr(place, "SLICE_WORK", 100)
+    queue = Queue(strategy=ByName() if work == "strategy" else "spread")
+    queue.write(*(node(f"n{n}", cpus=2) for n in range(30)))
+    if work != "strategy":
+        queue.write(*job("old", 30, 2))
+    queue.slices.clear()
+    priority = int(work == "preemption")
+    queue.write(
+        *(obj for n in range(25) for obj in job(f"j{n}", 1, 1 + n / 100, priority=priority))
+    )
+    assert len(queue.slices) > 1 and queue.slices[0] >= scheduler.SLICES_MAX
+    new = [task for task in queue.store.tasks() if task.service_id != "old"]
+    assert all(task.node_id or task.reserved_on for task in new)
