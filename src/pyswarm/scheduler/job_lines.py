@@ -8,7 +8,7 @@ reason when they arrive, and keep it until they reach the front.
 
 from __future__ import annotations
 
-from heapq import heappop, heappush
+from bisect import bisect_left, bisect_right, insort
 from itertools import islice
 
 import attrs
@@ -32,18 +32,8 @@ class _Line:
     kind: Kind
     front: dict[str, Order] = attrs.Factory(dict)
     parked: dict[str, Task] = attrs.Factory(dict)
-    heap: list[Order] = attrs.Factory(list)  # it may still have tasks that have left
-    firsts: list[Order] = attrs.Factory(list)  # a heap with the first task of each job
+    orders: list[Order] = attrs.Factory(list)  # of the parked tasks, sorted
     without_reason: dict[str, None] = attrs.Factory(dict)
-
-    def add(self, task: Task) -> None:
-        last = next(reversed(self.parked.values()), None)
-        self.parked[task.id] = task
-        is_first = last is None or last.service_id != task.service_id
-        for heap in (self.heap, self.firsts) if is_first else (self.heap,):
-            heappush(heap, _order(task))
-            if len(heap) > 2 * len(self.parked):
-                heap[:] = sorted({order: None for order in heap if order[-1] in self.parked})
 
 
 class JobLines:
@@ -56,15 +46,12 @@ class JobLines:
 
     def park(self, state: Contention, task: Task) -> bool:
         """Take a new version of a job's task, or return False if it is for the scheduler."""
-        kind, line = _kind_of(state, task), self.line_of.get(task.id)
-        if line is not None and line.kind == kind and task.err:
-            line.parked[task.id] = task
-            return True
         self.remove(task.id)
-        if kind is None:
+        if (kind := _kind_of(state, task)) is None:
             return False
         line = self.line_of[task.id] = self._lines.setdefault(kind, _Line(kind))
-        line.add(task)
+        line.parked[task.id] = task
+        insort(line.orders, _order(task))
         if not task.err:
             line.without_reason[task.id] = None
         self.has_work = True
@@ -72,7 +59,7 @@ class JobLines:
 
     def remove(self, task_id: str) -> None:
         if (line := self.line_of.pop(task_id, None)) is not None:
-            del line.parked[task_id]
+            del line.orders[bisect_left(line.orders, _order(line.parked.pop(task_id)))]
             line.without_reason.pop(task_id, None)
 
     def fill_fronts(self, state: Contention) -> None:
@@ -84,22 +71,18 @@ class JobLines:
     def follow(self, state: Contention, served: TaskGroup) -> None:
         """Fill the front of a served group's line if nothing holds the line up any more."""
         line = self._lines.get((served.shape.needs, served.policy.priority))
-        if line is None:
-            return
-        if not self._blockers(state, line, 1):
+        if line is not None and not self._blockers(state, line, 1):
             self._advance(state, line)
-        elif not state.reservations.owners.keys().isdisjoint(served.tasks):
-            # If a job waits for stopping tasks, the line's backfill reservation goes to the next.
-            others = (order for id, order in line.front.items() if id in state.waiting)
-            has_next = any(order[:3] > served.turn[1:] for order in others)
-            while line.firsts and not has_next and state.stopping:
-                has_next = self._admit(state, line, heappop(line.firsts))
+        elif line is not None and not state.reservations.owners.keys().isdisjoint(served.tasks):
+            self._admit_next_job(state, line)
 
     def double(self, state: Contention, group: TaskGroup) -> None:
         """Give a group as many tasks again as it has, if they are next in its line."""
         line, size = self._lines.get((group.shape.needs, group.policy.priority)), len(group.tasks)
-        while line and line.heap and line.heap[0][2] == group.key and len(group.tasks) < 2 * size:
-            self._admit(state, line, heappop(line.heap))
+        if line is not None and line.orders and line.orders[0][2] == group.key:
+            for order in line.orders[:size]:
+                if order[2] == group.key:
+                    self._admit(state, line, order)
 
     def write_reasons(self, state: Contention, decisions: list[Decision], limit: int) -> None:
         self.has_work = False
@@ -117,12 +100,23 @@ class JobLines:
         line.front = {id: order for id, order in line.front.items() if id in state.waiting}
         missing = FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
         while missing and line.parked:
-            missing -= self._admit(state, line, heappop(line.heap))
+            missing -= self._admit(state, line, line.orders[0])
+        self._admit_next_job(state, line)
+
+    def _admit_next_job(self, state: Contention, line: _Line) -> None:
+        """Let the front reach beyond a large job. While some of that job's tasks wait for stopping
+        tasks, the line's backfill reservation goes to the next job."""
+        front = [order for id, order in line.front.items() if id in state.waiting]
+        blocking = (order for order in sorted(front) if _is_blocking(state, order[-1], line.kind))
+        job = next(blocking, ())[:3]
+        position = bisect_right(line.orders, job, key=lambda order: order[:3])
+        for first in line.orders[position : position + 1]:
+            if not any(job < order[:3] and order < first for order in front):
+                self._admit(state, line, first)
 
     def _admit(self, state: Contention, line: _Line, order: Order) -> bool:
-        """Give the scheduler a task if it is parked. Return whether it now holds up the line."""
-        if (task := line.parked.get(order[-1])) is None:
-            return False
+        """Give the scheduler a parked task. Return whether it now holds up the line."""
+        task = line.parked[order[-1]]
         self.remove(task.id)
         state.upsert_task(task)
         line.front[task.id] = order
@@ -130,11 +124,9 @@ class JobLines:
 
     def _blockers(self, state: Contention, line: _Line, most: int) -> list[Task]:
         """Return tasks of the front that are ahead of all parked tasks, and hold them up."""
-        while line.heap and line.heap[0][-1] not in line.parked:
-            heappop(line.heap)
-        if not line.heap:
+        if not line.orders:
             return []
-        ahead = (id for id, order in reversed(line.front.items()) if order < line.heap[0])
+        ahead = (id for id, order in reversed(line.front.items()) if order < line.orders[0])
         blocking = (id for id in ahead if _is_blocking(state, id, line.kind))
         return [state.waiting[id].tasks[id] for id in islice(blocking, most)]
 

@@ -20,7 +20,7 @@ from pyswarm.scheduler.pools import Pool, ServicePool
 from pyswarm.scheduler.shape import FITS, Level, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import ScoredPool
-from pyswarm.scheduler.tree import Scorer, Tree
+from pyswarm.scheduler.tree import NO_SERVICE, Scorer, Tree
 
 POOL_ENTRIES_MIN = 1 << 18  # the smallest budget for the entries of all pools (10 MB)
 POOL_ENTRIES_PER_NODE = 8  # the budget is also at least this many entries for each node
@@ -93,6 +93,11 @@ class Rankings(ClusterState):
     def upsert_node(self, node: Node) -> None:
         super().upsert_node(node)
         self._nodes_changed.record(self.by_id[node.id].index, len(self.by_id))
+
+    def remove_service(self, service_id: str) -> None:
+        super().remove_service(service_id)
+        for tree in list(self.trees.get(service_id, ())):
+            self._lend(tree, NO_SERVICE, {}, {})
 
     def _filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Shape:
         """Return the group's shape without the nodes that ``filters`` reject.
@@ -205,27 +210,31 @@ class Rankings(ClusterState):
                 self._take_back(tree)
             changed = [info.index for info in self._pool(shape).live()]
             tree = Tree(self.nodes, shape, levels, limit, bool(score), self.layout, len(changed))
+            self.trees.setdefault(tree.service_id, []).append(tree)
         self._cached_trees.pop(key, None)
         self._cached_trees[key] = tree  # at the end: the dict is in order of use
-        failed = map(self.by_id.get, (*tree.penalties, *penalties))
-        special = [info.index for info in failed if info is not None]
         if tree.counts is not group.counts or tree.penalties is not penalties:
-            if not is_new:
-                self._take_back(tree)
-                for index, count in self.counts_of(tree.service_id).items():
-                    tree.count(index, -count)
-                    special.append(index)
-            tree.lend(service_id, group.counts, penalties)
-            self.trees.setdefault(service_id, []).append(tree)
-            for index, count in group.counts.items():
-                tree.count(index, count)
-            special += group.counts if score else ()  # a pool corrects ranks that have grown
+            self._lend(tree, service_id, group.counts, penalties)
         if not is_new:
-            changed = list(dict.fromkeys(changed + special))
+            changed = list(dict.fromkeys(changed + tree.outdated + self._indexes(penalties)))
+        tree.outdated = []
         tree.refresh(changed, score, is_new=is_new)
         tree.position = changes.end
         self._work += len(changed) * (3 if score else 1)
         return tree
+
+    def _lend(
+        self, tree: Tree, service_id: str, counts: dict[int, int], penalties: dict[str, int]
+    ) -> None:
+        self._take_back(tree)
+        for index, count in (previous := self.counts_of(tree.service_id)).items():
+            tree.count(index, -count)
+        tree.outdated += [*previous, *self._indexes(tree.penalties)]
+        tree.lend(service_id, counts, penalties)
+        self.trees.setdefault(service_id, []).append(tree)
+
+    def _indexes(self, node_ids: Iterable[str]) -> list[int]:
+        return [self.by_id[id].index for id in node_ids if id in self.by_id]
 
     def _take_back(self, tree: Tree) -> None:
         """Stop counting the tasks of the service that a tree was lent to."""

@@ -32,6 +32,8 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import INDEX_MASK, SLACK, Nodes, ServicePool
 from pyswarm.scheduler.shape import Level, Shape
 
+NO_SERVICE = "(none)"  # has the trees that are not lent
+
 Key = tuple[Any, ...]
 Scorer = Callable[[NodeInfo], Key | None]  # None for a node that cannot take a task
 
@@ -117,16 +119,21 @@ class Tree:
     layout: int  # the version of the nodes and their labels
     members: int
     position: int = -1  # in the change log
-    service_id: str = ""
+    service_id: str = NO_SERVICE
     counts: dict[int, int] = attrs.Factory(dict)
     penalties: Mapping[str, int] = attrs.Factory(dict)
+    outdated: list[int] = attrs.Factory(list)  # nodes that were ranked for an earlier service
     root: Branch = attrs.Factory(Branch)
     _paths_by_class: dict[int, list[Branch]] = attrs.Factory(dict)
     _pools: list[ServicePool] = attrs.Factory(list)
 
     def lend(self, service_id: str, counts: dict[int, int], penalties: Mapping[str, int]) -> None:
-        """Rank for another service. The caller must count its tasks, and refresh the nodes."""
+        """Rank for another service, once the tasks of the previous one are no longer counted."""
         self.service_id, self.counts, self.penalties = service_id, counts, penalties
+        for index, count in counts.items():
+            self.count(index, count)
+        if self.is_scored:  # a pool corrects the ranks that have grown by itself
+            self.outdated += counts
         for pool in self._pools:
             pool.counts, pool.penalties = counts, penalties
 

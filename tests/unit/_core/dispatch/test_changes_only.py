@@ -128,6 +128,8 @@ def test_a_node_catches_up_within_and_beyond_the_journal(changes, monkeypatch):
         pair.commit(gone=[("task", "t300")])
     pair.reconnect()
     pair.check()
+    table = pair.dispatcher._tables._networks["net"]
+    assert len(table._changes_at) <= len(table._journal) <= 302
 
 
 def test_changes_for_another_copy_are_not_applied():

@@ -41,8 +41,8 @@ from support.swarms import WAIT_S, one_node, until
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
 
-BOUNDED = {"RecentHolders", "ConstrainedService"}
-"""Classes that keep a bounded number of stale ids: a list with slack, and cached shapes."""
+BOUNDED = {"RecentHolders", "ConstrainedService", "NetworkTable", "TrafficTable"}
+"""Classes that keep a bounded number of stale ids: a list with slack, cached shapes, journals."""
 
 
 def reachable(root, without=()):

@@ -42,7 +42,10 @@ class Queue:
             objects = gone = ()
 
     def places(self):
-        return {task.id: (task.node_id, task.desired_state) for task in self.store.tasks()}
+        return {
+            task.id: (task.node_id, task.reserved_on, task.desired_state)
+            for task in self.store.tasks()
+        }
 
     def running(self):
         return [task.id for task in self.store.tasks() if task.node_id]
