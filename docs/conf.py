@@ -44,7 +44,8 @@ autodoc_default_options = {
     "members": True,
     "show-inheritance": True,
     # Show inherited members, except for those of these classes.
-    "inherited-members": "object,BaseException,OSError,AttributeError,dict,tuple,int,str,Enum",
+    "inherited-members": "object,BaseException,OSError,AttributeError,dict,tuple,int,str,Enum,"
+    "BaseEventLoop,AbstractEventLoop",
 }
 autodoc_use_type_comments = False  # there are none, and looking for them is slow
 python_use_unqualified_type_names = True

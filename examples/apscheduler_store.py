@@ -169,5 +169,6 @@ def main(state_dir: str, addr: str) -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # leaving the blocks hands the jobs over
     with suppress(KeyboardInterrupt):
         main(*sys.argv[1:])

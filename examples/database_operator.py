@@ -48,7 +48,8 @@ async def main() -> None:
             if db.status == {"running": 2} and not db.pending_delete:
                 print(db.name, db.status)
                 await db.remove()
-        print("left:", await cluster.services.list(), await cluster.secrets.list())
+        services, secrets = await cluster.services.list(), await cluster.secrets.list()
+        print(f"{len(services)} services and {len(secrets)} secrets are left")
 
 
 if __name__ == "__main__":

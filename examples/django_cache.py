@@ -62,7 +62,7 @@ class PyswarmCache(BaseCache):
 
     def _name(self, key: Any, version: int | None) -> str:
         name = f"{self.prefix}{self.make_and_validate_key(key, version)}"
-        # WORKAROUND: a name has at most 255 characters.
+        # An object's name has at most 255 characters, so longer keys end in their hash.
         return name if len(name) < 255 else name[:191] + sha256(name.encode()).hexdigest()
 
     def _deadline(self, timeout: Any) -> float | None:

@@ -8,9 +8,8 @@ engine must be a manager. The swarm is not modified.
 
 from __future__ import annotations
 
+import asyncio
 import sys
-
-import trio
 
 from pyswarm import Cluster
 
@@ -33,4 +32,4 @@ async def main(address: str = "docker") -> None:
 
 
 if __name__ == "__main__":
-    trio.run(lambda: main(*sys.argv[1:]))
+    asyncio.run(main(*sys.argv[1:]))

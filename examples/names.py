@@ -3,9 +3,8 @@
 ``python examples/names.py`` prints the responses that they get. It does not need root.
 """
 
+import asyncio
 import sys
-
-import trio
 
 from pyswarm import Cluster
 from pyswarm.executors import Image, ProcessExecutor
@@ -50,4 +49,4 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    trio.run(main)
+    asyncio.run(main())

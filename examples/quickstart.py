@@ -5,6 +5,7 @@ each process runs one node, with ``Cluster.init``, ``Cluster.join`` or ``Cluster
 """
 
 import asyncio
+import logging
 import os
 import signal
 from collections import Counter
@@ -71,4 +72,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.ERROR)  # the nodes would warn of each intended failure
     asyncio.run(main())

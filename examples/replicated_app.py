@@ -1,3 +1,5 @@
+"""A FastAPI application whose replicas share settings, and run one singleton between them."""
+
 import asyncio
 import os
 from contextlib import asynccontextmanager

@@ -1,8 +1,7 @@
 """A dict that is replicated across three processes. Kill any one of them, and the others keep
-working.
+working. Start each in its own terminal:
 
-    python examples/replicated_dict.py 1 &     python examples/replicated_dict.py 2 &
-    python examples/replicated_dict.py 3
+    python examples/replicated_dict.py 1        # and 2, and 3
 
 Each process reads commands from its terminal: `key=value` sets a key, and `key` prints it. A
 restarted member recovers from its directory (`--dir`, by default under the working directory).
@@ -36,7 +35,8 @@ async def main(id: int, ports: list[int], directory: str) -> None:
     disk = FileDirectory.open(f"{directory}/{id}")
     log = disk.log(Identity("replicated-dict", str(id)))
     data, transport = ReplicatedDict(), TcpTransport(addresses[id])
-    async with run_raft(RaftNode(data, log, transport, id=id, founders=addresses)) as node:
+    node = RaftNode(data, log, transport, id=id, founders=addresses, refusals=(ValueError,))
+    async with run_raft(node):
         print("ready", flush=True)
         async for line in trio.wrap_file(open(0)):  # noqa: SIM115, ASYNC230
             key, equals, value = line.strip().partition("=")

@@ -1,13 +1,13 @@
 """Deploy, change, roll back and remove a stack in this process, without Docker.
 
-The tasks are local processes, and ``IMAGES`` maps the compose file's images to commands.
+The tasks are local processes, and ``IMAGES`` maps the compose file's images to commands. Reading
+the file needs PyYAML, which the extra ``cli`` installs.
 """
 
+import asyncio
 import sys
 import tempfile
 from pathlib import Path
-
-import trio
 
 from pyswarm import Cluster, ProcessExecutor
 from pyswarm.executors import Image
@@ -56,4 +56,4 @@ async def main(folder: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
-        trio.run(main, Path(folder))
+        asyncio.run(main(Path(folder)))

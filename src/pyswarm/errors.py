@@ -385,9 +385,8 @@ class ForeignCertificate(FailedPrecondition):
     def __init__(self, message: str) -> None:
         super().__init__(
             message,
-            hint="nothing was changed; put back the files of certificates/ that belong to this "
-            "directory; otherwise join with a token and a new state directory, or restore a backup "
-            "if no other manager is left",
+            hint="put back this node's own certificates/, join again with a new state directory, "
+            "or restore a backup",
         )
 
 

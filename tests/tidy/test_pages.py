@@ -14,6 +14,7 @@ from pyswarm.cli.commands import pyswarm
 ROOT = Path(__file__).parents[2]
 PAGES = sorted((ROOT / "docs").rglob("*.md"))
 NOTES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "tests" / "README.md"]
+NOTES += [ROOT / "examples" / "README.md"]
 NOTES += sorted((ROOT / "src").rglob("README.md"))
 LINK = re.compile(r"\]\(([^)\s]+)\)|\{doc\}`([\w-]+)`")
 
@@ -89,6 +90,11 @@ def test_the_readme_shows_each_of_the_three_uses_in_a_short_program() -> None:
 def test_the_guide_to_replicas_shows_the_example_that_the_tests_deploy() -> None:
     example = (ROOT / "examples" / "replicated_app.py").read_text()
     assert f"```python\n{example}```" in (ROOT / "docs" / "how-to" / "replicas.md").read_text()
+
+
+def test_every_example_is_in_the_index() -> None:
+    index = (ROOT / "examples" / "README.md").read_text()
+    assert [path.name for path in ROOT.glob("examples/*.py") if f"({path.name})" not in index] == []
 
 
 def test_every_example_is_run() -> None:

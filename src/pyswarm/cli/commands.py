@@ -6,6 +6,7 @@ Each command imports what it needs when it runs, so that ``pyswarm --help`` stay
 
 from __future__ import annotations
 
+import logging
 import shlex
 import signal
 import time
@@ -163,6 +164,7 @@ def demo() -> None:
     require_unix("`pyswarm demo`")
     from pyswarm.cli import demo as demonstration
 
+    logging.basicConfig(level=logging.ERROR)  # the nodes would warn of each intended failure
     demonstration.run()
 
 

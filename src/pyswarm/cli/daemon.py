@@ -18,6 +18,7 @@ from pyswarm._api.daemon.paths import CONTROL
 from pyswarm._api.daemon.process import DaemonConfig, run_daemon
 from pyswarm._core.agent import Executor
 from pyswarm._core.backups.policy import BackupPolicy
+from pyswarm._io.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
 from pyswarm._io.ioutil.observe import JsonFormatter
 from pyswarm._io.ioutil.paths import absolute_socket_path, checked_path
 from pyswarm._io.ioutil.tls_server import TlsFiles
@@ -189,6 +190,7 @@ def run(options: dict[str, Any]) -> None:
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if options["log_json"] else logging.Formatter(LOG_FORMAT))
     logging.basicConfig(level=level, handlers=[handler])
+    LagMonitor.hint = OWN_PROCESS_HINT
     state_dir = checked_path(options["state_dir"], "--state-dir")
     generic = resources(options["generic_resource"])
     name = trimmed(options["hostname"])

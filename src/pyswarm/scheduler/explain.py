@@ -123,7 +123,8 @@ class Explanation(Serializable):
         return table(("node", "why"), rows, f"{self.task_name or self.task_id}: {verdict}")
 
     def __str__(self) -> str:
-        lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
+        placement = f"placed on {self.node}" if self.node else "unknown"
+        lines = [self.reason or placement]
         notes = (show_behind(self.behind), self.reservation, self.note, self.lacks)
         lines += [note for note in (*notes, *self.errors[:SHOWN_MAX]) if note]
         lines += [f"  | {line}" for line in self.last_lines]

@@ -784,10 +784,10 @@ def _needs_one_thread() -> Unimplemented:
     return Unimplemented(
         "virtual time needs `async with LocalSwarm(…)` under trio or in a VirtualEventLoop: other "
         "asyncio loops and start() run the swarm in another thread, whose timing "
-        "cannot be repeated",
-        hint="run the test with asyncio.Runner(loop_factory=VirtualEventLoop) or trio.run, or mark "
-        "it with pytest.mark.swarm_faults; create the swarm in the test itself, because async "
-        "fixtures and asyncSetUp can run in another loop",
+        "cannot be repeated; async fixtures and asyncSetUp can run in such a loop, so create the "
+        "swarm in the test itself",
+        hint="use pytest.mark.swarm_faults, asyncio.Runner(loop_factory=VirtualEventLoop) or "
+        "trio.run",
     )
 
 

@@ -43,7 +43,8 @@ def test_custom_orchestrator_keeps_services_running() -> None:
 
 @pytest.mark.long
 def test_the_database_operator_backs_up_and_cleans_up() -> None:
-    assert _run("database_operator.py") == (0, "orders {'running': 2}\nbacked up\nleft: [] []\n")
+    output = "orders {'running': 2}\nbacked up\n0 services and 0 secrets are left\n"
+    assert _run("database_operator.py") == (0, output)
     assert len((EXAMPLES / "database_operator.py").read_text().splitlines()) <= 60
 
 

@@ -83,9 +83,9 @@ def test_the_quickstart_recovers_from_each_failure(tmp_path: Path) -> None:
     out, err = program.communicate(timeout=300)
     assert program.returncode == 0, out + err
     assert re.findall(r"^(\d)\. ", out, re.MULTILINE) == list("1234567")
-    placements = re.findall(r"^   web: (node-.*)", out, re.MULTILINE)
-    assert [sum(map(int, re.findall(r" (\d)", one))) for one in placements] == [5] * 4
-    for shown in ("is the new leader", "logs: good morning", "db: no suitable", "db: node-5 1"):
+    placements = re.findall(r"^   web: (\d on .*)", out, re.MULTILINE)
+    assert [sum(map(int, re.findall(r"(\d) on", one))) for one in placements] == [5] * 4
+    for shown in ("is the new leader", "logs: good morning", "db: no suitable", "db: 1 on node-5"):
         assert shown in out
     assert list(tmp_path.iterdir()) == []
 
@@ -113,7 +113,7 @@ def test_the_demonstration_runs_all_its_steps(arguments: list[str], tmp_path: Pa
         r"network front: 10\.20\.0\.0/26$",
         r"network back: 10\.20\.0\.64/26$",
         r"reader says: good morning; the password has 28 bytes; my address is 10\.20\.0\.\d+$",
-        r"\d tasks? stops?, \d starts?$",
+        r"\d tasks? would stop, and \d would start$",
         r"no process, no thread and no file is left; \d+\.\d s in all$",
     ):
         assert re.search(shown, out, re.MULTILINE), f"{shown}\n{out}"

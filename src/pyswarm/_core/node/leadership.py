@@ -104,6 +104,7 @@ from pyswarm.model.requests import (
     UpdateNode,
 )
 from pyswarm.model.session import ManagerAddress, OpenSession
+from pyswarm.model.stored_texts import SILENT_MANAGER_MESSAGE as SILENT_MANAGER_MESSAGE
 from pyswarm.raft import Probe, PromoteMember, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
@@ -120,9 +121,6 @@ UNKNOWN_BATCH_BYTES = TURN_BYTES_MAX // 2 + 1
 """The size that is charged for each such batch of nodes, so that a turn contains only one batch and
 still has room for small requests."""
 
-SILENT_MANAGER_MESSAGE = f"{RECONNECTING}, and has not answered the new leader"
-"""The status message of a manager whose failure may have caused the election. Such a manager gets
-no new tasks."""
 
 FORMING = "the swarm is still forming: too few replicas have joined it to store a write safely"
 _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
@@ -778,9 +776,13 @@ class Leadership:
         if proposed := self._vote_changes.propose_first(changes, self._now):
             change, self._membership_index = proposed
             if isinstance(change, PromoteMember):
-                self._out.observe("voter.added", replica=nodes[change.id].id)
+                self._out.observe(
+                    "voter.added", replica=nodes[change.id].id, name=nodes[change.id].hostname
+                )
             else:
-                self._out.observe("voter.removed", replica=nodes[change.id].id)
+                self._out.observe(
+                    "voter.removed", replica=nodes[change.id].id, name=nodes[change.id].hostname
+                )
             return True
         if any(state.is_leader and state.is_stalled for state in states):
             with suppress(SwarmError):  # the next leader will move this replica's vote
@@ -790,7 +792,7 @@ class Leadership:
         if store.swarm.is_forming and voters.has_enough_replicas(states, policy):
             self._queue.appendleft(Work(_end_forming))
         for node in voters.dead_replicas(states, cluster_now, store.swarm.resumed_at):
-            self._out.observe("replica.removed", replica=node.id)
+            self._out.observe("replica.removed", replica=node.id, name=node.hostname)
             self._queue.appendleft(Work(partial(drop_replica, node=node)))
         return False
 

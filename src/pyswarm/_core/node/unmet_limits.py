@@ -46,7 +46,9 @@ def unmet_limits(spec: ServiceSpec, swarm: Reader) -> Iterator[str]:
     tasks = swarm.tasks_of_service(service.id) if service is not None else ()
     wanted = (task for task in tasks if task.desired_state <= TaskState.RUNNING)
     placed = {task.slot: nodes[task.node_id] for task in wanted if task.node_id in nodes}
-    for label, most in policy.max_replicas_per if len(placed) <= replicas else ():
+    if len(placed) > replicas:  # scaling down may remove the excess
+        return
+    for label, most in policy.max_replicas_per:
         for value, count in Counter(labels.get(label, "") for labels in placed.values()).items():
             if count > most:
                 yield (

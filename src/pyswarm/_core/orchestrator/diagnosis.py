@@ -48,6 +48,7 @@ from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.specs import total_completions
 from pyswarm.model.states import TaskOrigin
+from pyswarm.model.stored_texts import RECONNECTING
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
@@ -226,6 +227,8 @@ def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") ->
         return ""
     if node.role is Role.WORKER and node.message == NODE_LEFT:
         return ""
+    if node.message.startswith(RECONNECTING):
+        return f"node {name} is {node.state}: it has not reported to the new leader"
     if node.state is not NodeState.READY:
         return ": ".join(filter(None, (f"node {name} is {node.state}", node.message)))
     return f"node {name}: {node.message}" if node.message else ""

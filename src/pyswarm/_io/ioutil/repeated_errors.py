@@ -44,7 +44,7 @@ class RepeatedErrors:
         return {"count": series.count}
 
 
-def _origin(error: BaseException) -> Hashable:
+def _origin(error: BaseException) -> tuple[object, ...]:
     # A set, because an exception that is raised again keeps the lines of its earlier tracebacks.
     lines = frozenset((frame.f_code, line) for frame, line in walk_tb(error.__traceback__))
     parts = error.exceptions if isinstance(error, BaseExceptionGroup) else ()

@@ -152,7 +152,8 @@ class Step:
             bounds = bounds and bounds_of(step._restored(), scheduler, bounds)
             if bounds is not None:
                 mark_complete(bounds)
-                bounds = bounds if bounds.has_emptied_nodes() else None
+                if not bounds.has_emptied_nodes():
+                    bounds = None
             step._bounds, step._has_bounds = bounds, True
         return bounds
 
