@@ -282,3 +282,18 @@ def test_a_long_listing_is_parsed_in_pages():
     there = Location()
     assert len(there.run(reader.numbered(["notes", *map(name, range(1, 1002))]))) == 1001
     assert there.requests == [Pause(0)]
+
+
+def test_the_time_between_a_clean_stop_and_the_next_owners_first_write_lacks_nothing():
+    _, there = backed_up("sehe")
+    there.forge(2, is_closed=True)
+    there.forge(3, time=START + 10)
+    there.forge(4, time=START + 100)
+    assert at(there, 50) == (3, "")
+
+
+def test_a_record_without_a_state_is_not_the_earliest_after_an_unannounced_expiry():
+    _, there = backed_up("shhs")
+    there.forge(3, snapshot=None)
+    there.remove(1, 2)
+    assert there.run(there.reader().earliest(there.head)) == 4

@@ -99,6 +99,7 @@ def test_an_empty_location_is_claimed_for_a_new_swarm_which_then_fills_it():
     assert len(there.head.earlier_keys) == 1
     leader.append()
     assert not leader.writer.has_stored_state and leader.check() == 0.02
+    assert not leader.writer.is_current
     assert leader.sync().is_backed_up()
 
 

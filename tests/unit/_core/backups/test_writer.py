@@ -1,15 +1,25 @@
 """The records and snapshots that a leader writes, and what it does about failures."""
 
+from contextlib import nullcontext
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import attrs
 import msgpack
 import pytest
 
 from pyswarm._core.backups import agreement, history, layout, writer
+from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.ownership import Superseded
-from pyswarm._core.backups.requests import BackupUnavailable, Create, Get, List, Pause
+from pyswarm._core.backups.requests import (
+    BackupRefused,
+    BackupUnavailable,
+    Create,
+    Get,
+    List,
+    Pause,
+)
 from pyswarm._core.node.inputs import Reinstate
 from pyswarm.errors import FailedPrecondition, Locked, Unavailable, WrongSecret
 from pyswarm.model import Node, NodeDescription, NodeState
@@ -554,3 +564,113 @@ def test_only_a_follower_judges_its_leaders_backup(format):
     assert verdicts() == (format < 7, format > 4, format > 5)
     own.is_restoring = True
     assert not agreement.must_compare(own)
+
+
+def test_a_snapshot_that_is_begun_during_a_record_is_kept():
+    leader, there = backed_up()
+    there.once(Create, lambda: there.run(leader.writer._upload_part()))
+    leader.append(after=8)
+    leader.append()
+    assert there.head.snapshot.sequence == 2
+
+
+@pytest.mark.parametrize(
+    ("pause", "error", "reads"),
+    [(8, BackupUnavailable, []), (8, BackupRefused, [Get]), (20, BackupUnavailable, [List, Get])],
+)
+def test_the_head_is_read_again_after_a_refusal_or_a_long_outage(pause, error, reads):
+    leader, there = backed_up()
+    there.once(Create, Mock(side_effect=error("no")))
+    with pytest.raises(error):
+        leader.append(after=pause)
+    leader.append()
+    assert [*map(type, there.requests)] == [*reads, Create]
+
+
+@pytest.mark.parametrize(
+    ("keep", "seconds", "is_listed_again"),
+    [(10, 4, False), (10, 5, True), (99, 19, False), (99, 20, True)],
+)
+def test_a_slow_first_record_may_have_taken_the_name_of_an_expired_one(
+    keep, seconds, is_listed_again
+):
+    leader, there = backed_up(keep=keep)
+    leader.elect()
+    there.once(Create, lambda: there.answer(Pause(seconds)))
+    leader.append()
+    leader.append()
+    assert bool(there.sent(List)) == is_listed_again
+
+
+def test_a_successor_that_a_check_finds_during_a_record_is_not_forgotten():
+    leader, there = backed_up()
+    there.forge(9, like=1, owner="swarm/9", former_owners=(there.head.owner,))
+    there.once(Create, leader.check)
+    leader.append(after=8)
+    with pytest.raises(Superseded):
+        leader.append()
+
+
+@pytest.mark.parametrize("head", [None, Record(sequence=3)])
+def test_a_check_of_a_head_that_was_replaced_meanwhile_reports_nothing(head):
+    leader, there = backed_up("see")
+    there.remove(2)
+    there.once(List, lambda: setattr(leader.writer, "head", head))
+    leader.check()
+    assert not leader.missing
+
+
+@pytest.mark.parametrize("is_complete", [False, True])
+@pytest.mark.parametrize("had_data", [False, True])
+def test_only_a_complete_record_describes_its_writer_and_an_emptied_swarm(
+    is_complete, had_data, monkeypatch
+):
+    leader, there = backed_up()
+    there.forge(1, node_id="former", has_data=had_data)
+    monkeypatch.setattr(writer, "has_data", lambda store: False)
+    leader.write()
+    if not is_complete:
+        leader.log.clear()
+    leader.elect()
+    leader.append()
+    assert (there.head.node_id, there.head.has_data) == (
+        ("n1", False) if is_complete else ("former", had_data)
+    )
+
+
+@pytest.mark.parametrize("keys_version", [0, 1])
+def test_the_key_of_early_releases_is_trusted_only_until_a_rotation(keys_version):
+    leader, there = backed_up(keys_version=keys_version)
+    there[name(1)] = there.codec(b"former").encode(
+        there.head, layout.backup_key(leader.store.swarm)
+    )
+    leader.elect()
+    with pytest.raises(WrongSecret) if keys_version else nullcontext():
+        leader.append()
+    assert len(there.numbers()) == 2 - keys_version
+
+
+def test_an_upload_is_dropped_if_another_owner_may_have_removed_its_parts():
+    _, there = backed_up()
+    there.forge(1, is_closed=True)
+    second = Leader(there, epoch=900 << 32)
+    second.append()
+    second.upload()
+    there.remove(*second.writer._upload.parts.sent)
+    there.forge(2, like=1)
+    second.append()
+    assert second.sync().is_backed_up()
+
+
+def test_a_snapshot_states_its_size_and_needs_no_unlock_key_without_autolock():
+    leader, there = backed_up()
+    snapshot, state = there.head.snapshot, there.restore().restored.state
+    assert (snapshot.size, snapshot.lock) == (sum(map(len, state.snapshot.chunks)), "")
+    assert leader.is_backed_up(unlock_key=b"unused")
+
+
+def test_a_writer_still_reads_what_it_wrote_before_a_change_of_its_keys():
+    leader, there = backed_up("se")
+    leader.elect(b"new", former_seeds=[there.codec().seed])
+    leader.sync().writer._reader.likely_keys = ()
+    assert there.run(leader.writer._reader.read(1)).record.sequence == 1
