@@ -36,7 +36,7 @@ services:
 
   app:
     <<: *application
-    command: /usr/bin/gunicorn --bind :8000 app:application
+    command: /usr/bin/gunicorn --workers 3 --bind :8000 app:application
     healthcheck: {test: [CMD, busybox, wget, -qO-, "http://127.0.0.1:8000/version"], start_period: 1m}
     depends_on: {migrate: {condition: service_completed_successfully}}
     deploy:

@@ -116,3 +116,28 @@ async def test_lost_host_address_moves_a_worker_and_warns_on_a_manager(
             async with opened(tmp_path / "m", listen_addr=listen) as founder:
                 assert founder.addr == known
         assert "address.foreign" in caplog.text
+
+
+@pytest.mark.parametrize("given", [None, "127.0.0.7"])
+@pytest.mark.parametrize("way", ["force_new_cluster", "restore"])
+async def test_a_recovered_manager_advertises_its_new_host_unless_it_was_given_an_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, given: str | None, way: str
+) -> None:
+    def move_to(address: str) -> None:
+        monkeypatch.setattr(addresses, "_can_listen_at", lambda host: host in (address, "0.0.0.0"))
+        monkeypatch.setattr(addresses, "system_addresses", lambda version: [("eth0", address)])
+
+    move_to("127.0.0.2")
+    state, is_forced = tmp_path / "old", way == "force_new_cluster"
+    options = {"listen_addr": "0.0.0.0:0", "advertise_addr": given if is_forced else None}
+    async with Cluster.init(state_dir=state, executor=executor(), **options) as founder:
+        known = founder.addr
+    move_to("127.0.0.9")
+    if is_forced:
+        async with opened(state) as founder:  # this start must not make the address look given
+            assert founder.addr == known
+    else:
+        wanted = given and known.replace("127.0.0.2", given)
+        await Cluster.restore(state, state := tmp_path / "new", advertise_addr=wanted)
+    async with opened(state, force_new_cluster=is_forced) as founder:
+        assert founder.addr.partition(":")[0] == (given or "127.0.0.9")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from random import Random
 
+import attrs
 import pytest
 
 from pyswarm._core.network import Answer, DnsClient, Names, NetworksView, answer
@@ -162,3 +163,14 @@ def test_hosts_table_at_its_line_limit_keeps_the_service_names(view: NetworksVie
     view.learn([NetworkNews("back", members=many)])
     lines = HostsTable(Names(view), DnsClient(("back", "front"))).text().splitlines()
     assert len(lines) == LINES_MAX and "10.0.2.3\tlb" in lines
+
+
+def test_a_starting_task_has_only_its_host_name_and_yields_it_to_a_healthy_task(view) -> None:
+    names, client = Names(view), DnsClient(("back",))
+    starting = attrs.evolve(task("db", 2, "10.0.1.4", runs=False), early_name="Peer")
+    names.update(view.learn((NetworkNews("back", members=(starting,)),), full=False))
+    assert said(answer(names, client, "peer", "A")) == ["10.0.1.4"]
+    assert said(answer(names, client, "tasks.db", "A")) == ["10.0.1.3"]
+    healthy = attrs.evolve(task("db", 1, "10.0.1.3"), aliases=("peer",))
+    names.update(view.learn((NetworkNews("back", members=(healthy,)),), full=False))
+    assert said(answer(names, client, "peer", "A")) == ["10.0.1.3"]
