@@ -1,7 +1,5 @@
 """What needs Unix says so on Windows, and leaves nothing behind."""
 
-import re
-
 import pytest
 from click.testing import CliRunner
 
@@ -80,11 +78,10 @@ def test_a_stack_is_refused(settings, tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    ("page", "index"), [("README.md", 0), ("README.md", 1), ("docs/how-to/controllers.md", 0)]
+    ("page", "index"), [("README.md", 0), ("README.md", 2), ("docs/how-to/controllers.md", 0)]
 )
 def test_an_example_with_processes_fails_instead_of_waiting(page, index):
     text = BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))[index]
-    text = re.sub(r"Cluster\.form\(.*?\) as", "Cluster.init() as", text, flags=re.S)
     with pytest.raises((Unimplemented, AssertionError), match=NEEDS_UNIX):
         exec(text, {"__name__": __name__})
 

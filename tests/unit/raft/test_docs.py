@@ -19,11 +19,7 @@ from pyswarm.storage.wal import SEGMENT_BYTES
 ROOT = Path(__file__).parents[3]
 TEXT = "".join(
     (ROOT / name).read_text(encoding="utf-8")
-    for name in (
-        "docs/reference/raft.md",
-        "src/pyswarm/raft/README.md",
-        "src/pyswarm/raftnode/README.md",
-    )
+    for name in ("docs/reference/raft.md", "docs/reference/raft-drivers.md")
 )
 PAGE = " ".join(TEXT.split())
 

@@ -4,7 +4,7 @@ trio requires that one task enters and leaves a block. A :class:`HostedBlock` gi
 task in the loop where it belongs, and lets callers elsewhere enter and leave it. :class:`Startable`
 is what users see: it enters the block directly where that is possible, and hosts it otherwise.
 
-Either way, a block behaves as the table "How blocks end" in docs/reference/cluster.md describes.
+Either way, a block behaves as "How blocks end" in docs/reference/event-loops.md describes.
 """
 
 from __future__ import annotations

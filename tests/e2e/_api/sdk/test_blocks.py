@@ -1,4 +1,4 @@
-"""Every cell of the table "How blocks end" in docs/reference/cluster.md, for every kind of caller.
+"""Every case of "How blocks end" in docs/reference/event-loops.md, for every kind of caller.
 
 A case is written once, as a coroutine. For blocking code it never suspends, and Ctrl-C takes the
 place of a cancellation.
