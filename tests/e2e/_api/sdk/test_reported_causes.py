@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from pyswarm import CallableExecutor, Cluster, Unavailable
+from pyswarm import CallableExecutor, Cluster, Unavailable, blocking
 from pyswarm._api.sdk import callbacks
 from pyswarm._io.ioutil import internals
 from support.held_objects import Member, one_node
@@ -62,6 +62,12 @@ def test_health_under_asyncio_reports_a_missing_safeguard_and_a_close(monkeypatc
 
     request.addfinalizer(internals.is_available.cache_clear)
     asyncio.run(main())
+
+
+def test_health_in_blocking_code_reports_a_close():
+    with blocking.Cluster.init(executor=CallableExecutor({})) as cluster:
+        assert cluster.health().is_ready
+    assert [problem.code for problem in cluster.health().problems] == ["stopped"]
 
 
 @pytest.mark.long
