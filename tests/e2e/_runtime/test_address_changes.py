@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm import Cluster, TlsNetwork
+from pyswarm import Cluster, TlsNetwork, restore
 from pyswarm._io.ioutil import addresses
 from pyswarm.errors import ManagerMoved
 from support.swarms import WAIT_S, executor, until
@@ -138,6 +138,6 @@ async def test_a_recovered_manager_advertises_its_new_host_unless_it_was_given_a
             assert founder.addr == known
     else:
         wanted = given and known.replace("127.0.0.2", given)
-        await Cluster.restore(state, state := tmp_path / "new", advertise_addr=wanted)
+        await restore(state, state := tmp_path / "new", advertise_addr=wanted)
     async with opened(state, force_new_cluster=is_forced) as founder:
         assert founder.addr.partition(":")[0] == (given or "127.0.0.9")
