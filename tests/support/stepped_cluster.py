@@ -133,6 +133,11 @@ class SteppedHost:
         return self.machine is not None and self.leads and self.leadership._deciding is not None
 
     @property
+    def has_long_work(self) -> bool:
+        dispatcher = self.leadership.dispatcher if self.leads else None
+        return self.is_deciding or (dispatcher is not None and dispatcher.has_backlog)
+
+    @property
     def has_messages_to_itself(self) -> bool:
         return self.machine is not None and bool(self.machine._out.to_self)
 
@@ -359,7 +364,7 @@ class SteppedCluster:
             moved = True
             self._deliver(packet)
         for host in list(self.hosts.values()):
-            while host.is_deciding or host.has_messages_to_itself:
+            while host.has_long_work or host.has_messages_to_itself:
                 moved = True
                 self.step(host.name, Wake(self.wall(host)))
             while host.from_executor:

@@ -34,6 +34,7 @@ from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import MAX_REPLICAS_PER, POLICIES_FORMAT, POLICY_LABELS, TAINT_PREFIX
 from pyswarm.model.probes import PROBES_FORMAT, has_probe
 from pyswarm.model.replace import replace
+from pyswarm.model.shared_rows import EncodedRows
 from pyswarm.model.specs import NodeSpec, ServiceSpec
 
 T = TypeVar("T")
@@ -99,6 +100,8 @@ def within(value: T, format: int) -> T:
 
 
 def _within_content(content: Any, format: int) -> Any:
+    if isinstance(content, EncodedRows):
+        return content.in_format(format, within)
     if isinstance(content, tuple):
         parts = tuple([_within_content(part, format) for part in content])
         is_same = all(new is old for new, old in zip(parts, content, strict=True))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, cached_property
 from hashlib import blake2b
 from typing import Any
@@ -29,14 +29,26 @@ class EncodedRows(CheckedTuple):
     """A tuple of values that also has the encoding of each."""
 
     encoded: list[bytes]
+    _by_format: dict[int, EncodedRows | None]  # None if no row differs
     pieces: list[EncodedRows] | None = None
     """Its shares of a message's parts, once it has been split."""
 
     @classmethod
     def of(cls, rows: Iterable[Any], encoded: Iterable[bytes]) -> EncodedRows:
         self = cls(rows)
-        self.encoded = list(encoded)
+        self.encoded, self._by_format = list(encoded), {}
         return self
+
+    def in_format(self, format: int, within: Callable[[Any, int], Any]) -> EncodedRows:
+        """Return the rows for nodes of an earlier release, which all share the result."""
+        if format not in self._by_format:
+            rows = [within(row, format) for row in self]
+            encoded = [
+                data if new is old else wire.packed(new)
+                for new, old, data in zip(rows, self, self.encoded, strict=True)
+            ]
+            self._by_format[format] = None if encoded == self.encoded else self.of(rows, encoded)
+        return self._by_format[format] or self
 
     @cached_property
     def data(self) -> bytes:

@@ -73,3 +73,10 @@ def test_growth_compares_two_sizes():
     assert (usual["what"], larger["what"]) == ("networks: 100", "networks: 200")
     assert larger["ratio"] == pytest.approx(larger["value"] / usual["value"], rel=0.01)
     assert larger["step_ms"] > 0 and larger["restart_step_ms"] > 0
+
+
+@pytest.mark.release
+def test_a_small_swarm_settles_after_each_event_of_a_bad_day():
+    options = ["--workers", "9", "--replicas", "3", "--json"]
+    rows = json.loads(output_of(BENCHMARKS, "bad_day", *options))["rows"]
+    assert [row["unit"] for row in rows] == ["s"] * 6

@@ -124,18 +124,16 @@ class Dispatcher:
         """Node id → its deadline, and the value of ``_overslept_s`` when it was set."""
         self._deadlines: Deadlines[str] = Deadlines()
         self._trust = TrustVersions(trust_of(view))
-        self._tables = Tables()
+        self._tables = Tables(view)
+        self._mesh_digest = 0  # as of the last broadcast
         self._managers: tuple[ManagerAddress, ...] = ()
         self._backlog: dict[str, None] = {}  # the nodes that wait to be served, in order
         self._opening: dict[str, tuple[str, OpenSession | None]] = {}
         """The address and request of those that wait for a new session."""
         self._bytes_left = self._step_bytes = STEP_BYTES_MAX if is_paced else inf
-        self._loading = self._tables.load(view)
         self.is_loading: bool = True
-        """Whether the tables are incomplete. The store must not change until they are."""
+        """Whether the tables lag behind the store. Sessions and the next turn wait meanwhile."""
         self.resume(view, now)
-        while self.is_loading and not is_paced:
-            self.resume(view, now)
         self._local_networks = _node_local(view)
         for node in view.nodes():
             if node.state is not NodeState.DOWN:
@@ -311,7 +309,6 @@ class Dispatcher:
     ) -> None:
         """Send changes to the nodes that they concern; published ports concern all nodes."""
         self._managers = tuple(managers)
-        mesh_digest = self._tables.mesh.digest
         for change in changes:
             if change.kind == "request":
                 continue  # most commits have one, and it concerns no node
@@ -328,9 +325,7 @@ class Dispatcher:
                 self._local_networks = _node_local(view)
                 self._notify(self._sessions.values())
             self._tables.note(change.kind, change.old, change.new, view)
-        self._backlog |= self._tables.take_affected_nodes()
-        if self._tables.mesh.digest != mesh_digest:
-            self._backlog |= dict.fromkeys(self._sessions)
+        self._load(view)
         self._serve_backlog(view, now)
 
     def managers_changed(self, view: Reader, managers: Iterable[ManagerAddress]) -> None:
@@ -347,7 +342,7 @@ class Dispatcher:
         """Do the next step's share of the work that is left."""
         self._bytes_left = self._step_bytes
         if self.is_loading:
-            self.is_loading = next(self._loading, False)
+            self._load(view)
         self._serve_backlog(view, now)
 
     def set_period(self, period: float) -> None:
@@ -392,9 +387,22 @@ class Dispatcher:
 
     # -- internals --------------------------------------------------------------------------
 
+    def _load(self, view: Reader) -> None:
+        self.is_loading = True
+        while not self._tables.catch_up(view):
+            if self._step_bytes < inf:
+                return
+        self.is_loading = False
+        self._backlog |= self._tables.take_affected_nodes()
+        if self._mesh_digest != self._tables.mesh.digest:
+            self._mesh_digest = self._tables.mesh.digest
+            self._backlog |= dict.fromkeys(self._sessions)
+
     def _serve_backlog(self, view: Reader, now: float | None) -> None:
         """Serve waiting nodes until the budget is used. Opening a session needs the time."""
-        while self._backlog and self._bytes_left > 0 and (now is not None or not self._opening):
+        if self.is_loading or (now is None and self._opening):
+            return
+        while self._backlog and self._bytes_left > 0:
             del self._backlog[node_id := next(iter(self._backlog))]
             if now is not None and (opening := self._opening.pop(node_id, None)):
                 node = view.node(node_id)

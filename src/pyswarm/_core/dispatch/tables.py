@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from pyswarm._core.dispatch.network_table import NetworkTable, tunnel_endpoint
 from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable, traffic_addr
 from pyswarm._core.store import Reader
-from pyswarm.model import Node, NodeState
+from pyswarm.model import Node, NodeState, Task
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.session import DIGESTS_FORMAT, MESH_TABLE, NetworkNews, Traffic
 
@@ -28,30 +29,38 @@ class Updates(NamedTuple):
 class Tables:
     """The routing mesh's table, and one for each network."""
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader) -> None:
         self.mesh: TrafficTable = TrafficTable()
         self._networks: dict[str, NetworkTable] = {}
         self._changed: dict[NetworkTable, None] = {}
         self._changed_nodes: dict[str, None] = {}  # they may have left a network
+        self._unread: deque[Iterator[tuple[str, Any, Any]]] = deque([_all_objects(view)])
+        self._is_new = True
 
-    def load(self, view: Reader) -> Iterator[bool]:
-        """Read the whole store, and yield True after each step's share."""
-        objects = ((kind, obj) for kind in ("node", "service", "task") for obj in view.all(kind))
-        for count, (kind, obj) in enumerate(objects, 1):
-            self._update_rows(kind, None, obj, view)
-            if count % OBJECTS_PER_STEP == 0:
-                yield True
-        for table in (self.mesh, *self._networks.values()):
-            table.forget_changes()
-        self.take_affected_nodes()
+    def catch_up(self, view: Reader) -> bool:
+        """Update one step's share of the rows. Return whether the tables now equal the store."""
+        count = 0
+        while self._unread:
+            for kind, old, new in self._unread[0]:
+                self._update_rows(kind, old, new, view)
+                if (count := count + 1) >= OBJECTS_PER_STEP:
+                    return False
+            self._unread.popleft()
+        if self._is_new:
+            self._is_new = False
+            for table in (self.mesh, *self._networks.values()):
+                table.forget_changes()
+        return True
 
     def note(self, kind: str, old: Any, new: Any, view: Reader) -> None:
-        """Apply one change of a commit; ``view`` is the store after the commit."""
+        """Note one change of a commit for :meth:`catch_up`; ``view`` is the store after it."""
+        if kind == "task" and not (_may_have_rows(old) or _may_have_rows(new)):
+            return
         if kind in ("task", "service", "node"):
-            self._update_rows(kind, old, new, view)
+            self._unread.append(iter([(kind, old, new)]))
             if kind == "node" and _shown_in_tasks(old, view) != _shown_in_tasks(new, view):
-                for task in view.tasks_of_node((new or old).id):
-                    self._update_rows("task", None, task, view)
+                tasks = filter(_may_have_rows, view.tasks_of_node((new or old).id))
+                self._unread.append(("task", None, task) for task in tasks)
         elif kind == "network" and new is None:
             if (table := self._networks.pop(old.id, None)) is not None:
                 self._changed[table] = None
@@ -111,6 +120,14 @@ class Tables:
         table = self._networks[network_id] = NetworkTable(network_id)
         table.note("network", network_id, view)
         return table
+
+
+def _all_objects(view: Reader) -> Iterator[tuple[str, None, Any]]:
+    return ((kind, None, obj) for kind in ("node", "service", "task") for obj in view.all(kind))
+
+
+def _may_have_rows(task: Task | None) -> bool:
+    return task is not None and bool(task.networks or (task.endpoint and task.endpoint.ports))
 
 
 def _network_ids(kind: str, obj: Any) -> list[str]:

@@ -47,8 +47,8 @@ class ForwardingRuleChecker:
 
     def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
         """Yield each difference between a node's rules and the rules that follow from the store."""
-        ports, table = _published(store), Tables()
-        for _ in table.load(store):
+        ports, table = _published(store), Tables(store)
+        while not table.catch_up(store):
             pass
         for host in hosts:
             node = store.node(host.node_id)

@@ -592,6 +592,7 @@ class Leadership:
     ) -> Generator[None, None, tuple[Turn, bytes]]:
         """Decide the next turn in slices; return it with its entry."""
         tx = self._store.begin(self._replica.last_index + 1, cluster_now)
+        tx.is_sliced = True
         if not self._is_marked and (mark := self.mark or self._new_mark()) is not None:
             self.mark, self._is_marked = mark, True
             add_mark(tx, mark)

@@ -38,6 +38,8 @@ RECONCILED_BYTES_MAX = 4 * 1024 * 1024
 """The reconcilers wait for the next turn if the requests wrote this much, so that the entry has
 room for the write that exceeds their budget."""
 
+REQUEST_WORK = 24  # see `Transaction.must_pause`
+
 RECORDED_CHARACTERS_MAX = 4096
 """The maximum length of an error message in a request's record. A message may quote the request."""
 
@@ -103,6 +105,9 @@ def run_requests(
     acknowledged: dict[tuple[str, str], None] = {}  # the objects written so far, by kind and id
     size = tx.size
     for work in works:
+        if tx.must_pause(REQUEST_WORK):
+            yield
+            tx.begin_slice()
         if work.request_id and (record := tx.get("request", work.request_id)) is not None:
             first = recorded_answer(store, tx, record, wants_current=work.wants_current)
             answers.append(WorkResult(work, *first, growth))

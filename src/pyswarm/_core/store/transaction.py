@@ -356,10 +356,10 @@ class Transaction(Reader):
             return 0
         return room
 
-    def must_pause(self) -> bool:
+    def must_pause(self, piece: int = PIECE_WORK) -> bool:
         """Count one piece of work, and return whether the reconciler must return before it. It is
         then called again in the turn's next slice, without changes."""
-        self._work += PIECE_WORK
+        self._work += piece
         work = self._work + WRITE_WORK * len(self._log)
         if not self._pause_at:  # so that every slice makes progress
             self._pause_at = work + SLICE_WORK

@@ -19,6 +19,7 @@ from pyswarm._core.dispatch import Dispatcher, shared_table
 from pyswarm._core.network.topology import NetworksView
 from pyswarm._runtime.tls import wire
 from pyswarm.model import (
+    ContainerSpec,
     Demotion,
     Network,
     NetworkAttachment,
@@ -171,6 +172,16 @@ def test_workers_of_both_releases_get_tables_in_parts_and_all_revocations(format
     pair = Pair(format)
     pair.deliver(pair.revoke(range(2)) + pair.revoke(range(3)) + pair.commit(*tasks(300)))
     pair.check()
+
+
+def test_workers_of_an_earlier_release_share_rows_without_the_newer_fields():
+    pair = Pair(8)
+    pair.commit(attrs.evolve(pair.node, id="twin"))
+    pair.open("twin")
+    spec = TaskSpec(container=ContainerSpec(image="web", hostname="early"))
+    sent = pair.commit(attrs.evolve(*tasks(300), state=TaskState.STARTING, spec=spec))
+    first, second = (message.networks[0].members for message in sent)
+    assert first is second and fits(wire.decode(wire.encode(sent[0]))[1], 8)
 
 
 def test_no_digest_is_sent_while_a_manager_may_run_an_earlier_release():

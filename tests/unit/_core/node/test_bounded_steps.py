@@ -1,0 +1,82 @@
+"""The leader's longest step, in Python calls, hardly grows with the swarm."""
+
+from __future__ import annotations
+
+import cProfile
+
+import pytest
+
+from pyswarm._core.dispatch import dispatcher, tables
+from pyswarm._core.node import leadership, reconcilers, supervisor
+from pyswarm._core.orchestrator import place
+from pyswarm._core.store import Store, comparison, transaction, watch
+from pyswarm.model import IPAMConfig, IPAMOptions, NetworkSpec, SwarmSpec, TaskState, service_spec
+from pyswarm.model.requests import CreateNetwork, CreateService
+from support.stepped_cluster import SteppedCluster
+
+SCALE = 128
+REPLICAS = 8  # the two swarms then stand for 3,000 and 30,000 tasks
+
+
+@pytest.fixture(autouse=True)
+def small_budgets(monkeypatch):
+    """Divide all budgets, so that a few nodes stand for hundreds."""
+    for module, name in [
+        (dispatcher, "STEP_BYTES_MAX"),
+        (tables, "OBJECTS_PER_STEP"),
+        (supervisor, "OBJECTS_PER_STEP"),
+        (supervisor, "SLICE_CHANGES"),
+        (reconcilers, "SLICE_CHANGES"),
+        (transaction, "SLICE_WORK"),
+        (comparison, "SLICE_BYTES"),
+        (watch, "RUN_CHANGES_MAX"),
+        (place, "SLICE_WORK"),
+        (leadership, "TURN_CHANGES_MAX"),
+        (leadership, "UNKNOWN_NODES_PER_TURN"),
+    ]:
+        monkeypatch.setattr(module, name, getattr(module, name) // SCALE)
+    monkeypatch.setitem(Store.begin.__kwdefaults__, "changes_max", leadership.TURN_CHANGES_MAX)
+
+
+class CountingCluster(SteppedCluster):
+    longest = None
+
+    def step(self, name, input):
+        if self.longest is None or not self[name].leads:
+            super().step(name, input)
+            return
+        with cProfile.Profile(builtins=False) as profile:
+            super().step(name, input)
+        self.longest = max(self.longest, sum(entry.callcount for entry in profile.getstats()))
+
+    def runs(self, count, without=()):
+        leader = self.leader()
+        tasks = leader.store.tasks() if leader else ()
+        return count == sum(
+            t.state is TaskState.RUNNING and t.node_id not in without for t in tasks
+        )
+
+
+def longest_step(workers):
+    cluster = CountingCluster.formed(3, workers, spec=SwarmSpec(heartbeat_period=0.3))
+    ipam = IPAMOptions(configs=(IPAMConfig("10.9.0.0/16"),))
+    cluster.ask("m1", CreateNetwork(NetworkSpec("app", ipam=ipam)))
+    rules = {"constraints": ["node.role==worker"], "preferences": ["spread=node.labels.zone"]}
+    with_tasks = {"image": "web", "replicas": REPLICAS, "restart_delay": 0, **rules}
+    for number in range(workers):
+        cluster.send(
+            "m1", CreateService(service_spec(f"s{number}", networks=["app"], **with_tasks))
+        )
+    cluster.wait_until(lambda: cluster.runs(workers * REPLICAS))
+    lost = ["m1", *(f"w{number}" for number in range(1, workers + 1, 3))]
+    ids = {cluster[name].identity.node_id for name in lost}
+    for name in lost:
+        cluster.crash(name)
+    cluster.longest = 0
+    cluster.wait_until(lambda: cluster.runs(workers * REPLICAS, ids))
+    return cluster.longest
+
+
+def test_the_longest_step_after_losing_a_zone_and_the_leader_grows_less_than_threefold():
+    longest_step(3)  # generates the code that each class gets on first use
+    assert longest_step(30) < 3 * longest_step(3)
