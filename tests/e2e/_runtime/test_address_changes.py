@@ -138,6 +138,6 @@ async def test_a_recovered_manager_advertises_its_new_host_unless_it_was_given_a
             assert founder.addr == known
     else:
         wanted = given and known.replace("127.0.0.2", given)
-        await restore(state, state := tmp_path / "new", advertise_addr=wanted)
+        restore(state, state := tmp_path / "new", advertise_addr=wanted)
     async with opened(state, force_new_cluster=is_forced) as founder:
         assert founder.addr.partition(":")[0] == (given or "127.0.0.9")
