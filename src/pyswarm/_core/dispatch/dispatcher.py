@@ -130,6 +130,8 @@ class Dispatcher:
         self._backlog: dict[str, None] = {}  # the nodes that wait to be served, in order
         self._opening: dict[str, tuple[str, OpenSession | None]] = {}
         """The address and request of those that wait for a new session."""
+        self.registering: dict[str, tuple[str, OpenSession]] = {}
+        """The same for the nodes whose registration waits for a turn."""
         self._bytes_left = self._step_bytes = STEP_BYTES_MAX if is_paced else inf
         self.is_loading: bool = True
         """Whether the tables lag behind the store. Sessions and the next turn wait meanwhile."""
@@ -163,6 +165,14 @@ class Dispatcher:
         attempts.count += 1
         # Otherwise the old deadline could pass before the registration is committed, and the node
         # would be down with an open session.
+        self._set_deadline(node_id, now + GRACE_PERIODS * self._period)
+        return True
+
+    def is_repeated(self, node_id: str, addr: str, request: OpenSession, now: float) -> bool:
+        """Return whether an equal request is about to be answered. A busy leader gets many, and a
+        second session would end the first just when the agent has accepted it."""
+        if (self.registering.get(node_id) or self._opening.get(node_id)) != (addr, request):
+            return False
         self._set_deadline(node_id, now + GRACE_PERIODS * self._period)
         return True
 

@@ -429,6 +429,8 @@ class Leadership:
         committed."""
         assert self.dispatcher is not None
         dispatcher, node_id = self.dispatcher, identity.node_id
+        if dispatcher.is_repeated(node_id, addr, opening, now):
+            return
         known = self._store.node(node_id)
         rejoin = self._rejoin_request(identity, body) if known is None else None
         node, replaced = known, []
@@ -448,12 +450,14 @@ class Leadership:
             self._queue.append(Work(lambda tx: run(tx, rejoin, self._context)))
 
         def done(_: Node | None, error: SwarmError | None) -> None:
+            dispatcher.registering.pop(node_id, None)
             # The node is read from the store because, if registering changed nothing, the result
             # lacks the turn's other changes.
             node = self._store.node(node_id)
             if node is not None and error is None and node.state is not NodeState.DISCONNECTED:
                 dispatcher.opened(node, addr, self._store, self.managers(), self._now, opening)
 
+        dispatcher.registering[node_id] = addr, opening
         self.submit_internal(body, done)
 
     def _rejoin_request(self, identity: Identity, body: RegisterNode) -> JoinNode | None:

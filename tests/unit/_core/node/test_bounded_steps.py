@@ -7,7 +7,7 @@ import cProfile
 import pytest
 
 from pyswarm._core.dispatch import dispatcher, tables
-from pyswarm._core.node import leadership, reconcilers, supervisor
+from pyswarm._core.node import Wake, leadership, reconcilers, supervisor
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, comparison, transaction, watch
 from pyswarm.model import IPAMConfig, IPAMOptions, NetworkSpec, SwarmSpec, TaskState, service_spec
@@ -48,6 +48,13 @@ class CountingCluster(SteppedCluster):
         with cProfile.Profile(builtins=False) as profile:
             super().step(name, input)
         self.longest = max(self.longest, sum(entry.callcount for entry in profile.getstats()))
+
+    def tick(self):
+        super().tick()
+        while (leader := self.leader()) and leader.leadership._supervisor.unbuilt:
+            self.step(leader.name, Wake(self.wall(leader)))
+            if not leader.leadership.clock.is_set:
+                break
 
     def runs(self, count, without=()):
         leader = self.leader()

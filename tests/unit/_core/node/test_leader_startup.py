@@ -8,7 +8,8 @@ from pyswarm._core.node import leadership, supervisor
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService
-from support.stepped_cluster import SteppedCluster
+from pyswarm.model.session import OpenSession, SessionOpened
+from support.stepped_cluster import Packet, SteppedCluster
 
 
 def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(
@@ -67,3 +68,13 @@ def test_unset_heartbeat_period_uses_the_default() -> None:
     cluster = SteppedCluster.formed(1, spec=SwarmSpec(heartbeat_period=0.0))
     cluster.wait(30.0)
     assert [node.state for node in cluster["m1"].store.nodes()] == [NodeState.READY]
+
+
+def test_requests_that_an_agent_repeats_while_the_leader_is_busy_open_one_session() -> None:
+    cluster = SteppedCluster.formed(1, 1)
+    agent = cluster["w1"].node.agent
+    cluster.is_held = lambda packet: packet.to == "w1"
+    cluster.send("m1", CreateService(service_spec("busy", image="web")))
+    cluster.wire += [Packet("w1", "m1", OpenSession(agent.session_id, agent.description))] * 3
+    cluster.pump()
+    assert sum(isinstance(packet.message, SessionOpened) for packet in cluster.wire) == 1
