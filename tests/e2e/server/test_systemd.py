@@ -4,6 +4,7 @@ These tests change their host, so they run only in the guest of ``.ci/guest``.
 """
 
 import os
+import shlex
 import subprocess
 import textwrap
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 
 from pyswarm.blocking import Cluster, Daemon
 from support import engines, server
-from support.server import HOST, OTHER, fetch, sh
+from support.server import HOST, OTHER, fetch
 
 pytestmark = [
     pytest.mark.long,
@@ -41,8 +42,13 @@ SAVES = (
 )
 
 
+def sh(command, check=True):
+    """Run a command on the host itself, since the test run has namespaces of its own."""
+    return server.sh(f"nsenter -t 1 -m -n bash -ec {shlex.quote(command)}", check)
+
+
 def soon(condition):
-    return server.soon(condition, 400, pause=2)
+    return server.soon(condition, 400, pause=5)
 
 
 def noted(name):
@@ -112,7 +118,7 @@ def test_a_user_with_delegation_has_limits_and_keeps_secrets_and_names():
 
     sh("install -o dev /dev/null /dev/shm/control")
     sh("systemd-run -q --wait --uid dev -p PAMName=login true")
-    soon(lambda: not os.path.exists("/dev/shm/control"))
+    soon(lambda: not os.path.exists("/proc/1/root/dev/shm/control"))
     assert sh(f"cat /proc/{pid}/root{noted('secrets')}/key") == "correct"
 
     sh(f"resolvectl dns eth0 {OTHER}; resolvectl domain eth0 corp.example; resolvectl revert eth0")
