@@ -213,7 +213,7 @@ def test_a_week_of_deployments_fails_no_request_and_loses_no_row(image, tmp_path
             assert customers.failures == [], step
         until(customers.are_served)
         assert customers.failures == []
-        assert len(customers.orders) >= 50 * (time.monotonic() - customers.began)
+        rate = len(customers.orders) / (time.monotonic() - customers.began)
 
         shop.edit("postgres.sh", "-D shop", "-D shop -c max_connections=50")
         shop.deploy("5")
@@ -227,3 +227,5 @@ def test_a_week_of_deployments_fails_no_request_and_loses_no_row(image, tmp_path
         until(lambda: victim not in shop.hosts_of("app") + shop.hosts_of("proxy"))
         assert customers.lost_orders() == set()
         print(len(customers.orders), "orders;", len(customers.failures), "failed in the outages")
+        print(f"{rate:.0f} requests a second")
+        assert rate >= 50, "every step has passed, but this machine was too slow for the full load"
