@@ -18,6 +18,7 @@ import attrs
 from pyswarm._core.store.change import Commit
 from pyswarm.model.codegen import builder_of
 from pyswarm.model.objects import KINDS
+from pyswarm.model.value import Spec
 
 PICKLED_BYTES_MAX = 1024 * 1024
 """Commits that refer to more data stay as they are, since compressing them would hold up a turn."""
@@ -67,10 +68,21 @@ def _build(cls: type, *fields: object) -> object:
     return builder_of(cls)(*fields)
 
 
-def _reducer(cls: type) -> Callable[[Any], tuple[Any, ...]]:
-    """Return a reducer that is several times faster to load than the one that attrs provides."""
+def _build_spec(cls: Any, *contents: object) -> object:
+    spec = object.__new__(cls)
+    for field, content in zip(attrs.fields(cls), contents, strict=True):
+        object.__setattr__(spec, field.name, content)
+    return spec
+
+
+def _reducer(cls: type, build: Callable[..., object]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return a reducer that is several times faster than the one that attrs provides."""
     contents = attrgetter("__class__", *(field.name for field in attrs.fields(cls)))
-    return lambda value: (_build, contents(value))
+    return lambda value: (build, contents(value))
 
 
-_REDUCERS = {cls: _reducer(cls) for cls in KINDS.values()}
+_REDUCERS = {cls: _reducer(cls, _build) for cls in KINDS.values()} | {
+    cls: _reducer(cls, _build_spec)
+    for cls in Spec.__subclasses__()
+    if attrs.has(cls) and attrs.fields(cls)
+}
