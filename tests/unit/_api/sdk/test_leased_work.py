@@ -347,3 +347,18 @@ async def test_only_a_plain_function_is_timed_and_only_until_it_has_blocked(monk
         with monkeypatch.context() as patch:
             patch.setattr(callbacks, name, Mock(return_value=value))
             assert check.around(abs) is abs
+
+
+@pytest.mark.parametrize("has_loop", [False, True])
+async def test_only_a_plain_function_of_blocking_code_gets_blocking_objects(has_loop, monkeypatch):
+    monkeypatch.setattr(callbacks, "user_loop", lambda: has_loop or None)
+    monkeypatch.setattr(callbacks, "to_blocking", lambda loop, argument: "blocking")
+    assert callbacks.arguments_for(hang, "async") == ("async",)
+    assert callbacks.arguments_for(print, "async") == ("async" if has_loop else "blocking",)
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_a_clean_up_may_take_its_time_only_under_a_valid_lease(has_expired):
+    lease = Mock(_has_expired=lambda: has_expired)
+    callback = callbacks.Callback(None, lease, "job", stop=None, on_late_error=None)
+    assert callback.is_protected() != has_expired

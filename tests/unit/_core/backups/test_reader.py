@@ -297,3 +297,10 @@ def test_a_record_without_a_state_is_not_the_earliest_after_an_unannounced_expir
     there.forge(3, snapshot=None)
     there.remove(1, 2)
     assert there.run(there.reader().earliest(there.head)) == 4
+
+
+def test_a_search_among_damaged_records_lists_them_once():
+    _, there = backed_up("shhhh")
+    there.update({name(3): b"x", name(4): b"x"})
+    assert there.run(there.reader().last_where(there.head, bool)) == there.head
+    assert len(there.sent(List)) == 1

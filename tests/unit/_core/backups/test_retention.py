@@ -145,7 +145,7 @@ def test_unfinished_parts_go_once_no_earlier_leader_can_refer_to_them(obstacle):
     )
     if obstacle == "late record":
         there.forge(3, like=2)
-    leader.writer.head = {"owner": Record(owner="x/1"), "unread": None}.get(
+    leader.writer.head = {"owner": Record(owner="x/1", sequence=2), "unread": None}.get(
         obstacle, leader.writer.head
     )
     is_done = there.run(leader.writer._remove_leftovers()) == inf

@@ -674,3 +674,21 @@ def test_a_writer_still_reads_what_it_wrote_before_a_change_of_its_keys():
     leader.elect(b"new", former_seeds=[there.codec().seed])
     leader.sync().writer._reader.likely_keys = ()
     assert there.run(leader.writer._reader.read(1)).record.sequence == 1
+
+
+def test_reading_the_head_by_its_name_does_not_count_as_a_listing():
+    leader, there = backed_up()
+    there.forge(2, like=1)
+    leader.append(after=15)
+    there.once(Create, lambda: there.answer(Pause(6)))
+    leader.append()
+    leader.append()
+    assert there.sent(List)
+
+
+def test_entries_that_are_collected_during_a_record_stay_for_the_next():
+    leader, there = backed_up()
+    there.once(Create, lambda: (leader.write(), leader.writer.collect(), leader.log.clear()))
+    leader.append(after=8)
+    leader.append()
+    assert leader.is_backed_up()
