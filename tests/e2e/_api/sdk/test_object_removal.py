@@ -22,11 +22,11 @@ def before_second_step(monkeypatch):
     hooks, write = [], ObjectRequests._remove_together
     steps = []
 
-    async def remove(self, objects):
+    async def remove(self, objects, **conditions):
         steps.append(objects)
         if len(steps) == 2:
             await hooks.pop()()
-        await write(self, objects)
+        await write(self, objects, **conditions)
 
     monkeypatch.setattr(object_removal, "REMOVALS_PER_STEP", 3)
     monkeypatch.setattr(ObjectRequests, "_remove_together", remove)

@@ -260,3 +260,10 @@ def test_drivers_are_checked_and_outlive_a_rejoin():
         drivers.register("a", 1)
     drivers.inherit(Leader().drivers)
     drivers.check("vault")
+
+
+@pytest.mark.parametrize(("stored", "sent"), [("COMPLETE", "SHUTDOWN"), ("REMOVE", "REMOVE")])
+def test_a_task_beyond_its_time_limit_is_told_to_stop(stored, sent):
+    store, session, _ = connected(SECRET, TASK)
+    session.changed(TASK, replace(TASK, is_timed_out=True, desired_state=TaskState[stored]))
+    assert session.difference(store).tasks[0].desired_state is TaskState[sent]

@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm._base.env import Rng
-from pyswarm._core.dispatch import Dispatcher
+from pyswarm._core.dispatch import Dispatcher, dispatcher
 from pyswarm.model import (
     ContainerSpec,
     ManagerStatus,
@@ -110,3 +110,32 @@ def test_an_agent_gets_numbered_notices_of_only_what_concerns_it():
     ]
     assert [[network.id for network in one.networks] for one in notices] == [[], ["o"]]
     assert harness.dispatcher._sessions["n"].changes == 2
+
+
+def test_every_agent_learns_of_a_node_local_network():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    (notice,) = harness.commit(Network("b", NetworkSpec("b", driver="bridge")))
+    assert [network.id for network in notice.networks] == ["b"]
+
+
+def test_a_late_stop_of_a_node_that_is_down_sets_no_deadline():
+    harness = DispatcherHarness("n", state=NodeState.DOWN)
+    for message in STOPPING, STOPPED:
+        harness.commit(Node("n", state=NodeState.DISCONNECTED, message=message))
+        assert harness.dispatcher.wake_at() is None
+
+
+def test_a_session_that_waits_for_the_budget_is_opened_in_a_later_step(monkeypatch):
+    monkeypatch.setattr(dispatcher, "TASK_BYTES", dispatcher.STEP_BYTES_MAX)
+    harness = DispatcherHarness("n", "later")
+    harness.write(task("a", 1))
+    store, own = harness.store, Dispatcher(harness.store, 100, Rng(1), period=PERIOD, is_paced=True)
+    while own.has_backlog:
+        own.resume(store, 100)
+    for node in store.nodes():
+        own.opened(node, node.id, store, MANAGERS, 100)
+    assert {message.node_id for message in own.take()} == {"n"}
+    own.managers_changed(store, MANAGERS)
+    own.resume(store, 100)
+    assert [*own.session_ids()] == ["n", "later"]
