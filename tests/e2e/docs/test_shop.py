@@ -1,6 +1,7 @@
 """The stack in ``examples/shop`` goes through a week of operations, under load, on three hosts."""
 
 import os
+import select
 import shutil
 import ssl
 import subprocess
@@ -80,6 +81,8 @@ class Customers:
                 connection.close()
                 return
             order = f"{number}-{serial}"
+            if connection.sock and select.select([connection.sock], [], [], 0)[0]:
+                connection.close()  # the server has closed it while idle, which every pool checks
             try:
                 headers = {"Connection": "close"} if number < CLIENTS // 3 else {}
                 connection.request("PUT", f"/orders/{order}", headers=headers)
