@@ -48,7 +48,8 @@ class Tables:
             self._unread.popleft()
         if self._is_new:
             self._is_new = False
-            for table in (self.mesh, *self._networks.values()):
+            self.mesh.forget_changes()
+            for table in self._networks.values():
                 table.forget_changes()
         return True
 
