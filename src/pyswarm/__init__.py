@@ -248,8 +248,8 @@ if TYPE_CHECKING:
         Plan as Plan,
         Spread as Spread,
         Strategy as Strategy,
-        plan as plan,
     )
+    from pyswarm.scheduler.plan import plan as plan
     from pyswarm.testing import LocalSwarm as LocalSwarm
 
 _NAMES_BY_MODULE = {
@@ -303,7 +303,8 @@ _NAMES_BY_MODULE = {
     "pyswarm._runtime.tls.forming": "new_secret",
     "pyswarm._runtime.tls.network": "TlsNetwork",
     "pyswarm._runtime.task_usage": "TaskUsage",
-    "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
+    "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy",
+    "pyswarm.scheduler.plan": "plan",
     "pyswarm._api.sdk.authority": "Rotation RotationProgress",
     "pyswarm._api.sdk.code_files": "list_code",
     "pyswarm._api.sdk.controllers": "Controller ControllerMetrics Requeue",

@@ -38,7 +38,7 @@ def forget_flows(gone: Iterable[LoadBalancingRule], new: Iterable[LoadBalancingR
     """Remove the connections to targets that ``new`` no longer has, in the calling thread's
     namespace."""
     by_address = {added.address: added for added in new}
-    removed: dict[int, dict[bytes, bool]] = {}
+    removed: dict[socket.AddressFamily, dict[bytes, bool]] = {}
     for rule in gone:
         after = by_address.get(rule.address, LoadBalancingRule(rule.network_id, rule.address))
         family = socket.AF_INET6 if ":" in rule.address else socket.AF_INET
