@@ -139,7 +139,7 @@ HARMLESS = {
     "functools", "hashlib", "heapq", "hmac", "html", "http.HTTPStatus", "ipaddress", "itertools",
     "json", "math", "operator", "pathlib.PurePosixPath", "posixpath", "re", "shlex", "string",
     "struct", "sys.intern", "textwrap", "types", "typing", "unicodedata", "urllib.parse", "weakref",
-    "zlib",
+    "zlib", "csv",
 }
 # fmt: on
 TABLES_OF_NAMES = {"pyswarm._api.sdk"}  # may name anything, since they import it only on first use
@@ -150,6 +150,8 @@ STDLIB_EXCEPTIONS = {
     ("sdk", "pyswarm"): "the owners of services, whose classes are imported on first use",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("sdk.backends.opening", "pyswarm.Cluster"): "for annotations only: it is given the class",
+    ("sdk", "pyswarm.HeldObject"): "for annotations only: a lease ends what was started through it",
+    ("errors", "pyswarm"): "for annotations only: an error carries the outcome of a wait",
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",

@@ -5,7 +5,7 @@ status``, the metrics and the dashboard all report the result of :func:`assess`.
 own faults in :mod:`pyswarm._runtime.self_check`, and reports them to the others in engine labels.
 
 If several problems can have one code, each message begins with its subject, such as ``node a`` or a
-service's name. :mod:`pyswarm._api.sdk.incidents` tells them apart by that.
+service's name. :mod:`pyswarm._api.sdk.backends.local.incidents` tells them apart by that.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from pyswarm import Problem
-from pyswarm._api.sdk.incidents import Incidents
+from pyswarm._api.sdk.backends.local.incidents import Incidents
 from pyswarm.testing import LocalSwarm
 
 pytestmark = pytest.mark.computes

@@ -2,6 +2,7 @@
 
 import pytest
 
+from pyswarm._core.node import membership
 from pyswarm._core.node.credentials import credential_of
 from pyswarm.model import Grants, service_spec
 from pyswarm.model.requests import CreateCredential, CreateObject, CreateService, UpdateService
@@ -12,6 +13,7 @@ from support.stepped_cluster import SteppedCluster
 def swarm_in(format, monkeypatch):
     """The kind Plain ignores case, and the kind Empty has no objects yet."""
     monkeypatch.setattr(stepped_cluster, "FORMAT", format)
+    monkeypatch.setattr(membership, "FORMAT", format + 1)  # or it would move at once
     cluster = SteppedCluster.formed(1)
     cluster.ask("m1", CreateObject("Plain", "a", b"{}"))
     if format >= 8:

@@ -13,10 +13,10 @@ from functools import partial
 import attrs
 import trio
 
+from pyswarm._api.sdk.backends.local.incidents import log_incidents
 from pyswarm._api.sdk.backends.local.limited import serve_limited_callers
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.backends.local.readiness import POLL_S, wait_joined, wait_ready, wait_upgraded
-from pyswarm._api.sdk.incidents import log_incidents
 from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.node import FromExecutor
