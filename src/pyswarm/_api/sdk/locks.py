@@ -49,7 +49,8 @@ from pyswarm.model.requests import (
 from pyswarm.model.work import WORK_FORMAT, WorkRecord
 
 if TYPE_CHECKING:
-    from pyswarm import Cluster, HeldObject
+    from pyswarm import Cluster
+    from pyswarm._api.sdk.objects import HeldObject
     from pyswarm._core.store import Store
 
 RETRY_S = 0.1

@@ -168,3 +168,7 @@ def test_no_chain_follows_a_full_turn_or_a_change_of_the_swarm(state, monkeypatc
     first = decide(state, edit("a", "r1"))
     monkeypatch.setattr(chained_turns, "TURN_BYTES_MAX", first.tx.size)
     assert not chained_turns.chain_turns(state.store, first, queue)
+
+
+def test_an_internal_error_is_not_wrapped_again():
+    assert turn.internal_error(error := Internal("bug")) is error

@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm._base.machine import Caller, Reason
 from pyswarm._core.store import Store
-from pyswarm.model import Node, Task, TaskSpec
+from pyswarm.model import ContainerSpec, Node, Task, TaskSpec
 from support.control_harness import WHY
 from support.stored_state import State, stored
 
@@ -91,3 +91,13 @@ def test_reconcilers_do_not_see_what_is_set_aside():
     )
     assert len(tx.select("resource", "kind", "Key")) == 2 and tx.committed().is_fork
     assert (tx.as_of, Store().begin(1, 9.0).as_of) == ((1e6, tx.version), (9.0, 1))
+
+
+def test_a_spec_that_was_rolled_back_counts_again():
+    tx = State().begin()
+    spec = TaskSpec(container=ContainerSpec(image="x" * 9000))
+    for _ in range(2):
+        start = tx.savepoint()
+        tx.create(Task(id="t", spec=spec, service_id="s"), WHY)
+        assert tx.size > 9000
+        tx.rollback(start)
