@@ -281,6 +281,23 @@ def test_no_packages_import_each_other() -> None:
     TopologicalSorter(graph).prepare()  # raises CycleError, which names them
 
 
+@pytest.mark.parametrize("package", ["_core.node", "_io.ioutil", "_runtime"])
+def test_no_folders_of_a_package_import_each_other(package: str) -> None:
+    prefix = f"pyswarm.{package}."
+
+    def folder(name: str) -> str | None:
+        child = modules().get(prefix + name.removeprefix(prefix).partition(".")[0])
+        return child.name if name.startswith(prefix) and child and child.is_init else None
+
+    graph: dict[str, set[str | None]] = {}
+    for name, module in modules().items():
+        if own := folder(name):
+            targets = {folder(found.target) for found in imports(module)}
+            graph.setdefault(own, set()).update(targets - {own, None})
+    assert graph
+    TopologicalSorter(graph).prepare()  # raises CycleError, which names them
+
+
 def test_an_unknown_public_name_is_an_attribute_error() -> None:
     with pytest.raises(AttributeError, match="no attribute 'Clutser'"):
         _ = pyswarm.Clutser  # type: ignore[attr-defined]

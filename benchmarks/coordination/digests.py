@@ -27,7 +27,7 @@ import harness
 from coordination import cluster, locks
 from harness import Row, row
 from harness.processes import answer, cpu_seconds
-from pyswarm._core.node import divergence
+from pyswarm._core.node.members import divergence
 from pyswarm._core.store import Store
 
 DIGEST_INFLIGHT = 64

@@ -18,8 +18,8 @@ from harness.processes import raise_open_files_limit
 from pyswarm import Cluster
 from pyswarm._core.agent import TaskContext, task_context
 from pyswarm._core.agent.executor import TaskFile
-from pyswarm._io.ioutil.capabilities import can_make_namespaces
-from pyswarm._io.ioutil.process_table import descendants
+from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.ioutil.host.process_table import descendants
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import ContainerSpec, Replicated, ServiceSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements

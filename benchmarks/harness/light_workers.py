@@ -32,8 +32,8 @@ from pyswarm._core.agent import (
     Tick,
     ToManager,
 )
+from pyswarm._core.node.base.messages import JoinReply, JoinRequest
 from pyswarm._core.node.certificate_policy import needs_new_certificate
-from pyswarm._core.node.messages import JoinReply, JoinRequest
 from pyswarm._runtime.tls import joining
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse

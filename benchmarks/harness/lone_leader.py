@@ -24,7 +24,7 @@ from pyswarm._core.node import (
     SnapshotSaved,
     Wake,
 )
-from pyswarm._core.node.turn import Work
+from pyswarm._core.node.turns.turn import Work
 from pyswarm._core.store import Transaction
 from pyswarm.model import Identity, NodeDescription, Platform, Request, Resources, Role, Swarm
 from pyswarm.model.objects import RootCAState

@@ -34,7 +34,7 @@ from harness.swarmkit_placement import as_placement, outcomes
 from pyswarm import AddService, Cluster, Unavailable
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.whatif import Prediction
+from pyswarm._core.node.queries.whatif import Prediction
 from pyswarm._core.store import Change, Store
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.model import Replicated, ServiceSpec, Task, TaskState

@@ -30,8 +30,8 @@ from harness.runner import Unavailable
 from pyswarm import BackupPolicy, Cluster, Status
 from pyswarm._core.backups import layout
 from pyswarm._core.backups.requests import Get, List
-from pyswarm._runtime.backup_restore import new_reader
-from pyswarm._runtime.object_store import BackupLocation
+from pyswarm._runtime.backups.backup_restore import new_reader
+from pyswarm._runtime.backups.object_store import BackupLocation
 
 SECRET = "the secret of this benchmark's swarms"
 KEY = "benchmark"  # the access key and its secret

@@ -23,7 +23,7 @@ import trio
 import harness
 from harness import Row, row
 from pyswarm import CallableExecutor, Cluster
-from pyswarm._core.node.divergence import PAUSE_MIN_CHECKS, OwnDigest
+from pyswarm._core.node.members.divergence import PAUSE_MIN_CHECKS, OwnDigest
 from replication.replicas import VOTERS, Swarm
 
 BATCH = 100

@@ -14,37 +14,49 @@ from pyswarm._base.exports import keep_imports_eager, on_first_use
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
-    from pyswarm._api.sdk.authority import (
+    from pyswarm._api.sdk.admin.authority import (
         Rotation as Rotation,
         RotationProgress as RotationProgress,
     )
+    from pyswarm._api.sdk.admin.credentials import (
+        Credential as Credential,
+        Credentials as Credentials,
+    )
+    from pyswarm._api.sdk.admin.dashboard import Dashboard as Dashboard
+    from pyswarm._api.sdk.admin.health import Health as Health, Problem as Problem
+    from pyswarm._api.sdk.admin.node_options import (
+        JoinOptions as JoinOptions,
+        NodeOptions as NodeOptions,
+    )
+    from pyswarm._api.sdk.admin.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+    from pyswarm._api.sdk.admin.raft_status import Follower as Follower, LogStatus as LogStatus
+    from pyswarm._api.sdk.admin.recovery_plan import Recovery as Recovery
+    from pyswarm._api.sdk.admin.status import ManagerState as ManagerState, Status as Status
     from pyswarm._api.sdk.backends.local.restoring import restore as restore
-    from pyswarm._api.sdk.code_files import list_code as list_code
-    from pyswarm._api.sdk.completed_runs import CompletedRun as CompletedRun
-    from pyswarm._api.sdk.controllers import (
+    from pyswarm._api.sdk.data.controllers import (
         Controller as Controller,
         ControllerMetrics as ControllerMetrics,
         Requeue as Requeue,
     )
-    from pyswarm._api.sdk.convergence import Chained as Chained
-    from pyswarm._api.sdk.credentials import Credential as Credential, Credentials as Credentials
-    from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
-    from pyswarm._api.sdk.events import Event as Event, Position as Position
-    from pyswarm._api.sdk.handles import Collection as Collection, Handle as Handle
-    from pyswarm._api.sdk.health import Health as Health, Problem as Problem
-    from pyswarm._api.sdk.jobs import FunctionCaller as FunctionCaller
-    from pyswarm._api.sdk.locks import Lease as Lease, Locks as Locks
-    from pyswarm._api.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
-    from pyswarm._api.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
-    from pyswarm._api.sdk.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
-    from pyswarm._api.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
-    from pyswarm._api.sdk.object_cache import ObjectCache as ObjectCache
-    from pyswarm._api.sdk.objects import (
+    from pyswarm._api.sdk.data.object_cache import ObjectCache as ObjectCache
+    from pyswarm._api.sdk.data.objects import (
         HeldObject as HeldObject,
         ObjectChange as ObjectChange,
         ObjectHandle as ObjectHandle,
         Objects as Objects,
     )
+    from pyswarm._api.sdk.data.transactions import (
+        ClusterTransaction as ClusterTransaction,
+        NetworkWrites as NetworkWrites,
+        ObjectWrites as ObjectWrites,
+        PayloadWrites as PayloadWrites,
+        ServiceWrites as ServiceWrites,
+    )
+    from pyswarm._api.sdk.events import Event as Event, Position as Position
+    from pyswarm._api.sdk.handles import Collection as Collection, Handle as Handle
+    from pyswarm._api.sdk.leases.locks import Lease as Lease, Locks as Locks
+    from pyswarm._api.sdk.leases.partitions import Partitions as Partitions
+    from pyswarm._api.sdk.leases.singletons import Singleton as Singleton
     from pyswarm._api.sdk.options import (
         ListFilters as ListFilters,
         NetworkFilters as NetworkFilters,
@@ -55,38 +67,41 @@ if TYPE_CHECKING:
         SwarmSettings as SwarmSettings,
         TaskFilters as TaskFilters,
     )
-    from pyswarm._api.sdk.partitions import Partitions as Partitions
-    from pyswarm._api.sdk.payloads import (
+    from pyswarm._api.sdk.sources import PayloadReader as PayloadReader
+    from pyswarm._api.sdk.streams import Stream as Stream
+    from pyswarm._api.sdk.workloads.code_files import list_code as list_code
+    from pyswarm._api.sdk.workloads.completed_runs import CompletedRun as CompletedRun
+    from pyswarm._api.sdk.workloads.convergence import Chained as Chained
+    from pyswarm._api.sdk.workloads.jobs import FunctionCaller as FunctionCaller
+    from pyswarm._api.sdk.workloads.logs import LogOptions as LogOptions, TaskLine as TaskLine
+    from pyswarm._api.sdk.workloads.networks import (
+        NetworkHandle as NetworkHandle,
+        Networks as Networks,
+    )
+    from pyswarm._api.sdk.workloads.payloads import (
         ConfigHandle as ConfigHandle,
         Configs as Configs,
         SecretHandle as SecretHandle,
         Secrets as Secrets,
     )
-    from pyswarm._api.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
-    from pyswarm._api.sdk.rebalancing import Rebalanced as Rebalanced
-    from pyswarm._api.sdk.recovery_plan import Recovery as Recovery
-    from pyswarm._api.sdk.resolution import Resolved as Resolved
-    from pyswarm._api.sdk.scaling import Autoscaler as Autoscaler
-    from pyswarm._api.sdk.services import ServiceHandle as ServiceHandle, Services as Services
-    from pyswarm._api.sdk.singletons import Singleton as Singleton
-    from pyswarm._api.sdk.sources import PayloadReader as PayloadReader
-    from pyswarm._api.sdk.stacks import (
+    from pyswarm._api.sdk.workloads.rebalancing import Rebalanced as Rebalanced
+    from pyswarm._api.sdk.workloads.resolution import Resolved as Resolved
+    from pyswarm._api.sdk.workloads.scaling import Autoscaler as Autoscaler
+    from pyswarm._api.sdk.workloads.services import (
+        ServiceHandle as ServiceHandle,
+        Services as Services,
+    )
+    from pyswarm._api.sdk.workloads.stacks import (
         StackHandle as StackHandle,
         StackOutcome as StackOutcome,
         Stacks as Stacks,
     )
-    from pyswarm._api.sdk.status import ManagerState as ManagerState, Status as Status
-    from pyswarm._api.sdk.streams import Stream as Stream
-    from pyswarm._api.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
-    from pyswarm._api.sdk.transactions import (
-        ClusterTransaction as ClusterTransaction,
-        NetworkWrites as NetworkWrites,
-        ObjectWrites as ObjectWrites,
-        PayloadWrites as PayloadWrites,
-        ServiceWrites as ServiceWrites,
+    from pyswarm._api.sdk.workloads.tasks import TaskHandle as TaskHandle, Tasks as Tasks
+    from pyswarm._api.sdk.workloads.update_status import (
+        SlotStep as SlotStep,
+        UpdateStep as UpdateStep,
     )
-    from pyswarm._api.sdk.update_status import SlotStep as SlotStep, UpdateStep as UpdateStep
-    from pyswarm._api.sdk.volumes import Volumes as Volumes
+    from pyswarm._api.sdk.workloads.volumes import Volumes as Volumes
     from pyswarm._base.durations import Histogram as Histogram
     from pyswarm._base.machine import Caller as Caller, Reason as Reason
     from pyswarm._core.backups.policy import BackupPolicy as BackupPolicy
@@ -96,23 +111,26 @@ if TYPE_CHECKING:
         RemoteManager as RemoteManager,
     )
     from pyswarm._core.invariants.state import Violation as Violation
-    from pyswarm._core.node.admission import (
+    from pyswarm._core.node.base.admission import (
         AdmissionFunction as AdmissionFunction,
         AdmissionRequest as AdmissionRequest,
         SwarmView as SwarmView,
         admit as admit,
     )
-    from pyswarm._core.node.convergence_results import (
+    from pyswarm._core.node.base.inputs import SessionBroken as SessionBroken
+    from pyswarm._core.node.handlers.stacks import DeployedStack as DeployedStack
+    from pyswarm._core.node.queries.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
         Failed as Failed,
         Outcome as Outcome,
         Progress as Progress,
     )
-    from pyswarm._core.node.inputs import SessionBroken as SessionBroken
-    from pyswarm._core.node.stack_diff import StackChange as StackChange, StackDiff as StackDiff
-    from pyswarm._core.node.stacks import DeployedStack as DeployedStack
-    from pyswarm._core.node.whatif import (
+    from pyswarm._core.node.queries.stack_diff import (
+        StackChange as StackChange,
+        StackDiff as StackDiff,
+    )
+    from pyswarm._core.node.queries.whatif import (
         AddService as AddService,
         ChangeService as ChangeService,
         Drain as Drain,
@@ -128,7 +146,7 @@ if TYPE_CHECKING:
     from pyswarm._io.ioutil.startable import Startable as Startable
     from pyswarm._io.registry.client import RegistryClient as RegistryClient
     from pyswarm._io.registry.resolver import ImageResolver as ImageResolver
-    from pyswarm._runtime.backup_info import Backup as Backup
+    from pyswarm._runtime.backups.backup_info import Backup as Backup
     from pyswarm._runtime.codec import (
         decode_message as decode_message,
         encode_message as encode_message,
@@ -138,7 +156,7 @@ if TYPE_CHECKING:
         Transport as Transport,
         TransportEndpoint as TransportEndpoint,
     )
-    from pyswarm._runtime.secret_drivers import (
+    from pyswarm._runtime.plugins.secret_drivers import (
         DriverFunction as DriverFunction,
         DriverRequest as DriverRequest,
     )
@@ -281,12 +299,12 @@ _NAMES_BY_MODULE = {
     "pyswarm.model.differences": "Difference",
     "pyswarm.model.images": "ResolvedImage",
     "pyswarm.model.kinds": "kind",
-    "pyswarm._core.node.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
-    "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
-    "pyswarm._core.node.inputs": "SessionBroken",
-    "pyswarm._core.node.stack_diff": "StackChange StackDiff",
-    "pyswarm._core.node.stacks": "DeployedStack",
-    "pyswarm._core.node.whatif": """
+    "pyswarm._core.node.base.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
+    "pyswarm._core.node.queries.convergence_results": "Blocked Converged Failed Outcome Progress",
+    "pyswarm._core.node.base.inputs": "SessionBroken",
+    "pyswarm._core.node.queries.stack_diff": "StackChange StackDiff",
+    "pyswarm._core.node.handlers.stacks": "DeployedStack",
+    "pyswarm._core.node.queries.whatif": """
         AddService ChangeService Drain Lose Rebalance Remove Scale WhatIf
     """,
     "pyswarm._core.orchestrator.autoscale": "Load by_cpu",
@@ -294,57 +312,57 @@ _NAMES_BY_MODULE = {
     "pyswarm.raftnode.statemachine": "StateMachine",
     "pyswarm._core.backups.policy": "BackupPolicy",
     "pyswarm._api.sdk.backends.local.restoring": "restore",
-    "pyswarm._runtime.backup_info": "Backup",
+    "pyswarm._runtime.backups.backup_info": "Backup",
     "pyswarm._runtime.codec": "decode_message encode_message",
     "pyswarm._runtime.network": "MemoryNetwork Transport TransportEndpoint",
-    "pyswarm._api.sdk.node_options": "JoinOptions NodeOptions",
-    "pyswarm._runtime.secret_drivers": "DriverFunction DriverRequest",
+    "pyswarm._api.sdk.admin.node_options": "JoinOptions NodeOptions",
+    "pyswarm._runtime.plugins.secret_drivers": "DriverFunction DriverRequest",
     "pyswarm._runtime.tls.external": "SigningFunction SigningRequest",
     "pyswarm._runtime.tls.forming": "new_secret",
     "pyswarm._runtime.tls.network": "TlsNetwork",
     "pyswarm._runtime.task_usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy",
     "pyswarm.scheduler.plan": "plan",
-    "pyswarm._api.sdk.authority": "Rotation RotationProgress",
-    "pyswarm._api.sdk.code_files": "list_code",
-    "pyswarm._api.sdk.controllers": "Controller ControllerMetrics Requeue",
-    "pyswarm._api.sdk.convergence": "Chained",
-    "pyswarm._api.sdk.credentials": "Credential Credentials",
-    "pyswarm._api.sdk.dashboard": "Dashboard",
+    "pyswarm._api.sdk.admin.authority": "Rotation RotationProgress",
+    "pyswarm._api.sdk.workloads.code_files": "list_code",
+    "pyswarm._api.sdk.data.controllers": "Controller ControllerMetrics Requeue",
+    "pyswarm._api.sdk.workloads.convergence": "Chained",
+    "pyswarm._api.sdk.admin.credentials": "Credential Credentials",
+    "pyswarm._api.sdk.admin.dashboard": "Dashboard",
     "pyswarm._api.sdk.events": "Event Position",
     "pyswarm._api.sdk.handles": "Collection Handle",
-    "pyswarm._api.sdk.health": "Health Problem",
-    "pyswarm._api.sdk.jobs": "FunctionCaller",
-    "pyswarm._api.sdk.completed_runs": "CompletedRun",
-    "pyswarm._api.sdk.volumes": "Volumes",
-    "pyswarm._api.sdk.locks": "Lease Locks",
-    "pyswarm._api.sdk.logs": "LogOptions TaskLine",
-    "pyswarm._api.sdk.networks": "NetworkHandle Networks",
-    "pyswarm._api.sdk.nodes": "NodeHandle Nodes",
-    "pyswarm._api.sdk.object_cache": "ObjectCache",
-    "pyswarm._api.sdk.objects": "HeldObject ObjectChange ObjectHandle Objects",
+    "pyswarm._api.sdk.admin.health": "Health Problem",
+    "pyswarm._api.sdk.workloads.jobs": "FunctionCaller",
+    "pyswarm._api.sdk.workloads.completed_runs": "CompletedRun",
+    "pyswarm._api.sdk.workloads.volumes": "Volumes",
+    "pyswarm._api.sdk.leases.locks": "Lease Locks",
+    "pyswarm._api.sdk.workloads.logs": "LogOptions TaskLine",
+    "pyswarm._api.sdk.workloads.networks": "NetworkHandle Networks",
+    "pyswarm._api.sdk.admin.nodes": "NodeHandle Nodes",
+    "pyswarm._api.sdk.data.object_cache": "ObjectCache",
+    "pyswarm._api.sdk.data.objects": "HeldObject ObjectChange ObjectHandle Objects",
     "pyswarm._api.sdk.options": """
         ListFilters NetworkFilters NetworkOptions NodeChanges NodeFilters ServiceFilters
         SwarmSettings TaskFilters
     """,
-    "pyswarm._api.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
-    "pyswarm._api.sdk.raft_status": "Follower LogStatus",
-    "pyswarm._api.sdk.rebalancing": "Rebalanced",
-    "pyswarm._api.sdk.recovery_plan": "Recovery",
-    "pyswarm._api.sdk.resolution": "Resolved",
-    "pyswarm._api.sdk.scaling": "Autoscaler",
-    "pyswarm._api.sdk.services": "ServiceHandle Services",
+    "pyswarm._api.sdk.workloads.payloads": "ConfigHandle Configs SecretHandle Secrets",
+    "pyswarm._api.sdk.admin.raft_status": "Follower LogStatus",
+    "pyswarm._api.sdk.workloads.rebalancing": "Rebalanced",
+    "pyswarm._api.sdk.admin.recovery_plan": "Recovery",
+    "pyswarm._api.sdk.workloads.resolution": "Resolved",
+    "pyswarm._api.sdk.workloads.scaling": "Autoscaler",
+    "pyswarm._api.sdk.workloads.services": "ServiceHandle Services",
     "pyswarm._api.sdk.sources": "PayloadReader",
-    "pyswarm._api.sdk.partitions": "Partitions",
-    "pyswarm._api.sdk.singletons": "Singleton",
-    "pyswarm._api.sdk.stacks": "StackHandle StackOutcome Stacks",
-    "pyswarm._api.sdk.status": "ManagerState Status",
+    "pyswarm._api.sdk.leases.partitions": "Partitions",
+    "pyswarm._api.sdk.leases.singletons": "Singleton",
+    "pyswarm._api.sdk.workloads.stacks": "StackHandle StackOutcome Stacks",
+    "pyswarm._api.sdk.admin.status": "ManagerState Status",
     "pyswarm._api.sdk.streams": "Stream",
-    "pyswarm._api.sdk.tasks": "TaskHandle Tasks",
-    "pyswarm._api.sdk.transactions": """
+    "pyswarm._api.sdk.workloads.tasks": "TaskHandle Tasks",
+    "pyswarm._api.sdk.data.transactions": """
         ClusterTransaction NetworkWrites ObjectWrites PayloadWrites ServiceWrites
     """,
-    "pyswarm._api.sdk.update_status": "SlotStep UpdateStep",
+    "pyswarm._api.sdk.workloads.update_status": "SlotStep UpdateStep",
     "pyswarm._core.store.change": "Change",
     "pyswarm.testing": "LocalSwarm",
 }

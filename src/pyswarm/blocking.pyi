@@ -21,31 +21,26 @@ from datetime import datetime
 from datetime import timedelta
 from os import PathLike
 from prometheus_client.registry import Collector
-from pyswarm._api.sdk.authority import Pem
-from pyswarm._api.sdk.authority import RotationProgress
+from pyswarm._api.sdk.admin.authority import Pem
+from pyswarm._api.sdk.admin.authority import RotationProgress
+from pyswarm._api.sdk.admin.credentials import Credential
+from pyswarm._api.sdk.admin.dashboard import Dashboard
+from pyswarm._api.sdk.admin.health import Health
+from pyswarm._api.sdk.admin.node_options import JoinOptions
+from pyswarm._api.sdk.admin.node_options import NodeOptions
+from pyswarm._api.sdk.admin.recovery_plan import Recovery
+from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.cached_specs import CachedSpecs
-from pyswarm._api.sdk.completed_runs import CompletedRun
-from pyswarm._api.sdk.controller_watches import Watches
-from pyswarm._api.sdk.controllers import ControllerMetrics
-from pyswarm._api.sdk.credentials import Credential
-from pyswarm._api.sdk.dashboard import Dashboard
-from pyswarm._api.sdk.deployment import Files
-from pyswarm._api.sdk.deployment import ResolveImage
+from pyswarm._api.sdk.data.controller_watches import Watches
+from pyswarm._api.sdk.data.controllers import ControllerMetrics
+from pyswarm._api.sdk.data.object_cache import S as S__
+from pyswarm._api.sdk.data.objects import D as D_
+from pyswarm._api.sdk.data.objects import S
 from pyswarm._api.sdk.events import After
 from pyswarm._api.sdk.events import Event
 from pyswarm._api.sdk.events import EventKind
 from pyswarm._api.sdk.handles import D
 from pyswarm._api.sdk.handles import T as T__
-from pyswarm._api.sdk.health import Health
-from pyswarm._api.sdk.jobs import P
-from pyswarm._api.sdk.jobs import T
-from pyswarm._api.sdk.logs import LogOptions
-from pyswarm._api.sdk.logs import TaskLine
-from pyswarm._api.sdk.node_options import JoinOptions
-from pyswarm._api.sdk.node_options import NodeOptions
-from pyswarm._api.sdk.object_cache import S as S__
-from pyswarm._api.sdk.objects import D as D_
-from pyswarm._api.sdk.objects import S
 from pyswarm._api.sdk.options import ListFilters
 from pyswarm._api.sdk.options import NetworkFilters
 from pyswarm._api.sdk.options import NetworkOptions
@@ -55,30 +50,35 @@ from pyswarm._api.sdk.options import ServiceFilters
 from pyswarm._api.sdk.options import SwarmSettings
 from pyswarm._api.sdk.options import TaskFilters
 from pyswarm._api.sdk.ownership import S as S_
-from pyswarm._api.sdk.rebalancing import Rebalanced
-from pyswarm._api.sdk.recovery_plan import Recovery
-from pyswarm._api.sdk.resolution import Resolved
 from pyswarm._api.sdk.sources import Source
-from pyswarm._api.sdk.stacks import D as D__
-from pyswarm._api.sdk.stacks import StackOutcome
-from pyswarm._api.sdk.status import Status
-from pyswarm._api.sdk.update_status import UpdateStep
+from pyswarm._api.sdk.workloads.completed_runs import CompletedRun
+from pyswarm._api.sdk.workloads.deployment import Files
+from pyswarm._api.sdk.workloads.deployment import ResolveImage
+from pyswarm._api.sdk.workloads.jobs import P
+from pyswarm._api.sdk.workloads.jobs import T
+from pyswarm._api.sdk.workloads.logs import LogOptions
+from pyswarm._api.sdk.workloads.logs import TaskLine
+from pyswarm._api.sdk.workloads.rebalancing import Rebalanced
+from pyswarm._api.sdk.workloads.resolution import Resolved
+from pyswarm._api.sdk.workloads.stacks import D as D__
+from pyswarm._api.sdk.workloads.stacks import StackOutcome
+from pyswarm._api.sdk.workloads.update_status import UpdateStep
 from pyswarm._base.machine import Caller
 from pyswarm._core.docker_api.host_operations import HostStatus
 from pyswarm._core.invariants.state import Violation
-from pyswarm._core.node.convergence_results import Converged
-from pyswarm._core.node.convergence_results import Outcome
-from pyswarm._core.node.convergence_results import Progress
-from pyswarm._core.node.stack_diff import StackDiff
-from pyswarm._core.node.stacks import DeployedStack
-from pyswarm._core.node.whatif import Hypothesis
-from pyswarm._core.node.whatif import WhatIf
+from pyswarm._core.node.handlers.stacks import DeployedStack
+from pyswarm._core.node.queries.convergence_results import Converged
+from pyswarm._core.node.queries.convergence_results import Outcome
+from pyswarm._core.node.queries.convergence_results import Progress
+from pyswarm._core.node.queries.stack_diff import StackDiff
+from pyswarm._core.node.queries.whatif import Hypothesis
+from pyswarm._core.node.queries.whatif import WhatIf
 from pyswarm._core.orchestrator.autoscale import Load
 from pyswarm._core.orchestrator.autoscale import Rule
 from pyswarm._io.registry.resolver import ImageResolver
-from pyswarm._runtime.backup_info import Backup
+from pyswarm._runtime.backups.backup_info import Backup
 from pyswarm._runtime.bootstrap import StateDir
-from pyswarm._runtime.secret_drivers import DriverFunction
+from pyswarm._runtime.plugins.secret_drivers import DriverFunction
 from pyswarm._runtime.task_usage import TaskUsage
 from pyswarm.cluster import T as T_
 from pyswarm.compose.stack import ExportedStack

@@ -28,8 +28,8 @@ from pyswarm._api.sdk.operations import ApiObject, local, reads, streams, writes
 from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
+from pyswarm._io.ioutil.host.paths import absolute_path
 from pyswarm._io.ioutil.in_progress import CallsInProgress
-from pyswarm._io.ioutil.paths import absolute_path
 from pyswarm._io.ioutil.startable import Closeable, Startable
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import InvalidArgument

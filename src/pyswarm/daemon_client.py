@@ -10,7 +10,7 @@ from pyswarm._api.daemon import HostMethods
 from pyswarm._api.sdk.backends import opening, remote
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
-from pyswarm._io.ioutil.paths import absolute_url
+from pyswarm._io.ioutil.host.paths import absolute_url
 from pyswarm._io.ioutil.startable import Closeable, Startable
 from pyswarm.cluster import Cluster
 

@@ -48,9 +48,9 @@ MODULES = {
     "control": "_api.control",
     "daemon": "_api.daemon",
     "daemon.frames": "_api.control.frames",
-    "daemon.listener": "_io.ioutil.listener",
+    "daemon.listener": "_io.ioutil.net.listener",
     "daemon.remote": "_api.control.client",
-    "daemon.tls": "_io.ioutil.tls_server",
+    "daemon.tls": "_io.ioutil.net.tls_server",
     "daemon.wire": "_api.control.codec",
     "daemon.wire_classes": "_api.control.wire_classes",
     "dataplane": "_io.dataplane",
@@ -70,7 +70,7 @@ MODULES = {
     "executors.process.import_path": "executors.process.preparation",
     "executors.process.limits": "executors.process.preparation",
     "executors.process.task": "executors.process.supervised",
-    "executors.temporary": "_io.ioutil.temporary",
+    "executors.temporary": "_io.ioutil.host.temporary",
     "exports": "_base.exports",
     "ids": "_base.ids",
     "invariants": "_core.invariants",
@@ -88,7 +88,7 @@ MODULES = {
     "model.stepnotes": "model.step_notes",
     "model.texts": "model.strings",
     "model.twins": "model.codegen",
-    "model.unmet_limits": "_core.node.unmet_limits",
+    "model.unmet_limits": "_core.node.handlers.unmet_limits",
     "network": "_core.network",
     "network.networks": "_core.network.topology",
     "network.plane": "_core.network.forwarding",
@@ -96,19 +96,19 @@ MODULES = {
     "network.reach": "_core.network.reachability",
     "node": "_core.node",
     "node.certified": "_core.node.certificate_policy",
-    "node.constraints": "_core.node.services",
-    "node.custom": "_core.node.extensions",
-    "node.notes": "_core.node.explain",
+    "node.constraints": "_core.node.handlers.services",
+    "node.custom": "_core.node.handlers.extensions",
+    "node.notes": "_core.node.queries.explain",
     "node.office": "_core.node.leadership",
-    "node.seats": "_core.node.membership",
-    "node.stackdiff": "_core.node.stack_diff",
-    "node.stackrecord": "_core.node.stack_record",
-    "node.stackrules": "_core.node.stack_rules",
-    "node.stackundo": "_core.node.stack_undo",
-    "node.times": "_core.node.clock",
-    "node.together": "_core.node.batch",
-    "node.trap": "_core.node.update_order",
-    "node.updateorder": "_core.node.update_order",
+    "node.seats": "_core.node.members.membership",
+    "node.stackdiff": "_core.node.queries.stack_diff",
+    "node.stackrecord": "_core.node.handlers.stack_record",
+    "node.stackrules": "_core.node.handlers.stack_rules",
+    "node.stackundo": "_core.node.handlers.stack_undo",
+    "node.times": "_core.node.base.clock",
+    "node.together": "_core.node.handlers.batch",
+    "node.trap": "_core.node.handlers.update_order",
+    "node.updateorder": "_core.node.handlers.update_order",
     "notebook": "_base.notebook",
     "orchestrator": "_core.orchestrator",
     "orchestrator.deadlines": "_base.deadlines",
@@ -123,7 +123,7 @@ MODULES = {
     "replicas": "_core.replicas",
     "runtime": "_runtime",
     "runtime.asyncio_host": "_io.ioutil.asyncio_host",
-    "runtime.channel": "_io.ioutil.channel",
+    "runtime.channel": "_io.ioutil.net.channel",
     "runtime.clock": "_io.ioutil.clock",
     "runtime.collector": "_io.ioutil.collector",
     "runtime.company": "_io.ioutil.concurrency",
@@ -140,7 +140,7 @@ MODULES = {
     "runtime.daemon": "_api.daemon",
     "runtime.daemon.frames": "_api.control.frames",
     "runtime.daemon.life": "_api.daemon.node_runner",
-    "runtime.daemon.listener": "_io.ioutil.listener",
+    "runtime.daemon.listener": "_io.ioutil.net.listener",
     "runtime.daemon.memory": "_api.daemon.saved_addresses",
     "runtime.daemon.remote": "_api.control.client",
     "runtime.daemon.verbs": "_api.daemon.rpc_methods",
@@ -153,9 +153,9 @@ MODULES = {
     "runtime.docker.news": "_api.sdk.backends.docker.watch",
     "runtime.docker.verbs": "_api.sdk.backends.docker.backend",
     "runtime.drive": "_runtime.driver",
-    "runtime.drivers": "_runtime.secret_drivers",
+    "runtime.drivers": "_runtime.plugins.secret_drivers",
     "runtime.engine": "_api.docker_server",
-    "runtime.engine.http": "_io.ioutil.httpserver",
+    "runtime.engine.http": "_io.ioutil.net.httpserver",
     "runtime.errorgroups": "_io.ioutil.errorgroups",
     "runtime.eventloop": "_io.ioutil",
     "runtime.eventloop.lag": "_io.ioutil.clock",
@@ -163,7 +163,7 @@ MODULES = {
     "runtime.executors": "executors",
     "runtime.executors.belonging": "executors.ownership",
     "runtime.executors.callable": "executors.function",
-    "runtime.executors.capabilities": "_io.ioutil.capabilities",
+    "runtime.executors.capabilities": "_io.ioutil.host.capabilities",
     "runtime.executors.cgroups": "executors.process.cgroups",
     "runtime.executors.execution": "executors.process.execution",
     "runtime.executors.honours": "executors.field_support",
@@ -175,16 +175,16 @@ MODULES = {
     "runtime.executors.logwriter": "executors.process.logwriter",
     "runtime.executors.ownports": "_io.dataplane.port_discovery",
     "runtime.executors.process": "executors.process.executor",
-    "runtime.executors.processtable": "_io.ioutil.process_table",
-    "runtime.executors.procfs": "_io.ioutil.procfs",
-    "runtime.executors.psutiltable": "_io.ioutil.psutil_table",
+    "runtime.executors.processtable": "_io.ioutil.host.process_table",
+    "runtime.executors.procfs": "_io.ioutil.host.procfs",
+    "runtime.executors.psutiltable": "_io.ioutil.host.psutil_table",
     "runtime.executors.sandbox": "executors.process.sandbox",
     "runtime.executors.supervised": "executors.process.supervised",
     "runtime.executors.supervisor": "executors.process.supervisor",
     "runtime.executors.surroundings": "executors.process.sandbox_plan",
     "runtime.executors.tasknames": "_io.dataplane.hosts_files",
     "runtime.executors.thread": "_io.ioutil.thread",
-    "runtime.executors.usage": "_io.ioutil.process_table",
+    "runtime.executors.usage": "_io.ioutil.host.process_table",
     "runtime.executors.volumemounts": "executors.process.volume_mounts",
     "runtime.executors.volumeoptions": "executors.volume_options",
     "runtime.executors.zygote": "executors.process.zygote",
@@ -200,38 +200,38 @@ MODULES = {
     "runtime.front.founding": "_runtime.bootstrap",
     "runtime.front.leaving": "_api.sdk.backends.local.departure",
     "runtime.front.location": "_runtime.location",
-    "runtime.front.locking": "_api.sdk.autolock",
+    "runtime.front.locking": "_api.sdk.admin.autolock",
     "runtime.front.logbroker": "_runtime.log_broker",
     "runtime.front.logdesk": "_runtime.log_broker",
-    "runtime.front.logstatus": "_api.sdk.raft_status",
+    "runtime.front.logstatus": "_api.sdk.admin.raft_status",
     "runtime.front.loops": "_io.ioutil.loops",
     "runtime.front.member": "_api.sdk.backends.local.member",
-    "runtime.front.options": "_api.sdk.logs",
-    "runtime.front.pinning": "_api.sdk.pinning",
+    "runtime.front.options": "_api.sdk.workloads.logs",
+    "runtime.front.pinning": "_api.sdk.workloads.pinning",
     "runtime.front.places": "_runtime.location",
     "runtime.front.position": "_api.sdk.events",
-    "runtime.front.raftstatus": "_api.sdk.raft_status",
+    "runtime.front.raftstatus": "_api.sdk.admin.raft_status",
     "runtime.front.recovery": "_runtime.recovery",
-    "runtime.front.replacing": "_api.sdk.swarm",
+    "runtime.front.replacing": "_api.sdk.admin.swarm",
     "runtime.front.startup": "_api.sdk.backends.local.startup",
     "runtime.front.traces": "_api.sdk.backends.local.traces",
-    "runtime.front.updatestatus": "_api.sdk.update_status",
-    "runtime.front.updating": "_api.sdk.update_status",
+    "runtime.front.updatestatus": "_api.sdk.workloads.update_status",
+    "runtime.front.updating": "_api.sdk.workloads.update_status",
     "runtime.front.usage": "_runtime.usage",
     "runtime.front.ways": "_api.sdk.backends.local.startup",
-    "runtime.http": "_io.ioutil.httpserver",
-    "runtime.httpclient": "_io.ioutil.httpclient",
+    "runtime.http": "_io.ioutil.net.httpserver",
+    "runtime.httpclient": "_io.ioutil.net.httpclient",
     "runtime.images": "_io.registry.resolver",
     "runtime.keywrap": "_runtime.disk_lock",
-    "runtime.listen": "_io.ioutil.listener",
+    "runtime.listen": "_io.ioutil.net.listener",
     "runtime.local": "_api.docker_server.local",
     "runtime.mesh": "_io.dataplane.mesh",
     "runtime.mesh.datagrams": "_io.dataplane.mesh.udp_proxy",
     "runtime.mesh.doorways": "_core.network.loopback_rules",
     "runtime.mesh.gate": "_io.dataplane.mesh.tcp_proxy",
-    "runtime.node_options": "_api.sdk.node_options",
+    "runtime.node_options": "_api.sdk.admin.node_options",
     "runtime.observe": "_io.ioutil.observe",
-    "runtime.openfiles": "_io.ioutil.open_files",
+    "runtime.openfiles": "_io.ioutil.host.open_files",
     "runtime.overlay": "_io.dataplane.overlay",
     "runtime.overlay.networks": "_io.dataplane.overlay.task_networks",
     "runtime.parts": "storage.staging",
@@ -244,22 +244,22 @@ MODULES = {
     "runtime.raftrun": "raftnode.running",
     "runtime.raftsnapshots": "raftnode.snapshots",
     "runtime.raftstart": "raftnode.bootstrap",
-    "runtime.rafttls": "_io.ioutil.channel",
+    "runtime.rafttls": "_io.ioutil.net.channel",
     "runtime.rafttransport": "raftnode.transport",
     "runtime.raftwaiter": "raftnode.node",
     "runtime.registry": "_io.registry",
-    "runtime.registry.pinning": "_api.sdk.pinning",
+    "runtime.registry.pinning": "_api.sdk.workloads.pinning",
     "runtime.rootless": "_io.dataplane.rootless",
     "runtime.rootless.networks": "_io.dataplane.rootless.node_networks",
     "runtime.rootless.space": "_io.dataplane.rootless.userns",
-    "runtime.secretdrivers": "_runtime.secret_drivers",
+    "runtime.secretdrivers": "_runtime.plugins.secret_drivers",
     "runtime.statemachine": "raftnode.statemachine",
     "runtime.storage": "storage",
     "runtime.storage.autolock": "_runtime.disk_lock",
     "runtime.storage.disk": "storage.writer",
     "runtime.storage.nodedisk": "_runtime.node_disk",
-    "runtime.tls.addresses": "_io.ioutil.addresses",
-    "runtime.tls.interfaces": "_io.ioutil.interfaces",
+    "runtime.tls.addresses": "_io.ioutil.net.addresses",
+    "runtime.tls.interfaces": "_io.ioutil.net.interfaces",
     "runtime.top": "_api.docker_server.local",
     "runtime.waiter": "_io.ioutil.waiter",
     "runtime.web": "_api.web",
@@ -305,6 +305,66 @@ MODULES = {
 }
 """Maps each old module path to its current path. A package's row also covers the modules below
 it. Only one row is applied, so a module that moves again needs a row for each of its old paths."""
+
+# Each of these folders has modules that were in its parent.
+_FOLDERS = {
+    "_core.node.base": """
+        admission calls clock config context effects history inputs join messages outbox plugins
+        record
+    """,
+    "_core.node.turns": "chained_turns held_replies quota reconcilers supervisor turn",
+    "_core.node.coordination": """
+        access credentials expiry listeners locks object_search object_watch objects partitions
+        work_records work_report
+    """,
+    "_core.node.handlers": """
+        attachments batch control extensions ignored lookup networks nodes payloads rebalancing
+        rotations services settings stack_record stack_rules stack_undo stacks unmet_limits
+        update_order volumes
+    """,
+    "_core.node.members": """
+        divergence membership replacement rights silence succession upgrade voters
+    """,
+    "_core.node.queries": """
+        convergence convergence_results explain preview stack_diff suspects waiting whatif
+    """,
+    "_io.ioutil.host": """
+        capabilities code_archive interpreter netlink open_files paths private_paths process_table
+        procfs programs psutil_table reaper signals socket_table task_identity temporary
+    """,
+    "_io.ioutil.net": """
+        addresses channel http_request httpclient httpserver interfaces listener proxies resolver
+        shared_secret tls_server unix_sockets
+    """,
+    "_io.ioutil.virtual": "virtual_clock virtual_process virtual_threads",
+    "_api.sdk.leases": "callbacks holds leased_command locks partitions singletons",
+    "_api.sdk.workloads": """
+        addresses code code_exclusions code_files code_packages convergence deployment jobs
+        last_lines logs mistakes networks payloads pinning rebalancing resolution rotation scaling
+        services stacks tasks update_status
+    """,
+    "_api.sdk.admin": """
+        authority autolock credentials dashboard health health_checks health_queries node_options
+        nodes raft_status recovery_plan rescue status swarm
+    """,
+    "_api.sdk.data": """
+        controller_watches controllers object_arguments object_cache object_files object_removal
+        objects transactions
+    """,
+    "_runtime.backups": """
+        backup backup_clone backup_info backup_progress backup_restore backup_stream backup_transfer
+        object_store
+    """,
+    "_runtime.cloud": """
+        cloud_credentials cloud_settings cloud_store container_credentials listing_proxy
+    """,
+    "_runtime.plugins": "guarded_endpoint ipam_drivers plugin_faults secret_drivers",
+}
+MODULES |= {
+    f"{folder.rpartition('.')[0]}.{name}": f"{folder}.{name}"
+    for folder, names in _FOLDERS.items()
+    for name in names.split()
+}
 
 NAMES = {
     "api.asks.Host": "_core.docker_api.operations.HostOperation",
@@ -371,24 +431,24 @@ NAMES = {
     "runtime.daemon.memory.Memory": "_api.daemon.saved_addresses.AddressFile",
     "runtime.eventloop.SystemClock": "_io.ioutil.clock.SystemClock",
     "runtime.executors.honours.Honour": "executors.field_support.Support",
-    "runtime.front.Backup": "_runtime.backup_info.Backup",
-    "runtime.front.ConfigHandle": "_api.sdk.payloads.ConfigHandle",
-    "runtime.front.Configs": "_api.sdk.payloads.Configs",
+    "runtime.front.Backup": "_runtime.backups.backup_info.Backup",
+    "runtime.front.ConfigHandle": "_api.sdk.workloads.payloads.ConfigHandle",
+    "runtime.front.Configs": "_api.sdk.workloads.payloads.Configs",
     "runtime.front.Executor": "_core.agent.Executor",
     "runtime.front.Network": "_runtime.network.Network",
-    "runtime.front.OPTIONS": "_api.sdk.node_options.OPTIONS",
+    "runtime.front.OPTIONS": "_api.sdk.admin.node_options.OPTIONS",
     "runtime.front.Observer": "_io.ioutil.observe.Observer",
     "runtime.front.RaftConfig": "raft.RaftConfig",
-    "runtime.front.SecretHandle": "_api.sdk.payloads.SecretHandle",
-    "runtime.front.Secrets": "_api.sdk.payloads.Secrets",
-    "runtime.front.Stacks": "_api.sdk.stacks.Stacks",
+    "runtime.front.SecretHandle": "_api.sdk.workloads.payloads.SecretHandle",
+    "runtime.front.Secrets": "_api.sdk.workloads.payloads.Secrets",
+    "runtime.front.Stacks": "_api.sdk.workloads.stacks.Stacks",
     "runtime.front.Stream": "_api.sdk.streams.Stream",
-    "runtime.front.TaskLine": "_api.sdk.logs.TaskLine",
-    "runtime.front.backup": "_api.sdk.swarm.backup",
+    "runtime.front.TaskLine": "_api.sdk.workloads.logs.TaskLine",
+    "runtime.front.backup": "_api.sdk.admin.swarm.backup",
     "runtime.front.events": "_api.sdk.events.events",
     "runtime.front.found": "_api.sdk.init_swarm",
     "runtime.front.resuming": "_runtime.recovery.resuming",
-    "runtime.front.status": "_api.sdk.swarm.status",
+    "runtime.front.status": "_api.sdk.admin.swarm.status",
     "runtime.open_disk": "_runtime.node_disk.open_disk",
     "runtime.overlay.carries_networks": "_io.dataplane.overlay.has_overlay_networking",
     "runtime.overlay.obstacle": "_io.dataplane.overlay.no_kernel_overlay_reason",
@@ -410,7 +470,10 @@ def current_path(module: str) -> str | None:
     prefix = path = module.removeprefix("pyswarm.")
     while prefix and prefix not in MODULES:
         prefix = prefix.rpartition(".")[0]
-    return f"pyswarm.{MODULES[prefix]}{path.removeprefix(prefix)}" if prefix else None
+    if not prefix:
+        return None
+    path = MODULES[prefix] + path.removeprefix(prefix)
+    return f"pyswarm.{MODULES.get(path, path)}"  # it may have moved again within its new package
 
 
 def released_names(module: str) -> Callable[[str], object]:

@@ -103,7 +103,11 @@ def test_reading_the_main_collections_needs_no_requests_locks_or_objects():
     names = "Cluster, Networks, Nodes, Services, Tasks"
     code = f"import sys; from pyswarm import {names}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    unneeded = {"pyswarm.model.requests", "pyswarm._api.sdk.locks", "pyswarm._api.sdk.objects"}
+    unneeded = {
+        "pyswarm.model.requests",
+        "pyswarm._api.sdk.leases.locks",
+        "pyswarm._api.sdk.data.objects",
+    }
     assert not unneeded.intersection(loaded)
 
 

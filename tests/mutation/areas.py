@@ -23,11 +23,13 @@ AREAS = {
     "raft": _area("raft raftnode", "unit/raft unit/raftnode scripts/raft"),
     "storage": _area("storage", "unit/storage"),
     "locks": _area(
-        "_core/node/locks.py _core/node/expiry.py _api/sdk/locks.py",
         """
-        unit/**/test_lock*.py unit/_core/node/test_expir*.py unit/_core/node/test_fencing_tokens.py
-        e2e/_api/sdk/test_lock*.py e2e/_api/sdk/test_expiring_objects.py
-        e2e/_api/sdk/test_held_objects.py
+        _core/node/coordination/locks.py _core/node/coordination/expiry.py _api/sdk/leases/locks.py
+        """,
+        """
+        unit/**/test_lock*.py unit/_core/node/coordination/test_expir*.py
+        unit/_core/node/coordination/test_fencing_tokens.py e2e/_api/sdk/leases/test_lock*.py
+        e2e/_api/sdk/data/test_expiring_objects.py e2e/_api/sdk/leases/test_held_objects.py
         """,
     ),
     "ca": _area("ca secretstore", "unit/ca unit/secretstore"),
@@ -37,46 +39,49 @@ AREAS = {
     "backups": _area("_core/backups", "unit/_core/backups"),
     "leases": _area(
         """
-        _core/node/partitions.py _api/sdk/partitions.py _api/sdk/singletons.py _api/sdk/holds.py
-        _api/sdk/callbacks.py
+        _core/node/coordination/partitions.py _api/sdk/leases/partitions.py
+        _api/sdk/leases/singletons.py _api/sdk/leases/holds.py _api/sdk/leases/callbacks.py
         """,
         """
-        unit/_core/node/test_lock_queues.py unit/_core/node/test_partition*.py
-        unit/_api/sdk/test_leased_*.py e2e/_api/sdk/test_partitions.py
-        e2e/_api/sdk/test_held_objects.py e2e/_api/sdk/test_callback_handover.py
-        e2e/_api/sdk/test_lock_endings.py e2e/_api/sdk/test_reported_causes.py
+        unit/_core/node/coordination/test_lock_queues.py
+        unit/_core/node/coordination/test_partition*.py unit/_api/sdk/leases/test_leased_*.py
+        e2e/_api/sdk/leases/test_partitions.py e2e/_api/sdk/leases/test_held_objects.py
+        e2e/_api/sdk/leases/test_callback_handover.py e2e/_api/sdk/leases/test_lock_endings.py
+        e2e/_api/sdk/test_reported_causes.py
         """,
     ),
     "permissions": _area(
         """
-        _core/node/access.py _core/node/rights.py _core/node/credentials.py
-        _api/control/permissions.py _api/control/guard.py
+        _core/node/coordination/access.py _core/node/members/rights.py
+        _core/node/coordination/credentials.py _api/control/permissions.py _api/control/guard.py
         """,
         """
-        unit/_core/node/test_*grants*.py unit/_core/node/test_access*.py unit/_api/control
-        e2e/_api/sdk/test_credentials.py e2e/_api/sdk/test_misused_credentials.py
-        e2e/_api/sdk/test_task_grants.py
+        unit/_core/node/coordination/test_*grants*.py unit/_core/node/coordination/test_access*.py
+        unit/_api/control e2e/_api/sdk/admin/test_credentials.py
+        e2e/_api/sdk/admin/test_misused_credentials.py e2e/_api/sdk/admin/test_task_grants.py
         """,
     ),
     "dispatch": _area(
         """
         _core/dispatch/dispatcher.py _core/dispatch/session.py _core/dispatch/driven.py
-        _core/agent/files.py _core/agent/context.py _runtime/secret_drivers.py
+        _core/agent/files.py _core/agent/context.py _runtime/plugins/secret_drivers.py
         """,
-        "unit/_core/dispatch unit/_core/agent unit/_runtime/test_secret_drivers.py",
+        "unit/_core/dispatch unit/_core/agent unit/_runtime/plugins/test_secret_drivers.py",
     ),
     "objects": _area(
         """
-        _core/node/turn.py _core/node/chained_turns.py _core/node/batch.py _core/node/objects.py
-        _core/store/transaction.py _api/sdk/transactions.py _api/sdk/object_removal.py
+        _core/node/turns/turn.py _core/node/turns/chained_turns.py _core/node/handlers/batch.py
+        _core/node/coordination/objects.py _core/store/transaction.py _api/sdk/data/transactions.py
+        _api/sdk/data/object_removal.py
         """,
         """
-        unit/_core/store unit/_core/node/test_*turn*.py unit/_core/node/test_batch.py
-        unit/_core/node/test_*object*.py unit/_core/node/test_requests.py
-        unit/_core/node/test_sliced_decisions.py unit/_core/node/test_expiry_timers.py
-        unit/_api/sdk/test_transactions.py e2e/_api/sdk/test_objects.py
-        e2e/_api/sdk/test_object_apply.py e2e/_api/sdk/test_object_removal*.py
-        e2e/_api/sdk/test_expiring_objects.py e2e/_api/sdk/test_case_sensitive_objects.py
+        unit/_core/store unit/_core/node/turns/test_*turn*.py unit/_core/node/handlers/test_batch.py
+        unit/_core/node/**/test_*object*.py unit/_core/node/test_requests.py
+        unit/_core/node/turns/test_sliced_decisions.py
+        unit/_core/node/coordination/test_expiry_timers.py unit/_api/sdk/data/test_transactions.py
+        e2e/_api/sdk/data/test_objects.py e2e/_api/sdk/data/test_object_apply.py
+        e2e/_api/sdk/data/test_object_removal*.py e2e/_api/sdk/data/test_expiring_objects.py
+        e2e/_api/sdk/data/test_case_sensitive_objects.py
         """,
     ),
 }

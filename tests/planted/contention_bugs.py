@@ -9,7 +9,7 @@ from typing import Any
 
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
-from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm.model import Mount
 from pyswarm.model.requests import MoveTasks, RemoveService
 from pyswarm.scheduler import Scheduler, group

@@ -7,7 +7,7 @@ from typing import Any
 from planted.lock_bugs import ignore_renewals
 from planted.swarms import Swarm, scenario, search
 from planted.table import Patch, planted
-from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node.coordination.expiry import ExpiryTimers
 from pyswarm._core.node.timekeeping import Timekeeper
 from pyswarm._core.sim.workloads.expiry import KIND
 from pyswarm.model.requests import CreateObject, UpdateObject

@@ -11,8 +11,8 @@ from planted import swarms
 from planted.raft_bugs import LACKS_AN_ENTRY, NOT_LINEARIZABLE
 from planted.raft_groups import Group, scenario
 from planted.table import Histories, Patch, Report, planted
-from pyswarm._core.node import held_replies
 from pyswarm._core.node.manager import Manager
+from pyswarm._core.node.turns import held_replies
 from pyswarm._core.sim import Faults, Simulation, simulation
 from pyswarm._core.sim.network import NetworkFaults
 from pyswarm._core.sim.workloads.calls import CallWorkload

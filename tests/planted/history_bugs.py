@@ -8,11 +8,12 @@ import attrs
 
 from planted.swarms import Swarm, platform, scenario
 from planted.table import Patch, planted
-from pyswarm._core.node import divergence, peer_watch
-from pyswarm._core.node.clock import ClusterClock
-from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node import peer_watch
+from pyswarm._core.node.base.clock import ClusterClock
+from pyswarm._core.node.coordination.expiry import ExpiryTimers
 from pyswarm._core.node.formation import PeerState
-from pyswarm._core.node.voters import StallDetector
+from pyswarm._core.node.members import divergence
+from pyswarm._core.node.members.voters import StallDetector
 from pyswarm.model.requests import AcquireLock, CreateObject
 from pyswarm.raft import starts
 

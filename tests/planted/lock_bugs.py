@@ -6,8 +6,9 @@ from typing import Any
 
 from planted.swarms import search
 from planted.table import Histories, Patch, Report, planted
-from pyswarm._core.node import leadership, locks, partitions
-from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node import leadership
+from pyswarm._core.node.coordination import locks, partitions
+from pyswarm._core.node.coordination.expiry import ExpiryTimers
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.sim.simulation import WORKLOADS
 from pyswarm._core.sim.workloads.partitions import PartitionsWorkload

@@ -7,10 +7,11 @@ from typing import Any
 
 from planted.swarms import platform
 from planted.table import Patch, planted
-from pyswarm._core.node import formation, leadership, shutdown, voters
+from pyswarm._core.node import formation, leadership, shutdown
 from pyswarm._core.node.machine import NodeMachine
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.voters import MemberState
+from pyswarm._core.node.members import voters
+from pyswarm._core.node.members.voters import MemberState
 from pyswarm.raft import PromoteMember, RemoveMember, membership
 
 NO_RETURN = "convergence: .*the voters do not return to their number"

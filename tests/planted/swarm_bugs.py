@@ -12,11 +12,12 @@ from pyswarm._core.agent.files import Dependencies
 from pyswarm._core.agent.worker import Worker
 from pyswarm._core.dispatch.network_table import NetworkTable
 from pyswarm._core.dispatch.traffic import TrafficTable
-from pyswarm._core.node import nodes, supervisor, turn
-from pyswarm._core.node.clock import ClusterClock
+from pyswarm._core.node.base.clock import ClusterClock
+from pyswarm._core.node.coordination.object_watch import ObjectMirror
+from pyswarm._core.node.handlers import nodes
 from pyswarm._core.node.leadership import Leadership
 from pyswarm._core.node.machine import NodeMachine
-from pyswarm._core.node.object_watch import ObjectMirror
+from pyswarm._core.node.turns import supervisor, turn
 from pyswarm._core.orchestrator.address_usage import NetworkLeases
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.place import Placer

@@ -13,8 +13,8 @@ import pytest
 from pyswarm._base.env import Rng
 from pyswarm._core.invariants import state
 from pyswarm._core.invariants.waits import check_waits
-from pyswarm._core.node import nodes, rebalancing, services, settings
-from pyswarm._core.node.context import Context
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers import nodes, rebalancing, services, settings
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.sim import executor
 from pyswarm._core.sim.workloads.planned import PlannedChanges

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from pyswarm import service_spec
-from pyswarm._core.node.preview import is_placed, unfinished_updates
+from pyswarm._core.node.queries.preview import is_placed, unfinished_updates
 from pyswarm._core.orchestrator.task import is_unplaced
 from pyswarm._core.sim import Faults, Simulation
 from pyswarm._core.sim.executor import ExecutorFaults

@@ -7,7 +7,7 @@ from itertools import combinations, permutations
 import pytest
 
 from pyswarm import service_spec
-from pyswarm._core.node.preview import is_placed, missing_tasks, unfinished_updates
+from pyswarm._core.node.queries.preview import is_placed, missing_tasks, unfinished_updates
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 from pyswarm.testing.placement.balance import are_complete, balance_of

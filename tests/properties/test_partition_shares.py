@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from pyswarm._core.node.partitions import share_out
+from pyswarm._core.node.coordination.partitions import share_out
 from pyswarm.model import Lock, replace
 
 pytestmark = pytest.mark.long

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from pyswarm._core.node.messages import (
+from pyswarm._core.node.base.messages import (
     ForwardReply,
     ForwardRequest,
     LeaveNotice,

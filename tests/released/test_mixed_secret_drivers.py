@@ -27,7 +27,7 @@ async def wait_for_payloads(service, count, payload_of):
 
 
 async def test_an_older_worker_waits_for_each_tasks_own_payload(release, tmp_path, monkeypatch):
-    monkeypatch.setattr("pyswarm._runtime.secret_drivers.DRIVER_SECONDS_MAX", 3600)
+    monkeypatch.setattr("pyswarm._runtime.plugins.secret_drivers.DRIVER_SECONDS_MAX", 3600)
     asked, hangs = [], False
 
     async def vault(request):

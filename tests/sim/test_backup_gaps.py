@@ -8,7 +8,7 @@ import pytest
 from pyswarm._core.backups import history, layout
 from pyswarm._core.backups.founding import Founder
 from pyswarm._core.backups.reader import Reader
-from pyswarm._core.node.inputs import Wake
+from pyswarm._core.node.base.inputs import Wake
 from sim.failing_store import restored_names, started
 
 pytestmark = pytest.mark.long

@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from pyswarm._core.invariants.contention import check_contention
-from pyswarm._core.node import control
-from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.node.handlers import control
+from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm._core.sim.campaign import Plan
 from pyswarm.model.requests import MoveTasks
 from pyswarm.testing.placement import fleet, node, requests, service

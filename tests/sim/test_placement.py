@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm._core.sim import Faults, Simulation
 from pyswarm._core.sim.campaign import run
 from pyswarm._core.sim.executor import ExecutorFaults

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.inputs import RefuseDisk
+from pyswarm._core.node.base.inputs import RefuseDisk
 from pyswarm._core.node.manager import RECOVERING
 from pyswarm._core.sim import World
 from pyswarm._core.sim.replica_set import ReplicaSet, is_ready

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm._core.node.objects import find_object
+from pyswarm._core.node.coordination.objects import find_object
 from pyswarm._core.sim import Faults, Simulation
 from pyswarm._core.sim.workloads import combined, disasters
 from pyswarm.model.requests import CreateObject, RemoveObject

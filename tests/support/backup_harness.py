@@ -23,8 +23,8 @@ from pyswarm._core.backups.requests import (
     Pause,
 )
 from pyswarm._core.backups.writer import Writer
-from pyswarm._core.node.history import Position
-from pyswarm._core.node.membership import member_context
+from pyswarm._core.node.base.history import Position
+from pyswarm._core.node.members.membership import member_context
 from pyswarm._core.store import Store
 from pyswarm.model import ManagerStatus, Node, NodeState, Resource, ResourceSpec, Swarm, replace
 from pyswarm.model.formats import FORMAT

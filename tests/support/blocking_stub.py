@@ -132,7 +132,9 @@ def api_classes() -> dict[Symbol, ast.ClassDef]:
         "pyswarm._api.daemon.rpc_methods",
     ]
     modules += [
-        f"pyswarm._api.sdk.{file.stem}" for file in sorted(SOURCE.glob("_api/sdk/[a-z]*.py"))
+        ".".join(file.relative_to(SOURCE.parent).with_suffix("").parts)
+        for file in sorted(SOURCE.glob("_api/sdk/**/[a-z]*.py"), key=lambda file: file.name)
+        if "backends" not in file.parts
     ]
     found = [
         (len(cls.__mro__), (module, name), node)

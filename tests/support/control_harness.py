@@ -6,10 +6,10 @@ from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node import control
-from pyswarm._core.node.admission import Admission
-from pyswarm._core.node.context import Context
-from pyswarm._core.node.networks import create_predefined
+from pyswarm._core.node.base.admission import Admission
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers import control
+from pyswarm._core.node.handlers.networks import create_predefined
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.store import Store, Transaction
 from pyswarm.model import (

@@ -13,7 +13,8 @@ import trio.lowlevel
 
 from pyswarm import SwarmError, TlsNetwork, decode_message, encode_message
 from pyswarm._api.sdk.backends.local import startup
-from pyswarm._runtime import bootstrap, ipam_drivers, node_disk, secret_drivers
+from pyswarm._runtime import bootstrap, node_disk
+from pyswarm._runtime.plugins import ipam_drivers, secret_drivers
 from pyswarm._runtime.tls import external
 from pyswarm.ca import RootCA
 from pyswarm.executors import CallableExecutor, Exited

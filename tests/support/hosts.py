@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pyswarm._io.ioutil.capabilities import can_make_namespaces
+from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
 
 NEEDS_HOSTS = pytest.mark.skipif(
     shutil.which("ip") is None or not can_make_namespaces(),

@@ -20,7 +20,7 @@ import pyswarm
 from pyswarm import BackupPolicy
 from pyswarm._api.sdk.backends.local.restoring import summarize
 from pyswarm._core.backups import layout
-from pyswarm._runtime.cloud_store import CloudStore
+from pyswarm._runtime.cloud.cloud_store import CloudStore
 from support.replicas import SECRET
 
 ACCOUNT, KEY = "pyswarm", base64.b64encode(b"a made-up key").decode()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm._core.node.clock import ClockReading
-from pyswarm._core.node.messages import (
+from pyswarm._core.node.base.clock import ClockReading
+from pyswarm._core.node.base.messages import (
     AttachmentRequest,
     ForwardReply,
     ForwardRequest,

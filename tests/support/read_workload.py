@@ -15,7 +15,7 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.node import Observed, SendTo
-from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.calls import CallWorkload
 from pyswarm._core.sim.workloads.services import RequestMaker, Setting, node_update

@@ -14,8 +14,8 @@ import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.context import Context
-from pyswarm._core.node.services import update_service
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers.services import update_service
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm._core.store import Commit, Store, Transaction

@@ -50,9 +50,9 @@ from pyswarm._core.node import (
     Wake,
     WrapKeys,
 )
-from pyswarm._core.node.membership import member_context
-from pyswarm._core.node.messages import JoinReply, JoinRequest, RaftPacket
-from pyswarm._core.node.record import RECORD
+from pyswarm._core.node.base.messages import JoinReply, JoinRequest, RaftPacket
+from pyswarm._core.node.base.record import RECORD
+from pyswarm._core.node.members.membership import member_context
 from pyswarm._core.sim.disk import SimulatedDisk
 from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.store import Commit, Store

@@ -5,8 +5,8 @@ from types import GeneratorType
 import attrs
 
 from pyswarm._base.machine import Caller
-from pyswarm._core.node import control
-from pyswarm._core.node.access import Access, find_access, run_limited
+from pyswarm._core.node.coordination.access import Access, find_access, run_limited
+from pyswarm._core.node.handlers import control
 from pyswarm.model import Config, ConfigSpec, Grants, Resource, ResourceSpec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateCredential, RequestScope, Together

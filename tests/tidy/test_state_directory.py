@@ -12,7 +12,7 @@ from importlib import import_module
 
 import pytest
 
-from pyswarm._io.ioutil.private_paths import is_node_entry
+from pyswarm._io.ioutil.host.private_paths import is_node_entry
 from tidy.source import ROOT
 
 pytestmark = pytest.mark.long
@@ -23,9 +23,9 @@ PACKAGES = (
 )
 
 OTHER_DIRECTORIES = {
-    "_runtime.backup": "state_dir / 'raft'",
-    "_runtime.cloud_credentials": "folder",
-    "_runtime.object_store": "self._path, location",
+    "_runtime.backups.backup": "state_dir / 'raft'",
+    "_runtime.cloud.cloud_credentials": "folder",
+    "_runtime.backups.object_store": "self._path, location",
     "_runtime.tls.keyfiles": "self.path",
     "_api.sdk.backends.child.supervisor": "temporary.ensure()",
     "_api.sdk.backends.local.task_credentials": "root, root / task.id",

@@ -29,8 +29,8 @@ def test_every_old_module_has_the_objects_of_its_successor() -> None:
 
 
 def test_a_module_that_moved_twice_keeps_its_first_path() -> None:
-    """A row is applied once, so the row of an old package does not lead through a later row."""
     paths = {
+        "node.turn": "_core.node.turn",
         "docker.swarm.member": "sdk.backends.docker.member",
         "runtime.docker.member": "sdk.backends.docker.member",
         **{f"runtime.daemon.{n}": f"daemon.{n}" for n in ("frames", "listener", "remote", "wire")},

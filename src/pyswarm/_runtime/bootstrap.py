@@ -24,11 +24,10 @@ from pyswarm._base.ids import new_id
 from pyswarm._core.agent import Executor
 from pyswarm._core.agent.abilities import RestoresTasks
 from pyswarm._core.backups.founding import Empty, Restored
-from pyswarm._core.node import NodeConfig, NodeMachine, RecoveredLog, quota
-from pyswarm._core.node.admission import AdmissionFunction, admission_functions
-from pyswarm._core.node.machine import INIT_UNFINISHED
-from pyswarm._core.node.messages import JoinReply, JoinRequest
-from pyswarm._core.node.plugins import (
+from pyswarm._core.node import NodeConfig, NodeMachine, RecoveredLog
+from pyswarm._core.node.base.admission import AdmissionFunction, admission_functions
+from pyswarm._core.node.base.messages import JoinReply, JoinRequest
+from pyswarm._core.node.base.plugins import (
     ADMISSION,
     FILTER,
     IPAM,
@@ -37,32 +36,33 @@ from pyswarm._core.node.plugins import (
     STRATEGY,
     plugin_name,
 )
-from pyswarm._core.node.record import RECORD, NodeRecord
+from pyswarm._core.node.base.record import RECORD, NodeRecord
+from pyswarm._core.node.machine import INIT_UNFINISHED
+from pyswarm._core.node.turns import quota
 from pyswarm._io.dataplane.overlay import has_overlay_networking
 from pyswarm._io.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm._io.dataplane.rootless import host_network_reason
-from pyswarm._io.ioutil.addresses import (
+from pyswarm._io.ioutil.clock import SystemClock, loop_entropy
+from pyswarm._io.ioutil.host.interpreter import checked_python
+from pyswarm._io.ioutil.host.paths import checked_path
+from pyswarm._io.ioutil.net.addresses import (
     advertise_address,
     data_path_address,
     is_local_address,
     listen_address,
     split,
 )
-from pyswarm._io.ioutil.clock import SystemClock, loop_entropy
-from pyswarm._io.ioutil.interpreter import checked_python
 from pyswarm._io.ioutil.observe import Observer, SafeObserver, log_event
 from pyswarm._io.ioutil.outcomes import TrackedWrites, write_attempt
-from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._io.ioutil.user_calls import is_async
-from pyswarm._runtime.backup_restore import claim_location, release_store
+from pyswarm._runtime.backups.backup_restore import claim_location, release_store
+from pyswarm._runtime.backups.object_store import BackupLocation, as_policy
 from pyswarm._runtime.expired_root import (
     make_cluster_with_new_root,
     trusts_expired_root,
     with_valid_root,
 )
 from pyswarm._runtime.fips import check_fips, with_fips_mode
-from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
-from pyswarm._runtime.ipam_drivers import checked_drivers
 from pyswarm._runtime.location import (
     Location,
     awaits_certificate,
@@ -76,15 +76,16 @@ from pyswarm._runtime.location import (
 )
 from pyswarm._runtime.network import DefaultNetwork, Network
 from pyswarm._runtime.node_disk import Disk, RecoveredState, open_disk
-from pyswarm._runtime.object_store import BackupLocation, as_policy
-from pyswarm._runtime.plugin_faults import PluginFaults
+from pyswarm._runtime.plugins.guarded_endpoint import GuardedEndpoint
+from pyswarm._runtime.plugins.ipam_drivers import checked_drivers
+from pyswarm._runtime.plugins.plugin_faults import PluginFaults
+from pyswarm._runtime.plugins.secret_drivers import DriverFunction, checked_secret_drivers
 from pyswarm._runtime.recovery import (
     ReopenOptions,
     check_not_backup,
     is_newly_restored,
     make_new_cluster,
 )
-from pyswarm._runtime.secret_drivers import DriverFunction, checked_secret_drivers
 from pyswarm._runtime.tls import Credentials, TlsNetwork, joining
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import initial_state

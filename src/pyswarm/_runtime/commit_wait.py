@@ -6,7 +6,7 @@ sending it.
 
 from __future__ import annotations
 
-from pyswarm._core.node.listeners import Interest, Listeners
+from pyswarm._core.node.coordination.listeners import Interest, Listeners
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.waiter import Waiter
 

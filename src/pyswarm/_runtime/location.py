@@ -12,9 +12,9 @@ import attrs
 import trio
 
 from pyswarm._core.node import RecoveredLog
-from pyswarm._core.node.record import NodeRecord
-from pyswarm._io.ioutil import addresses
+from pyswarm._core.node.base.record import NodeRecord
 from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.net import addresses
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node_disk import Disk

@@ -55,10 +55,10 @@ from pyswarm._core.node import (
     Wake,
     WrapKeys,
 )
-from pyswarm._core.node.calls import HandOver
-from pyswarm._core.node.effects import FetchPayloads
-from pyswarm._core.node.inputs import take_next_input
-from pyswarm._core.node.listeners import Interest, Listeners
+from pyswarm._core.node.base.calls import HandOver
+from pyswarm._core.node.base.effects import FetchPayloads
+from pyswarm._core.node.base.inputs import take_next_input
+from pyswarm._core.node.coordination.listeners import Interest, Listeners
 from pyswarm._core.store import Commit, Store
 from pyswarm._io.dataplane.attachments import NetworkAttachments
 from pyswarm._io.dataplane.host_ports import HostPorts
@@ -66,10 +66,10 @@ from pyswarm._io.dataplane.hosts_files import TaskNames
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.dataplane.rootless import NodeNetworks
 from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
+from pyswarm._io.ioutil.host.temporary import has_temporary_directory
 from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.observe import Counters, Observer, SafeObserver, log_event
-from pyswarm._io.ioutil.temporary import has_temporary_directory
-from pyswarm._runtime.backup_progress import RunningBackup
+from pyswarm._runtime.backups.backup_progress import RunningBackup
 from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.commit_wait import wait_for_commit
 from pyswarm._runtime.disk_lock import KeyWrapper
@@ -78,8 +78,8 @@ from pyswarm._runtime.network import DefaultNetwork, Endpoint, Network
 from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S, NodeCalls
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.node_messages import NodeMessages
-from pyswarm._runtime.plugin_faults import PluginFaults
-from pyswarm._runtime.secret_drivers import SecretDrivers
+from pyswarm._runtime.plugins.plugin_faults import PluginFaults
+from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
 from pyswarm.errors import Compacted
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.model import Sealed

@@ -23,7 +23,7 @@ from pyswarm._base.env import Clock, Entropy, Rng
 from pyswarm._base.ids import new_id
 from pyswarm._core.node import Barrier, Call, Halted, NodeMachine, Reply
 from pyswarm._core.node.manager import DISK_KEY, MANAGER_COUNT_KEY
-from pyswarm._core.node.turn import APPLIED_KEY, Answer, recorded_answer
+from pyswarm._core.node.turns.turn import APPLIED_KEY, Answer, recorded_answer
 from pyswarm._core.store import Store
 from pyswarm._core.store.records import keeps_records
 from pyswarm._io.ioutil.calls import DirectCall

@@ -21,7 +21,7 @@ import trio
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
-from pyswarm._core.node.record import RECORD, is_init_unfinished
+from pyswarm._core.node.base.record import RECORD, is_init_unfinished
 from pyswarm._core.store.entry import stated_format
 from pyswarm._runtime.tls.keyfiles import CertificateFiles, CertificateRecord
 from pyswarm.errors import Cancelled, InvalidArgument, NewerFormat

@@ -12,12 +12,12 @@ from typing import Any, Protocol
 import attrs
 
 from pyswarm._core.node import FromPeer, NodeMachine, SessionBroken
-from pyswarm._core.node.messages import ForwardRequest, RaftPacket
+from pyswarm._core.node.base.messages import ForwardRequest, RaftPacket
 from pyswarm._runtime.driver import INBOX_MAX, Driver
-from pyswarm._runtime.guarded_endpoint import GuardedEndpoint
 from pyswarm._runtime.network import Endpoint, MemoryEndpoint, MemoryNetwork, Network
 from pyswarm._runtime.node_disk import Disk
-from pyswarm._runtime.plugin_faults import PluginFaults
+from pyswarm._runtime.plugins.guarded_endpoint import GuardedEndpoint
+from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm._runtime.revocations import Revocations
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.model import Sealed

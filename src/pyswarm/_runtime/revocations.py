@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from pyswarm._core.dispatch.trust import trust_of
-from pyswarm._core.node.rights import Rights
+from pyswarm._core.node.members.rights import Rights
 from pyswarm._core.store import Store
 from pyswarm._runtime.node_disk import Disk
 from pyswarm.model import Swarm, replace

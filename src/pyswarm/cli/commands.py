@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import click
 
 from pyswarm import __version__
-from pyswarm._io.ioutil.addresses import is_swarm_url
+from pyswarm._io.ioutil.net.addresses import is_swarm_url
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
@@ -55,7 +55,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unav
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
-    from pyswarm._runtime.backup import Backup
+    from pyswarm._runtime.backups.backup import Backup
 
 EXIT_REFUSED = 1
 FILE = click.Path(dir_okay=False, path_type=Path)
@@ -370,7 +370,7 @@ def backup(source: str, target: Path, stale: bool) -> None:
 def _back_up(source: Path, target: Path, stale: bool) -> Backup:
     """Back up through the daemon that answers at ``source``, or else copy the files."""
     from pyswarm._api.daemon.paths import control_socket
-    from pyswarm._runtime.backup import copy_stopped
+    from pyswarm._runtime.backups.backup import copy_stopped
 
     control = control_socket(source) if source.is_dir() else source
     if not control.is_socket():

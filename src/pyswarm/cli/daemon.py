@@ -19,11 +19,11 @@ from pyswarm._api.daemon.process import DaemonConfig, run_daemon
 from pyswarm._core.agent import Executor
 from pyswarm._core.backups.policy import BackupPolicy
 from pyswarm._io.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
+from pyswarm._io.ioutil.host.paths import absolute_socket_path, checked_path
+from pyswarm._io.ioutil.net.tls_server import TlsFiles
 from pyswarm._io.ioutil.observe import JsonFormatter
-from pyswarm._io.ioutil.paths import absolute_socket_path, checked_path
-from pyswarm._io.ioutil.tls_server import TlsFiles
+from pyswarm._runtime.backups.object_store import BackupLocation, as_policy
 from pyswarm._runtime.bootstrap import with_checked_plugins
-from pyswarm._runtime.object_store import BackupLocation, as_policy
 from pyswarm._runtime.tls import TlsNetwork
 from pyswarm.cli.backups import backup_secrets
 from pyswarm.cli.options import pairs

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, cast
 import trio
 
 from pyswarm._api.sdk import Blocked, Drain, Member
-from pyswarm._api.sdk.nodes import NodeHandle
-from pyswarm._api.sdk.services import ServiceHandle
-from pyswarm._api.sdk.tasks import TaskHandle
-from pyswarm._core.node.calls import HandOver
-from pyswarm._io.ioutil.process_table import is_alive
+from pyswarm._api.sdk.admin.nodes import NodeHandle
+from pyswarm._api.sdk.workloads.services import ServiceHandle
+from pyswarm._api.sdk.workloads.tasks import TaskHandle
+from pyswarm._core.node.base.calls import HandOver
+from pyswarm._io.ioutil.host.process_table import is_alive
 from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Cluster
 from pyswarm.model import Task, TaskState

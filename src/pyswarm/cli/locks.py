@@ -117,7 +117,7 @@ def run(name: str, command: tuple[str, ...], lease_ttl: str, timeout: str | None
     Example:
       pyswarm lock run migrate -- python manage.py migrate
     """
-    from pyswarm._api.sdk.leased_command import LeasedCommand, checked_command, has_terminal
+    from pyswarm._api.sdk.leases.leased_command import LeasedCommand, checked_command, has_terminal
     from pyswarm.cli.signal_relay import SignalRelay
 
     arguments, in_foreground = checked_command(command), has_terminal()

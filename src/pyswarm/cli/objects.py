@@ -57,7 +57,7 @@ def _run(cluster: Cluster, kind: str, function: Callable[..., Awaitable[T]], *ar
 
 
 def _collection(cluster: Cluster, kind: str, stale: bool = False) -> Objects[Any]:
-    from pyswarm._api.sdk.object_files import is_case_sensitive
+    from pyswarm._api.sdk.data.object_files import is_case_sensitive
 
     is_exact = _run(cluster, kind, is_case_sensitive, kind, stale)
     return cluster.objects(_AnyCaseSensitiveSpec if is_exact else _AnySpec, kind=kind)
@@ -194,7 +194,7 @@ def apply(files: tuple[BinaryIO, ...]) -> None:
     documents. This command does not know the application's classes, so only admission functions can
     check a spec.
     """
-    from pyswarm._api.sdk.object_files import apply_objects, parse_objects
+    from pyswarm._api.sdk.data.object_files import apply_objects, parse_objects
     from pyswarm._base.document.reader import SIZE_MAX
 
     documents = [
@@ -236,7 +236,7 @@ def rm(kind: str, names: tuple[str, ...], prefix: str, label: tuple[str, ...], f
 
     If their controller has a finalizer, they stay listed as being removed until it has succeeded.
     """
-    from pyswarm._api.sdk.object_files import remove_named
+    from pyswarm._api.sdk.data.object_files import remove_named
 
     if bool(names) == bool(prefix or label):
         raise click.UsageError("Give either names, or --prefix or --label.")

@@ -29,7 +29,7 @@ from pyswarm.model import Service, Task
 from pyswarm.model.strings import abridged, quantity
 
 if TYPE_CHECKING:
-    from pyswarm._core.node.whatif import WhatIf
+    from pyswarm._core.node.queries.whatif import WhatIf
     from pyswarm.blocking import Cluster
     from pyswarm.scheduler import Explanation
 
@@ -172,7 +172,7 @@ def whatif(
         for key, words in ("drain", drain), ("lose", lose):
             changes[key] = [_node_selector(word, cluster.node_id) for word in words]
         if graceful:
-            from pyswarm._core.node.whatif import hypotheses
+            from pyswarm._core.node.queries.whatif import hypotheses
 
             changes = {"change": hypotheses(**changes, graceful=True)}
         plan: WhatIf = cluster.plan(**changes)

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Self
 
-from pyswarm._api.sdk.leased_command import has_terminal
+from pyswarm._api.sdk.leases.leased_command import has_terminal
 
 RELAYED = ("HUP", "INT", "QUIT", "ABRT", "USR1", "USR2", "ALRM", "TERM", "XCPU", "WINCH")
 KEYS = ("INT", "QUIT")

@@ -117,7 +117,7 @@ def config(given: StackFiles, requests: bool, name: str) -> None:
 def read_stack(name: str, given: StackFiles) -> Stack:
     """Return the stack of the files that a command names. Print warnings, and exit if the files
     have errors or a swarm would reject the stack."""
-    from pyswarm._core.node.stack_rules import RULES
+    from pyswarm._core.node.handlers.stack_rules import RULES
 
     return _load(name, {**_sources(given), "rules": RULES})
 

@@ -45,8 +45,8 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
-    from pyswarm._api.sdk.stacks import StackOutcome
-    from pyswarm._core.node.stack_diff import StackDiff
+    from pyswarm._api.sdk.workloads.stacks import StackOutcome
+    from pyswarm._core.node.queries.stack_diff import StackDiff
     from pyswarm.blocking import Cluster, StackHandle
 
 EXIT_FAILED = 1

@@ -165,7 +165,7 @@ def _problem_lines(health: Health, degraded: Sequence[Mapping[str, Any]]) -> lis
 
 def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
     """Describe the state of the swarm, as JSON fields and as lines."""
-    from pyswarm._core.node.upgrade import describe_upgrade
+    from pyswarm._core.node.members.upgrade import describe_upgrade
     from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
     from pyswarm.model.formats import FORMAT
 

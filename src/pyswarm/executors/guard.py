@@ -22,7 +22,7 @@ HANG_S = 20.0
 
 
 class Faults(Protocol):
-    """The node's :class:`~pyswarm._runtime.plugin_faults.PluginFaults`."""
+    """The node's :class:`~pyswarm._runtime.plugins.plugin_faults.PluginFaults`."""
 
     def note_failure(self, plugin: str, error: str, subject: str = "") -> bool: ...
 

@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from pyswarm._io.ioutil.paths import make_directory, sync_name
-from pyswarm._io.ioutil.temporary import remove_tree
+from pyswarm._io.ioutil.host.paths import make_directory, sync_name
+from pyswarm._io.ioutil.host.temporary import remove_tree
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volume_options import needs_mount, options_error

@@ -6,7 +6,7 @@ that was added in format 2 is declared with ``attrs.field(default=…, metadata=
 
 - A node reports its format in its description, as an engine label, which every version accepts.
 - ``Swarm.format`` is the format that the swarm writes. The leader raises it once all managers can
-  read a newer one (:mod:`pyswarm._core.node.upgrade`).
+  read a newer one (:mod:`pyswarm._core.node.members.upgrade`).
 - A transaction leaves out newer fields (:func:`within`), which keep their defaults until the format
   is raised. A request that sets such a field is refused, with the name of the field.
 - Log entries, snapshots and disks state their format, so that an older release refuses them.

@@ -17,7 +17,7 @@ from typing import IO, TypeAlias, TypeVar
 
 import trio
 
-from pyswarm._io.ioutil.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
 
 T = TypeVar("T")
 Part: TypeAlias = tuple[bytes, bytes | None]

@@ -31,11 +31,11 @@ from typing import Protocol, runtime_checkable
 import trio
 
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.errorgroups import cause_of
 from pyswarm._io.ioutil.loops import trio_loop
+from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.ioutil.net.resolver import Resolver, connect_any
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.resolver import Resolver, connect_any
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX

@@ -18,7 +18,7 @@ from zlib import crc32
 import msgpack
 
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.errors import NewerFormat
 from pyswarm.raft.records import TRAILER_BYTES, damaged

@@ -20,9 +20,9 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.paths import absolute_path, checked_path
+from pyswarm._io.ioutil.host.paths import absolute_path, checked_path
+from pyswarm._io.ioutil.host.temporary import open_locked, unlock_file
 from pyswarm._io.ioutil.platforms import require_unix
-from pyswarm._io.ioutil.temporary import open_locked, unlock_file
 from pyswarm.errors import AlreadyExists
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles

@@ -31,10 +31,10 @@ import trio
 
 from pyswarm import executors
 from pyswarm._api import sdk
+from pyswarm._api.sdk.admin.node_options import SharedOptions
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.backends.local.readiness import POLL_S
 from pyswarm._api.sdk.backends.protocols import Backend
-from pyswarm._api.sdk.node_options import SharedOptions
 from pyswarm._api.sdk.operations import ApiObject, InProcess, local
 from pyswarm._api.sdk.sync import to_async
 from pyswarm._base.exports import exported_by
@@ -43,6 +43,7 @@ from pyswarm._core.agent import Executor
 from pyswarm._io.ioutil import internals
 from pyswarm._io.ioutil.clock import simulated_clock
 from pyswarm._io.ioutil.errorgroups import first_error, plain_errors
+from pyswarm._io.ioutil.host.paths import checked_path
 from pyswarm._io.ioutil.loops import (
     AsyncioLoop,
     LoopThread,
@@ -51,10 +52,9 @@ from pyswarm._io.ioutil.loops import (
     trio_loop,
     user_loop,
 )
-from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Startable
-from pyswarm._io.ioutil.virtual_process import adopting_tasks, current_process
-from pyswarm._io.ioutil.virtual_threads import VirtualBlock
+from pyswarm._io.ioutil.virtual.virtual_process import adopting_tasks, current_process
+from pyswarm._io.ioutil.virtual.virtual_threads import VirtualBlock
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm._runtime.network import MemoryNetwork, Transport
 from pyswarm.cluster import Cluster

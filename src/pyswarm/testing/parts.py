@@ -22,14 +22,18 @@ import attrs
 import trio
 
 from pyswarm._base.backoff import backoffs
-from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._io.ioutil.clock import perf_counter
 from pyswarm._io.ioutil.errorgroups import first_error, plain_errors, run_alongside
 from pyswarm._io.ioutil.loops import run_under_trio
 from pyswarm._io.ioutil.user_calls import call_user
-from pyswarm._runtime.ipam_drivers import CALL_SECONDS_MAX
 from pyswarm._runtime.network import Transport, TransportEndpoint
-from pyswarm._runtime.secret_drivers import DRIVER_SECONDS_MAX, DriverFunction, DriverRequest
+from pyswarm._runtime.plugins.ipam_drivers import CALL_SECONDS_MAX
+from pyswarm._runtime.plugins.secret_drivers import (
+    DRIVER_SECONDS_MAX,
+    DriverFunction,
+    DriverRequest,
+)
 from pyswarm.cluster import Cluster
 from pyswarm.errors import AlreadyExists, SwarmError
 from pyswarm.executors import CallableExecutor

@@ -10,7 +10,7 @@ import pytest
 from cryptography import x509
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, TlsNetwork
-from pyswarm._api.sdk.swarm import replace_settings
+from pyswarm._api.sdk.admin.swarm import replace_settings
 from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm.ca import RootCA
 from pyswarm.ca.authority import apply_rotation_request, initial_state

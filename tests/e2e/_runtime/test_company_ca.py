@@ -13,7 +13,7 @@ import trio
 from pyswarm import BackupPolicy, Cluster, Grants, TlsNetwork, new_secret, restore
 from pyswarm._api.control.authentication import is_manager_of
 from pyswarm._api.sdk.backends.local import clients, startup
-from pyswarm._core.node.messages import JoinRequest
+from pyswarm._core.node.base.messages import JoinRequest
 from pyswarm._runtime.tls import Credentials, expiry, external, joining
 from pyswarm.ca import RootCA, create_key
 from pyswarm.errors import (

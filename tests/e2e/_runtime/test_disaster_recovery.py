@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm import Cluster, MemoryNetwork
 from pyswarm._api.sdk import Position
-from pyswarm._runtime.backup import verify
+from pyswarm._runtime.backups.backup import verify
 from pyswarm.errors import Compacted, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.testing import LocalSwarm

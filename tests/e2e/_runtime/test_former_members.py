@@ -14,8 +14,8 @@ import trio
 import pyswarm
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.dispatch.network_table import secret_of
-from pyswarm._core.node.nodes import drop_replica
-from pyswarm._core.node.rights import earliest_start
+from pyswarm._core.node.handlers.nodes import drop_replica
+from pyswarm._core.node.members.rights import earliest_start
 from pyswarm._io.dataplane.mesh.tunnel import ACCEPT, HEAD, OPEN, StreamRequest
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._runtime.tls.endpoint import TlsEndpoint

@@ -14,12 +14,12 @@ import pytest
 import trio
 
 from pyswarm import Cluster
-from pyswarm._core.node.control import check_caller
-from pyswarm._core.node.join import REMOVED_CODE
-from pyswarm._core.node.rights import earliest_start
-from pyswarm._io.ioutil.addresses import split
-from pyswarm._io.ioutil.channel import Channel
-from pyswarm._io.ioutil.shared_secret import unverified_context
+from pyswarm._core.node.base.join import REMOVED_CODE
+from pyswarm._core.node.handlers.control import check_caller
+from pyswarm._core.node.members.rights import earliest_start
+from pyswarm._io.ioutil.net.addresses import split
+from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.ioutil.net.shared_secret import unverified_context
 from pyswarm._runtime.tls import Credentials, connection, wire
 from pyswarm._runtime.tls.exchange import Hello
 from pyswarm.ca import RootCA, create_csr, create_key

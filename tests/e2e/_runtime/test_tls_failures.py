@@ -15,7 +15,7 @@ import trio
 
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._api.sdk.backends.local.departure import ManagerLeaves
-from pyswarm._core.node.messages import JoinRequest
+from pyswarm._core.node.base.messages import JoinRequest
 from pyswarm._runtime.tls import TlsEndpoint, connection, endpoint, joining
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm.ca import JoinToken, NodeCertificate

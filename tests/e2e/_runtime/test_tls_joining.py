@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, MemoryNetwork, TlsNetwork
-from pyswarm._core.node.messages import JoinRequest
+from pyswarm._core.node.base.messages import JoinRequest
 from pyswarm._io.ioutil.observe import Counters
 from pyswarm._runtime.tls import Credentials, TlsEndpoint, joining, renewer
 from pyswarm._runtime.tls.exchange import CertificateRequest

@@ -19,7 +19,7 @@ from click.testing import CliRunner
 
 import pyswarm
 from pyswarm import blocking
-from pyswarm._runtime.object_store import DirectoryStore
+from pyswarm._runtime.backups.object_store import DirectoryStore
 from pyswarm.cli import backup_progress, backups
 from support.swarms import WAIT_S, free_ports
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from pyswarm import DeadlineExceeded, InvalidArgument, blocking
-from pyswarm._api.sdk.leased_command import PROGRAM, LeasedCommand, source
-from pyswarm._io.ioutil import procfs
+from pyswarm._api.sdk.leases.leased_command import PROGRAM, LeasedCommand, source
+from pyswarm._io.ioutil.host import procfs
 from support.calling_styles import daemon
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

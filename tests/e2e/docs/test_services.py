@@ -10,7 +10,7 @@ from pyswarm._core.agent.health import (
     START_INTERVAL_SECONDS,
     TIMEOUT_SECONDS,
 )
-from pyswarm._runtime.secret_drivers import DRIVER_SECONDS_MAX
+from pyswarm._runtime.plugins.secret_drivers import DRIVER_SECONDS_MAX
 from pyswarm.model.change import LIST_OPTIONS
 from pyswarm.model.defaults import RESTART_DELAY, ROLLBACK_MONITOR, TASK_HISTORY, UPDATE_MONITOR
 

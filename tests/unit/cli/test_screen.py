@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from pyswarm._api.sdk.update_status import UpdateStep
-from pyswarm._core.node.convergence import Converged
+from pyswarm._api.sdk.workloads.update_status import UpdateStep
+from pyswarm._core.node.queries.convergence import Converged
 from pyswarm.cli import screen as module
 from pyswarm.cli.screen import Screen, bar
 

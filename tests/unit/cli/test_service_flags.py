@@ -7,7 +7,7 @@ import shlex
 import click
 import pytest
 
-from pyswarm._api.sdk.jobs import Job
+from pyswarm._api.sdk.workloads.jobs import Job
 from pyswarm.cli.service_flags import changes_of, options_of
 from pyswarm.cli.services import create, run, update
 from pyswarm.errors import InvalidArgument

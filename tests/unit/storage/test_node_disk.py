@@ -14,7 +14,7 @@ from storage_helpers import entries, entry, snapshot
 
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
-from pyswarm._core.node.record import RECORD
+from pyswarm._core.node.base.record import RECORD
 from pyswarm._runtime.node_disk import Disk, open_disk
 from pyswarm.errors import Cancelled, NewerFormat
 from pyswarm.model import (

@@ -15,7 +15,7 @@ import trio
 
 import pyswarm
 from pyswarm import CallableExecutor, Cluster
-from pyswarm._runtime.object_store import DirectoryStore
+from pyswarm._runtime.backups.object_store import DirectoryStore
 from pyswarm.executors.volumes import Volumes
 from pyswarm.model.specs import VolumeOptions
 from pyswarm.storage import FileDirectory, files as files_module

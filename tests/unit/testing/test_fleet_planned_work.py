@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm import service_spec
-from pyswarm._core.node.preview import missing_tasks
+from pyswarm._core.node.queries.preview import missing_tasks
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import InvalidArgument
 from pyswarm.scheduler import parse_plan

@@ -33,9 +33,9 @@ from pyswarm._api.control.frames import (
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.clock import SystemClock, boot_time, loop_entropy
 from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.host.paths import checked_path
+from pyswarm._io.ioutil.net.unix_sockets import connect_unix
 from pyswarm._io.ioutil.outcomes import uncertain_refusal
-from pyswarm._io.ioutil.paths import checked_path
-from pyswarm._io.ioutil.unix_sockets import connect_unix
 from pyswarm._io.ioutil.waiter import Wakeup
 from pyswarm.errors import (
     InvalidArgument,

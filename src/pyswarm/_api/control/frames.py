@@ -37,7 +37,7 @@ from typing import Any, Protocol, runtime_checkable
 import msgpack
 import trio
 
-from pyswarm._io.ioutil.task_identity import ByteStream as ByteStream
+from pyswarm._io.ioutil.host.task_identity import ByteStream as ByteStream
 from pyswarm.errors import SwarmError
 from pyswarm.model.limits import Limit
 

@@ -47,7 +47,7 @@ from pyswarm._api.control.pacing import (
 from pyswarm._api.control.permissions import Permission, permission_for, redacted
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._api.sdk.streams import Source, Stream
-from pyswarm._core.node.access import FENCES, Access, is_valid
+from pyswarm._core.node.coordination.access import FENCES, Access, is_valid
 from pyswarm._core.store.watch import WATCHES_MAX
 from pyswarm._runtime.request_ids import current_call
 from pyswarm.errors import InvalidArgument, ResourceExhausted

@@ -2,7 +2,7 @@
 
 A method that is not in :data:`METHODS` is refused. Its decorator says nothing about that, because
 ``@reads`` and ``@streams`` include join tokens and backups. The leader checks every write again
-(:mod:`pyswarm._core.node.access`).
+(:mod:`pyswarm._core.node.coordination.access`).
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Any
 import attrs
 
 from pyswarm._api.control.pacing import OBJECT_S, SCAN_S
+from pyswarm._api.sdk.admin.health import Health
 from pyswarm._api.sdk.events import Event
-from pyswarm._api.sdk.health import Health
-from pyswarm._core.node.access import LEASE_SECONDS, STEPS, Access
-from pyswarm._core.node.locks import queue_of
-from pyswarm._core.node.object_search import ObjectSearch
+from pyswarm._core.node.coordination.access import LEASE_SECONDS, STEPS, Access
+from pyswarm._core.node.coordination.locks import queue_of
+from pyswarm._core.node.coordination.object_search import ObjectSearch
 from pyswarm._core.store import Store
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace

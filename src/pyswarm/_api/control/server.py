@@ -39,7 +39,7 @@ from pyswarm._api.sdk.streams import Stream
 from pyswarm._base.machine import Caller
 from pyswarm._io.ioutil.clock import lease_clock
 from pyswarm._io.ioutil.errorgroups import leaves
-from pyswarm._io.ioutil.listener import SocketStream
+from pyswarm._io.ioutil.net.listener import SocketStream
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._runtime import callers
 from pyswarm._runtime.request_ids import repeatable

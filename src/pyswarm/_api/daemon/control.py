@@ -18,7 +18,7 @@ from pyswarm._api.control.server import ControlServer, MakeCluster
 from pyswarm._api.daemon.host import Host
 from pyswarm._api.daemon.rpc_methods import HostMethods
 from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.listener import ListenAddress, accept_all, listening
+from pyswarm._io.ioutil.net.listener import ListenAddress, accept_all, listening
 
 CONNECTIONS_MAX = 32  # further connections wait for a free slot; the clients are people and scripts
 

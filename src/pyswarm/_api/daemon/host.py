@@ -28,8 +28,8 @@ from pyswarm._api import sdk
 from pyswarm._api.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, with_retries
 from pyswarm._api.daemon.paths import LOCK
 from pyswarm._api.daemon.saved_addresses import AddressFile, SavedAddresses
+from pyswarm._api.sdk.admin.swarm import replace_settings
 from pyswarm._api.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
-from pyswarm._api.sdk.swarm import replace_settings
 from pyswarm._core.agent import Executor
 from pyswarm._core.agent.abilities import RestoresTasks
 from pyswarm._core.backups.policy import BackupPolicy
@@ -50,12 +50,12 @@ from pyswarm._core.docker_api.host_operations import (
     SwarmLocked,
     pyswarm_wording,
 )
-from pyswarm._io.ioutil import addresses
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.errorgroups import plain_errors
+from pyswarm._io.ioutil.host.paths import checked_path, make_directory
+from pyswarm._io.ioutil.host.temporary import unlock_file
+from pyswarm._io.ioutil.net import addresses
 from pyswarm._io.ioutil.observe import Observer, log_event
-from pyswarm._io.ioutil.paths import checked_path, make_directory
-from pyswarm._io.ioutil.temporary import unlock_file
 from pyswarm._io.registry.resolver import ImageResolver
 from pyswarm._runtime.bootstrap import NoNodeHere, default_executor, describe_node
 from pyswarm._runtime.location import check_addresses

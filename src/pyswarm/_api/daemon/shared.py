@@ -30,11 +30,11 @@ from pyswarm._api.sdk.backends.local.constructors import StartPlan
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
-from pyswarm._io.ioutil.listener import ListenAddress, accept_all, listening
+from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
+from pyswarm._io.ioutil.host.temporary import unlock_file
 from pyswarm._io.ioutil.loops import is_unattended
+from pyswarm._io.ioutil.net.listener import ListenAddress, accept_all, listening
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.private_paths import hide_from_tasks
-from pyswarm._io.ioutil.temporary import unlock_file
 from pyswarm._runtime.bootstrap import PreparedNode
 from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm.errors import AlreadyExists, DirectoryInUse, Unavailable

@@ -15,7 +15,7 @@ from typing import Any
 from pyswarm._core.docker_api.errors import failure
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._io.ioutil.httpserver import Respond, Streaming
+from pyswarm._io.ioutil.net.httpserver import Respond, Streaming
 from pyswarm.model.env_secrets import NAMES_VARIABLE
 
 REFUSAL = (

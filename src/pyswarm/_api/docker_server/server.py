@@ -24,12 +24,12 @@ from pyswarm._api.docker_server.feed import follow_commits
 from pyswarm._api.docker_server.hostinfo import read_host_info
 from pyswarm._api.docker_server.local import LocalNode
 from pyswarm._api.docker_server.read_only import read_only
-from pyswarm._api.sdk.autolock import unlock_key
+from pyswarm._api.sdk.admin.autolock import unlock_key
+from pyswarm._api.sdk.admin.swarm import replace_settings
 from pyswarm._api.sdk.backends.local.status import managers_of
-from pyswarm._api.sdk.logs import LogOptions, TaskLine, read_logs
-from pyswarm._api.sdk.pinning import seal_credentials
 from pyswarm._api.sdk.streams import Stream
-from pyswarm._api.sdk.swarm import replace_settings
+from pyswarm._api.sdk.workloads.logs import LogOptions, TaskLine, read_logs
+from pyswarm._api.sdk.workloads.pinning import seal_credentials
 from pyswarm._base.env import Clock
 from pyswarm._base.version import __version__
 from pyswarm._core.agent import Executor
@@ -40,12 +40,18 @@ from pyswarm._core.docker_api.messages import Conversation, Response, Streamed
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.docker_api.routes import request_of, route
 from pyswarm._core.docker_api.versions import MAX_VERSION, format_version
+from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.node.manager import NO_LEADER
-from pyswarm._core.node.nodes import TOKEN_ERROR
 from pyswarm._core.orchestrator.task import Outdated
 from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
-from pyswarm._io.ioutil.listener import (
+from pyswarm._io.ioutil.net.httpserver import (
+    CONNECTIONS_MAX,
+    Headers,
+    HttpServer,
+    Respond,
+    Streaming,
+)
+from pyswarm._io.ioutil.net.listener import (
     ListenAddress,
     SocketStream,
     accept_all,
@@ -53,8 +59,8 @@ from pyswarm._io.ioutil.listener import (
     names_loopback,
     parse_address,
 )
+from pyswarm._io.ioutil.net.tls_server import TlsAcceptor, TlsStream
 from pyswarm._io.ioutil.outcomes import TrackedWrites
-from pyswarm._io.ioutil.tls_server import TlsAcceptor, TlsStream
 from pyswarm._io.registry.resolver import ImageResolver, LoginResolver
 from pyswarm._runtime import callers
 from pyswarm._runtime.log_broker import BATCH_LINES_MAX

@@ -25,50 +25,58 @@ if TYPE_CHECKING:
     )
     from pyswarm._core.network.answers import TASKS as TASKS
     from pyswarm._core.network.loopback import loopback_of as loopback_of
-    from pyswarm._core.node import (
-        convergence as convergence,
+    from pyswarm._core.node.base.admission import AdmissionFunction as AdmissionFunction
+    from pyswarm._core.node.base.plugins import without_plugin as without_plugin
+    from pyswarm._core.node.coordination import (
         credentials as credentials,
         locks as locks,
-        lookup as lookup,
         objects as objects,
-        rebalancing as rebalancing,
-        rotations as rotations,
-        stacks as stacks,
         work_records as work_records,
         work_report as work_report,
     )
-    from pyswarm._core.node.access import Access as Access, find_access as find_access
-    from pyswarm._core.node.admission import AdmissionFunction as AdmissionFunction
-    from pyswarm._core.node.convergence import ConvergenceWatcher as ConvergenceWatcher
-    from pyswarm._core.node.convergence_results import (
+    from pyswarm._core.node.coordination.access import Access as Access, find_access as find_access
+    from pyswarm._core.node.coordination.object_search import ObjectSearch as ObjectSearch
+    from pyswarm._core.node.coordination.object_watch import (
+        Bookmark as Bookmark,
+        ObjectCursor as ObjectCursor,
+        ObjectMirror as ObjectMirror,
+        Update as Update,
+    )
+    from pyswarm._core.node.coordination.partitions import count_in_use as count_in_use
+    from pyswarm._core.node.coordination.work_report import LockRow as LockRow
+    from pyswarm._core.node.handlers import (
+        lookup as lookup,
+        rebalancing as rebalancing,
+        rotations as rotations,
+        stacks as stacks,
+    )
+    from pyswarm._core.node.handlers.stacks import (
+        DeployedStack as DeployedStack,
+        Payload as Payload,
+    )
+    from pyswarm._core.node.queries import convergence as convergence
+    from pyswarm._core.node.queries.convergence import ConvergenceWatcher as ConvergenceWatcher
+    from pyswarm._core.node.queries.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
         Failed as Failed,
         Outcome as Outcome,
         Progress as Progress,
     )
-    from pyswarm._core.node.explain import (
+    from pyswarm._core.node.queries.explain import (
         explain_service as explain_service,
         explain_task as explain_task,
     )
-    from pyswarm._core.node.object_search import ObjectSearch as ObjectSearch
-    from pyswarm._core.node.object_watch import (
-        Bookmark as Bookmark,
-        ObjectCursor as ObjectCursor,
-        ObjectMirror as ObjectMirror,
-        Update as Update,
+    from pyswarm._core.node.queries.stack_diff import (
+        StackDiff as StackDiff,
+        changes_of as changes_of,
     )
-    from pyswarm._core.node.partitions import count_in_use as count_in_use
-    from pyswarm._core.node.plugins import without_plugin as without_plugin
-    from pyswarm._core.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
-    from pyswarm._core.node.stacks import DeployedStack as DeployedStack, Payload as Payload
-    from pyswarm._core.node.waiting import lasting_obstacles as lasting_obstacles
-    from pyswarm._core.node.whatif import (
+    from pyswarm._core.node.queries.waiting import lasting_obstacles as lasting_obstacles
+    from pyswarm._core.node.queries.whatif import (
         Hypothesis as Hypothesis,
         Prediction as Prediction,
         WhatIf as WhatIf,
     )
-    from pyswarm._core.node.work_report import LockRow as LockRow
     from pyswarm._core.orchestrator import task as task
     from pyswarm._core.orchestrator.address_usage import awaits_subnets as awaits_subnets
     from pyswarm._core.orchestrator.autoscale import (
@@ -101,14 +109,17 @@ if TYPE_CHECKING:
         keep_pinned as keep_pinned,
         pin as pin,
     )
-    from pyswarm._runtime import backup_transfer as backup_transfer
-    from pyswarm._runtime.backup import backup_target as backup_target, write_image as write_image
-    from pyswarm._runtime.backup_info import Backup as Backup
+    from pyswarm._runtime.backups import backup_transfer as backup_transfer
+    from pyswarm._runtime.backups.backup import (
+        backup_target as backup_target,
+        write_image as write_image,
+    )
+    from pyswarm._runtime.backups.backup_info import Backup as Backup
     from pyswarm._runtime.bootstrap import StateDir as StateDir
     from pyswarm._runtime.log_broker import Lines as Lines, LogQuery as LogQuery
     from pyswarm._runtime.network import Network as Network, Transport as Transport
     from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
-    from pyswarm._runtime.secret_drivers import DriverFunction as DriverFunction
+    from pyswarm._runtime.plugins.secret_drivers import DriverFunction as DriverFunction
     from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
     from pyswarm._runtime.tls import TlsNetwork as TlsNetwork
     from pyswarm._runtime.tls.external import probe as probe
@@ -171,27 +182,30 @@ else:
             "pyswarm._core.network": "DnsClient Names NetworksView answer",
             "pyswarm._core.network.answers": "TASKS",
             "pyswarm._core.network.loopback": "loopback_of",
-            "pyswarm._core.node": """
-                convergence credentials locks lookup objects rebalancing rotations stacks
-                work_records work_report
+            "pyswarm._core.node.queries": "convergence",
+            "pyswarm._core.node.coordination": "credentials locks objects work_records work_report",
+            "pyswarm._core.node.handlers": "lookup rebalancing rotations stacks",
+            "pyswarm._core.node.base.admission": "AdmissionFunction",
+            "pyswarm._core.node.queries.convergence": "ConvergenceWatcher",
+            "pyswarm._core.node.queries.convergence_results": """
+                Blocked Converged Failed Outcome Progress
             """,
-            "pyswarm._core.node.admission": "AdmissionFunction",
-            "pyswarm._core.node.convergence": "ConvergenceWatcher",
-            "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
-            "pyswarm._core.node.explain": "explain_service explain_task",
-            "pyswarm._core.node.access": "Access find_access",
+            "pyswarm._core.node.queries.explain": "explain_service explain_task",
+            "pyswarm._core.node.coordination.access": "Access find_access",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
-            "pyswarm._core.node.work_report": "LockRow",
-            "pyswarm._core.node.object_search": "ObjectSearch",
-            "pyswarm._core.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
-            "pyswarm._core.node.partitions": "count_in_use",
-            "pyswarm._core.node.plugins": "without_plugin",
-            "pyswarm._core.node.stack_diff": "StackDiff changes_of",
-            "pyswarm._core.node.stacks": "DeployedStack Payload",
-            "pyswarm._core.node.waiting": "lasting_obstacles",
+            "pyswarm._core.node.coordination.work_report": "LockRow",
+            "pyswarm._core.node.coordination.object_search": "ObjectSearch",
+            "pyswarm._core.node.coordination.object_watch": """
+                Bookmark ObjectCursor ObjectMirror Update
+            """,
+            "pyswarm._core.node.coordination.partitions": "count_in_use",
+            "pyswarm._core.node.base.plugins": "without_plugin",
+            "pyswarm._core.node.queries.stack_diff": "StackDiff changes_of",
+            "pyswarm._core.node.handlers.stacks": "DeployedStack Payload",
+            "pyswarm._core.node.queries.waiting": "lasting_obstacles",
             "pyswarm._core.orchestrator": "task",
             "pyswarm._core.orchestrator.budget": "budget_waits",
-            "pyswarm._core.node.whatif": "Hypothesis Prediction WhatIf",
+            "pyswarm._core.node.queries.whatif": "Hypothesis Prediction WhatIf",
             "pyswarm._core.orchestrator.address_usage": "awaits_subnets",
             "pyswarm._core.orchestrator.autoscale": (
                 "AUTOSCALE_LOCK_PREFIX CpuRule Load Rule ScalingLimits ScalingPolicy by_cpu load_of"
@@ -207,14 +221,14 @@ else:
             "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "values",
             "pyswarm._core.backups.policy": "BackupPolicy",
-            "pyswarm._runtime": "backup_transfer",
-            "pyswarm._runtime.backup": "backup_target write_image",
-            "pyswarm._runtime.backup_info": "Backup",
+            "pyswarm._runtime.backups": "backup_transfer",
+            "pyswarm._runtime.backups.backup": "backup_target write_image",
+            "pyswarm._runtime.backups.backup_info": "Backup",
             "pyswarm._runtime.bootstrap": "StateDir",
             "pyswarm._runtime.log_broker": "Lines LogQuery",
             "pyswarm._runtime.network": "Network Transport",
             "pyswarm._runtime.node_calls": "REQUEST_TIMEOUT_S",
-            "pyswarm._runtime.secret_drivers": "DriverFunction",
+            "pyswarm._runtime.plugins.secret_drivers": "DriverFunction",
             "pyswarm._runtime.task_usage": "TaskUsage",
             "pyswarm._runtime.tls": "TlsNetwork",
             "pyswarm._runtime.tls.external": "probe",

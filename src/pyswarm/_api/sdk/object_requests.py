@@ -1,7 +1,7 @@
 """The operations on an application's objects that run in the node's process, on plain data.
 
-The application's classes exist only in its own process. :mod:`pyswarm._api.sdk.objects` converts
-them there, and calls the methods here with plain data.
+The application's classes exist only in its own process. :mod:`pyswarm._api.sdk.data.objects`
+converts them there, and calls the methods here with plain data.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from pyswarm.model.requests import (
 )
 
 if TYPE_CHECKING:
-    from pyswarm._core.node.listeners import Interest
+    from pyswarm._core.node.coordination.listeners import Interest
     from pyswarm._core.store import Store
 
 T = TypeVar("T")

@@ -50,9 +50,23 @@ TARGETS: dict[str, type[ApiObject]] = {}
 """The classes whose methods the control socket serves, by their name on the socket."""
 
 _TARGET_MODULES = (
-    *("nodes", "tasks", "services", "networks", "payloads", "locks", "object_requests"),
-    *("transactions", "authority", "stacks", "jobs", "scaling", "rescue", "credentials", "code"),
-    *("task_commands", "volumes"),
+    "admin.nodes",
+    "workloads.tasks",
+    "workloads.services",
+    "workloads.networks",
+    "workloads.payloads",
+    "leases.locks",
+    "object_requests",
+    "data.transactions",
+    "admin.authority",
+    "workloads.stacks",
+    "workloads.jobs",
+    "workloads.scaling",
+    "admin.rescue",
+    "admin.credentials",
+    "workloads.code",
+    "workloads.task_commands",
+    "workloads.volumes",
 )
 
 

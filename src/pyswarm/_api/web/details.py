@@ -9,7 +9,7 @@ from pyswarm._api.sdk.backends.protocols import Backend, supports
 from pyswarm._api.sdk.events import Event
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._api.web.overview import is_current
-from pyswarm._core.node.whatif import Drain, Hypothesis, Lose, Scale
+from pyswarm._core.node.queries.whatif import Drain, Hypothesis, Lose, Scale
 from pyswarm._core.orchestrator.diagnosis import (
     FAILED,
     has_problem,

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
+from pyswarm._api.sdk.admin.health import Health
+from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.events import Event
-from pyswarm._api.sdk.health import Health
-from pyswarm._api.sdk.status import Status
 from pyswarm._api.web.overview import KINDS, Overview
 from pyswarm._core.docker_api.errors import BUG
 from pyswarm._core.orchestrator.diagnosis import specific_reason

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm._api.sdk.backends.protocols import supports
 from pyswarm._api.sdk.object_requests import ObjectRequests
-from pyswarm._core.node.objects import object_name
-from pyswarm._core.node.work_report import LockRow
+from pyswarm._core.node.coordination.objects import object_name
+from pyswarm._core.node.coordination.work_report import LockRow
 from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model import Resource, TaskSpec
 from pyswarm.model.references import reference_parts, references

@@ -21,17 +21,17 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from pyswarm._api.sdk.backends.protocols import has_node, require, with_timeout
-from pyswarm._api.sdk.controllers import Controller, ControllerMetrics
-from pyswarm._api.sdk.health_checks import (
+from pyswarm._api.sdk.admin.health_checks import (
     Contents,
     assess,
     listed_contents,
     listed_objects,
     stored_contents,
 )
-from pyswarm._api.sdk.raft_status import LogStatus
-from pyswarm._api.sdk.status import Status
+from pyswarm._api.sdk.admin.raft_status import LogStatus
+from pyswarm._api.sdk.admin.status import Status
+from pyswarm._api.sdk.backends.protocols import has_node, require, with_timeout
+from pyswarm._api.sdk.data.controllers import Controller, ControllerMetrics
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
-from pyswarm._core.node.explain import service_note
+from pyswarm._core.node.queries.explain import service_note
 from pyswarm._core.orchestrator.budget import budget_waits, service_budget
 from pyswarm._core.orchestrator.diagnosis import ServiceSummary, service_state, summarize
 from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem

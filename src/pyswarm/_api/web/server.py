@@ -23,10 +23,10 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import attrs
 import trio
 
-from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
+from pyswarm._api.sdk.admin.dashboard import Dashboard as Dashboard
 from pyswarm._api.sdk.deadlines import limited_block
-from pyswarm._api.sdk.logs import TaskLine
-from pyswarm._api.sdk.services import ServiceHandle
+from pyswarm._api.sdk.workloads.logs import TaskLine
+from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._api.web.certificate import ServerCertificate
 from pyswarm._api.web.details import service_details, task_details, what_if
 from pyswarm._api.web.feed import Feed, FindCluster, message
@@ -35,14 +35,14 @@ from pyswarm._base.env import system_entropy
 from pyswarm._core.docker_api.errors import answer_to, failure
 from pyswarm._core.docker_api.messages import Response, Streamed
 from pyswarm._core.docker_api.rendering import document
-from pyswarm._io.ioutil.addresses import HostPort, advertise_address, is_ip, is_loopback, split
 from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
-from pyswarm._io.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
-from pyswarm._io.ioutil.paths import absolute_path
+from pyswarm._io.ioutil.host.paths import absolute_path
+from pyswarm._io.ioutil.net.addresses import HostPort, advertise_address, is_ip, is_loopback, split
+from pyswarm._io.ioutil.net.httpserver import HttpServer, Streaming
+from pyswarm._io.ioutil.net.listener import ListenAddress, SocketStream, accept_all, listening
+from pyswarm._io.ioutil.net.tls_server import TlsAcceptor
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
-from pyswarm._io.ioutil.tls_server import TlsAcceptor
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
 from pyswarm.model import NodeState
 

@@ -20,8 +20,9 @@ from pyswarm._base.env import Entropy, Rng
 from pyswarm._base.ids import new_id
 from pyswarm._core.backups.founding import Restored
 from pyswarm._core.backups.reader import State
-from pyswarm._core.node import credentials, stack_record
-from pyswarm._core.node.nodes import drop_replica
+from pyswarm._core.node.coordination import credentials
+from pyswarm._core.node.handlers import stack_record
+from pyswarm._core.node.handlers.nodes import drop_replica
 from pyswarm._core.node.snapshots import SnapshotTaker
 from pyswarm._core.orchestrator.retired import version_in
 from pyswarm._core.store import Store

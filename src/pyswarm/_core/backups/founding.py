@@ -21,11 +21,11 @@ from pyswarm._core.backups.layout import Codec, Record
 from pyswarm._core.backups.reader import Expired, Reader, State
 from pyswarm._core.backups.requests import Create, SansIOCoroutine, create, retry, retrying
 from pyswarm._core.node import NodeRecord, RecoveredLog
+from pyswarm._core.node.base.history import with_replaced_epochs
 from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm._core.node.formation import Join, Survey, states_of
-from pyswarm._core.node.history import with_replaced_epochs
-from pyswarm._core.node.membership import member_context
-from pyswarm._core.node.nodes import drop_replica
+from pyswarm._core.node.handlers.nodes import drop_replica
+from pyswarm._core.node.members.membership import member_context
 from pyswarm._core.store import Store
 from pyswarm.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, Role, Swarm, replace

@@ -137,8 +137,8 @@ class Record:
     """The index and term of the state's last entry."""
     has_data: bool = False
     position: str = ""
-    """The state's position in its history (:mod:`pyswarm._core.node.history`), from format 6 on. An
-    old copy of a disk uses the same terms again, so a term does not identify a history."""
+    """The state's position in its history (:mod:`pyswarm._core.node.base.history`), from format 6
+    on. An old copy of a disk uses the same terms again, so a term does not identify a history."""
 
     format: int = 1
     """The storage format of the swarm, so that an earlier release refuses the backup at once."""

@@ -18,8 +18,8 @@ from pyswarm._core.backups.founding import SILENCE_S
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.reader import Reader
 from pyswarm._core.backups.requests import SansIOCoroutine
+from pyswarm._core.node.base.history import Position, Relation, compare
 from pyswarm._core.node.formation import PeerState
-from pyswarm._core.node.history import Position, Relation, compare
 from pyswarm._core.node.leadership import UNUSED_COPY, UNUSED_COPY_HINT
 from pyswarm.errors import DamagedBackup, FailedPrecondition, SwarmError, Unavailable, WrongSecret
 from pyswarm.raft.disaster import succeeds

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm._core.node.credentials import all_credentials, credential_of
+from pyswarm._core.node.coordination.credentials import all_credentials, credential_of
 from pyswarm._core.store import Store
 
 _ADVICE = "if access was revoked after that time, revoke it again before you rely on this swarm"

@@ -37,11 +37,11 @@ from pyswarm._core.backups.requests import (
     create,
 )
 from pyswarm._core.backups.uploads import SnapshotUpload
+from pyswarm._core.node.base.inputs import NodeInput, Reinstate, Supersede
 from pyswarm._core.node.formation import has_data
-from pyswarm._core.node.inputs import NodeInput, Reinstate, Supersede
 from pyswarm._core.node.leadership import is_finally_superseded, is_superseded
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.membership import manager_addresses
+from pyswarm._core.node.members.membership import manager_addresses
 from pyswarm._core.node.snapshots import LOG_BYTES_MAX
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import Swarm

@@ -16,7 +16,7 @@ from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import Effect
 from pyswarm._core.node import Observed, Published
-from pyswarm._core.node.reconcilers import Reconcilers
+from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.store import Change, Commit, Digest, Reader, Store
 from pyswarm.ipam.cidr import parse_address

@@ -8,7 +8,7 @@ from typing import Any
 from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published, SendTo
-from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.formats import FORMAT, check_within
 from pyswarm.raft.message import LeaderSynced

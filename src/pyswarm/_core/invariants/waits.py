@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyswarm._core.invariants.state import Violation, is_unplaceable, wanted_tasks
-from pyswarm._core.node.convergence import ConvergenceWatcher
+from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.store import Reader
 from pyswarm.model import (
     Availability,

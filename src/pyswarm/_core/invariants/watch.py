@@ -15,7 +15,7 @@ from pyswarm._core.invariants.tasks import (
 )
 from pyswarm._core.invariants.versions import OldVersionsCanRead
 from pyswarm._core.node import Observed, Published
-from pyswarm._core.node.messages import ForwardRequest
+from pyswarm._core.node.base.messages import ForwardRequest
 from pyswarm.model.session import Assignments
 from pyswarm.raft.message import AppendReply, LeaderSynced, VoteReply
 

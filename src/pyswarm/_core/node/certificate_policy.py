@@ -7,7 +7,7 @@ Certificate signers and renewers use these rules, both in the runtime and in the
 from __future__ import annotations
 
 from pyswarm._core.node.machine import NodeMachine
-from pyswarm._core.node.rights import role_for as role_for
+from pyswarm._core.node.members.rights import role_for as role_for
 from pyswarm._core.orchestrator.certificates import ROTATE
 from pyswarm.model import Node, Role
 

@@ -1,21 +1,21 @@
 """The exchange in which managers compare their clocks and their states.
 
-Once a second the leader sends each member a :class:`~pyswarm._core.node.messages.ManagerCheck` with
-cluster time and the current comparison of digests. The member answers with its wall clock and its
-digest. :mod:`~pyswarm._core.node.timekeeping` and :mod:`~pyswarm._core.node.divergence` draw the
-conclusions. Nothing is exchanged while a manager runs a version that lacks these messages.
+Once a second the leader sends each member a :class:`~pyswarm._core.node.base.messages.ManagerCheck`
+with cluster time and the current comparison of digests. The member answers with its wall clock and
+its digest. :mod:`~pyswarm._core.node.timekeeping` and :mod:`~pyswarm._core.node.members.divergence`
+draw the conclusions. Nothing is exchanged while a manager runs a version that lacks these messages.
 """
 
 from __future__ import annotations
 
 from math import inf
 
-from pyswarm._core.node import divergence
-from pyswarm._core.node.clock import ClockReading, ClusterClock
-from pyswarm._core.node.divergence import DIVERGED, NO_MAJORITY, OwnDigest
+from pyswarm._core.node.base.clock import ClockReading, ClusterClock
+from pyswarm._core.node.base.messages import ManagerCheck, ManagerReport
+from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.node.leadership import Leadership
-from pyswarm._core.node.messages import ManagerCheck, ManagerReport
-from pyswarm._core.node.outbox import Outbox
+from pyswarm._core.node.members import divergence
+from pyswarm._core.node.members.divergence import DIVERGED, NO_MAJORITY, OwnDigest
 from pyswarm._core.node.timekeeping import TOLERANCE_S, Timekeeper, agreed_step
 from pyswarm._core.store import Store
 from pyswarm.model.formats import FORMAT

@@ -1,4 +1,4 @@
-"""What a manager does about the histories of its peers (:mod:`pyswarm._core.node.history`).
+"""What a manager does about the histories of its peers (:mod:`pyswarm._core.node.base.history`).
 
 - Managers with forked histories ignore each other, so neither can alter or remove the other.
 - The history that has branched off yields to the other one if that has a leader, or if it has only
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from pyswarm._core.node.history import Position, Relation, compare, contains, has_branched_off
+from pyswarm._core.node.base.history import Position, Relation, compare, contains, has_branched_off
 from pyswarm._core.node.leadership import Leadership
 from pyswarm._core.store import Store
 from pyswarm.model.objects import KINDS

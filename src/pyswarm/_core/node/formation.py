@@ -29,8 +29,8 @@ from typing import Literal
 
 import attrs
 
-from pyswarm._core.node.config import RecoveredLog
-from pyswarm._core.node.history import (
+from pyswarm._core.node.base.config import RecoveredLog
+from pyswarm._core.node.base.history import (
     Position,
     Relation,
     compare,
@@ -38,12 +38,12 @@ from pyswarm._core.node.history import (
     has_replaced,
     rivals,
 )
-from pyswarm._core.node.inputs import PeersFound
+from pyswarm._core.node.base.inputs import PeersFound
 from pyswarm._core.node.leadership import SUPERSEDED_HINT, is_superseded
 from pyswarm._core.node.machine import NodeMachine
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.membership import node_of_member
-from pyswarm._core.node.voters import REPLICAS_FORMAT
+from pyswarm._core.node.members.membership import node_of_member
+from pyswarm._core.node.members.voters import REPLICAS_FORMAT
 from pyswarm._core.store import Reader, Store
 from pyswarm._core.store.entry import kinds_in
 from pyswarm.errors import (
@@ -120,7 +120,7 @@ class PeerState:
     known_starts: Mapping[str, int] = attrs.field(factory=dict, hash=False)
     """The number of each other member's latest start, by its member id as text."""
     position: str = attrs.field(default="", repr=False)
-    """The position of its committed state (:mod:`pyswarm._core.node.history`)."""
+    """The position of its committed state (:mod:`pyswarm._core.node.base.history`)."""
     problem: str = ""
     """Why it cannot start its node, if the cause is its own disk or the backup."""
     unanswered: str = ""

@@ -8,9 +8,10 @@ waiting requests fail. No state here has to survive, because all of it can be re
 store.
 
 A leader appends one entry at a time, and only from this module: either a turn (a batch of requests,
-see :mod:`pyswarm._core.node.turn`) or a membership change. The version of a turn is therefore known
-when it opens: it is the next log index. The exception is :mod:`pyswarm._core.node.chained_turns`,
-whose entries are appended together with the turn that they follow.
+see :mod:`pyswarm._core.node.turns.turn`) or a membership change. The version of a turn is therefore
+known when it opens: it is the next log index. The exception is
+:mod:`pyswarm._core.node.turns.chained_turns`, whose entries are appended together with the turn
+that they follow.
 """
 
 from __future__ import annotations
@@ -27,20 +28,26 @@ from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
 from pyswarm._core.dispatch import Dispatcher
 from pyswarm._core.dispatch.dispatcher import Statuses
-from pyswarm._core.node import control, replacement, voters
-from pyswarm._core.node.access import run_limited
-from pyswarm._core.node.admission import Admission
-from pyswarm._core.node.calls import Done
-from pyswarm._core.node.chained_turns import chain_turns
-from pyswarm._core.node.clock import ClusterClock, Timings, earlier
-from pyswarm._core.node.config import NodeConfig
-from pyswarm._core.node.context import Context
-from pyswarm._core.node.expiry import ExpiryTimers, checkpoint
-from pyswarm._core.node.history import HISTORY_FORMAT, Mark, add_mark
-from pyswarm._core.node.inputs import AdvanceTokens, Reinstate, Supersede
-from pyswarm._core.node.join import has_other_issuer
-from pyswarm._core.node.locks import check_fences
-from pyswarm._core.node.membership import (
+from pyswarm._core.node.base.admission import Admission
+from pyswarm._core.node.base.calls import Done
+from pyswarm._core.node.base.clock import ClusterClock, Timings, earlier
+from pyswarm._core.node.base.config import NodeConfig
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.base.history import HISTORY_FORMAT, Mark, add_mark
+from pyswarm._core.node.base.inputs import AdvanceTokens, Reinstate, Supersede
+from pyswarm._core.node.base.join import has_other_issuer
+from pyswarm._core.node.base.outbox import Outbox
+from pyswarm._core.node.base.plugins import scheduler_for
+from pyswarm._core.node.coordination.access import run_limited
+from pyswarm._core.node.coordination.expiry import ExpiryTimers, checkpoint
+from pyswarm._core.node.coordination.locks import check_fences
+from pyswarm._core.node.coordination.objects import applied_name
+from pyswarm._core.node.handlers import control
+from pyswarm._core.node.handlers.networks import create_predefined
+from pyswarm._core.node.handlers.nodes import drop_replica
+from pyswarm._core.node.handlers.services import admit_automatic_rollback
+from pyswarm._core.node.members import replacement, voters
+from pyswarm._core.node.members.membership import (
     ChangeProposer,
     RaftMembership,
     check_demotion,
@@ -49,17 +56,18 @@ from pyswarm._core.node.membership import (
     manager_addresses,
     member_nodes,
 )
-from pyswarm._core.node.networks import create_predefined
-from pyswarm._core.node.nodes import drop_replica
-from pyswarm._core.node.objects import applied_name
-from pyswarm._core.node.outbox import Outbox
-from pyswarm._core.node.plugins import scheduler_for
-from pyswarm._core.node.reconcilers import concerns_reconcilers
-from pyswarm._core.node.rights import record_role_changes, role_for
-from pyswarm._core.node.services import admit_automatic_rollback
-from pyswarm._core.node.succession import Succession
-from pyswarm._core.node.supervisor import ReconcilerSupervisor
-from pyswarm._core.node.turn import (
+from pyswarm._core.node.members.rights import record_role_changes, role_for
+from pyswarm._core.node.members.succession import Succession
+from pyswarm._core.node.members.upgrade import (
+    REGISTRATION_S,
+    UndoWindow,
+    move_format,
+    run_in_needed_format,
+)
+from pyswarm._core.node.turns.chained_turns import chain_turns
+from pyswarm._core.node.turns.reconcilers import concerns_reconcilers
+from pyswarm._core.node.turns.supervisor import ReconcilerSupervisor
+from pyswarm._core.node.turns.turn import (
     TURN_BYTES_MAX,
     Turn,
     Work,
@@ -68,7 +76,6 @@ from pyswarm._core.node.turn import (
     kind_of,
     run_requests,
 )
-from pyswarm._core.node.upgrade import REGISTRATION_S, UndoWindow, move_format, run_in_needed_format
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.orchestrator.order import RECONCILERS, Reconciler
@@ -383,7 +390,8 @@ class Leadership:
         self.timers.sync_with_store(store, now, self.clock.at(now), is_recovered=is_recovered)
 
     def submit_checkpoint(self, done: Done) -> None:
-        """Queue a commit that records the running time; see :mod:`~pyswarm._core.node.expiry`."""
+        """Queue a commit that records the running time; see
+        :mod:`~pyswarm._core.node.coordination.expiry`."""
         self._queue.append(Work(checkpoint, done))
 
     def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
@@ -754,8 +762,8 @@ class Leadership:
         return proposed is not None
 
     def _review_replicas(self) -> bool:
-        """Apply the rules of :mod:`~pyswarm._core.node.voters`, at most once in a tick. Return
-        whether a membership change or a leadership transfer has begun."""
+        """Apply the rules of :mod:`~pyswarm._core.node.members.voters`, at most once in a tick.
+        Return whether a membership change or a leadership transfer has begun."""
         is_due = self._now >= self._review_at or self._vote_changes.probe is not None
         if not is_due or self.members is None:
             return False

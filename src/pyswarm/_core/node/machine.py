@@ -36,14 +36,12 @@ from pyswarm._core.agent import (
     Tick,
     ToManager,
 )
-from pyswarm._core.node import control
-from pyswarm._core.node.calls import Barrier, Done, HandOver, Leave, RequestForwarder
-from pyswarm._core.node.clock import earlier
-from pyswarm._core.node.config import NodeConfig, RecoveredLog
-from pyswarm._core.node.effects import DropLog, FetchPayloads, Halted, SaveBlob, WrapKeys
-from pyswarm._core.node.forks import OTHER_HISTORY
-from pyswarm._core.node.history import Position, Relation, rivals
-from pyswarm._core.node.inputs import (
+from pyswarm._core.node.base.calls import Barrier, Done, HandOver, Leave, RequestForwarder
+from pyswarm._core.node.base.clock import earlier
+from pyswarm._core.node.base.config import NodeConfig, RecoveredLog
+from pyswarm._core.node.base.effects import DropLog, FetchPayloads, Halted, SaveBlob, WrapKeys
+from pyswarm._core.node.base.history import Position, Relation, rivals
+from pyswarm._core.node.base.inputs import (
     AdvanceTokens,
     Call,
     CallBatch,
@@ -63,15 +61,14 @@ from pyswarm._core.node.inputs import (
     Supersede,
     Wake,
 )
-from pyswarm._core.node.join import (
+from pyswarm._core.node.base.join import (
     JOINED_AND_REMOVED,
     REMOVED_CODE,
     RemovalDetector,
     has_other_issuer,
     join_request,
 )
-from pyswarm._core.node.manager import RECOVERING, REMOVED, Manager, refusal_error
-from pyswarm._core.node.messages import (
+from pyswarm._core.node.base.messages import (
     AttachmentRequest,
     ForwardReply,
     ForwardRequest,
@@ -84,15 +81,18 @@ from pyswarm._core.node.messages import (
     RaftPacket,
     StopNotice,
 )
-from pyswarm._core.node.outbox import Outbox
-from pyswarm._core.node.record import RECORD, NodeRecord
+from pyswarm._core.node.base.outbox import Outbox
+from pyswarm._core.node.base.record import RECORD, NodeRecord
+from pyswarm._core.node.forks import OTHER_HISTORY
+from pyswarm._core.node.handlers import control
+from pyswarm._core.node.manager import RECOVERING, REMOVED, Manager, refusal_error
 from pyswarm._core.node.shutdown import (
     STOP_NOTICE_FORMAT,
     STOPPING_TASKS_FORMAT,
     Shutdown,
     stop_request,
 )
-from pyswarm._core.node.turn import ignore_outcome
+from pyswarm._core.node.turns.turn import ignore_outcome
 from pyswarm._core.store import Store
 from pyswarm._core.store.transaction import CALLERS_FORMAT
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable

@@ -16,23 +16,23 @@ from math import inf
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.calls import Barrier
+from pyswarm._core.node.base.calls import Barrier
+from pyswarm._core.node.base.clock import ClusterClock, Timings
+from pyswarm._core.node.base.config import NodeConfig, RecoveredLog
+from pyswarm._core.node.base.effects import PersistLog, Published, WrapKeys
+from pyswarm._core.node.base.inputs import KeysWrapped, Persisted, SnapshotSaved
+from pyswarm._core.node.base.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
+from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.node.checks import CHECKS_FORMAT, ManagerChecks
-from pyswarm._core.node.clock import ClusterClock, Timings
-from pyswarm._core.node.config import NodeConfig, RecoveredLog
-from pyswarm._core.node.divergence import DIVERGED
-from pyswarm._core.node.effects import PersistLog, Published, WrapKeys
-from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node.coordination.expiry import ExpiryTimers
 from pyswarm._core.node.forks import ForkGuard
-from pyswarm._core.node.held_replies import HeldReplies
-from pyswarm._core.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm._core.node.leadership import Leadership
-from pyswarm._core.node.membership import member_context, node_of_member
-from pyswarm._core.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
-from pyswarm._core.node.outbox import Outbox
+from pyswarm._core.node.members.divergence import DIVERGED
+from pyswarm._core.node.members.membership import member_context, node_of_member
+from pyswarm._core.node.members.upgrade import UndoWindow, name_older_managers
+from pyswarm._core.node.queries.suspects import Suspects
 from pyswarm._core.node.snapshots import SnapshotRestorer, Snapshots, restore
-from pyswarm._core.node.suspects import Suspects
-from pyswarm._core.node.upgrade import UndoWindow, name_older_managers
+from pyswarm._core.node.turns.held_replies import HeldReplies
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import (
     FailedPrecondition,

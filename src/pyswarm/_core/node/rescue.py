@@ -16,7 +16,7 @@ from itertools import combinations
 
 import attrs
 
-from pyswarm._core.node.config import RecoveredLog
+from pyswarm._core.node.base.config import RecoveredLog
 from pyswarm._core.node.formation import PeerState, Survey, members_of, restarting_state, states_of
 from pyswarm.errors import FailedPrecondition
 from pyswarm.raft.disaster import succeeds

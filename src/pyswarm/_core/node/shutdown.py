@@ -5,11 +5,11 @@
 3. If it had to end tasks, it repeats the announcement whenever some of them have ended. The leader
    replaces those at once (:mod:`pyswarm.model.stopping`).
 4. A replica of ``Cluster.form`` waits until the leader has moved its vote, if it is going to
-   (:mod:`pyswarm._core.node.voters`). It keeps answering meanwhile, since that change may need its
-   vote.
+   (:mod:`pyswarm._core.node.members.voters`). It keeps answering meanwhile, since that change may
+   need its vote.
 
 A sole manager announces nothing. It commits a checkpoint instead, if the expiry of objects needs
-one (:mod:`pyswarm._core.node.expiry`).
+one (:mod:`pyswarm._core.node.coordination.expiry`).
 
 The node waits only while a step can still succeed, and never beyond a deadline.
 """
@@ -21,10 +21,15 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 
-from pyswarm._core.node.calls import Done
+from pyswarm._core.node.base.calls import Done
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.membership import member_nodes
-from pyswarm._core.node.voters import HAND_OVER_VOTE_S, REPLICAS_FORMAT, may_vote, wanted_voters
+from pyswarm._core.node.members.membership import member_nodes
+from pyswarm._core.node.members.voters import (
+    HAND_OVER_VOTE_S,
+    REPLICAS_FORMAT,
+    may_vote,
+    wanted_voters,
+)
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node, NodeState, Request
 from pyswarm.model.replicas import has_stopped, is_replica, replica_policy

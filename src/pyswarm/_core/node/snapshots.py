@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm._core.node.config import RecoveredLog
-from pyswarm._core.node.effects import SaveSnapshot
-from pyswarm._core.node.outbox import Outbox
+from pyswarm._core.node.base.config import RecoveredLog
+from pyswarm._core.node.base.effects import SaveSnapshot
+from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.store import SnapshotReader, Store
 from pyswarm.raft import EntryKind, Replica, SlicePacker, Snapshot, unpack_slices
 

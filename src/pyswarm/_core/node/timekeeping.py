@@ -18,8 +18,8 @@ from collections.abc import Mapping
 from functools import partial
 from math import inf
 
-from pyswarm._core.node.clock import ClockReading, ClusterClock
-from pyswarm._core.node.expiry import restarts_with
+from pyswarm._core.node.base.clock import ClockReading, ClusterClock
+from pyswarm._core.node.coordination.expiry import restarts_with
 from pyswarm._core.node.leadership import Leadership
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Store, Transaction

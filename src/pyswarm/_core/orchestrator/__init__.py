@@ -9,7 +9,7 @@ A turn has a limited number of writes (``tx.room``). When they are used up, the 
 reconciler keeps its remaining work queued, and its ``wake_at`` returns 0.0 to ask for another turn.
 Within a turn, it returns whenever ``tx.must_pause()``, and continues in the next slice.
 An object that is *set aside* made a reconciler fail, and is hidden from the reconcilers (see
-:mod:`pyswarm._core.node.supervisor`).
+:mod:`pyswarm._core.node.turns.supervisor`).
 
 Read ``task`` first (how a task is built, and when a slot is alive) and ``slot`` (how one task
 replaces another), then ``replicated``, ``restart``, ``update`` (rolling updates), ``allocate``

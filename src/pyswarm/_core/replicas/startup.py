@@ -20,6 +20,8 @@ import attrs
 from pyswarm._core.backups.founding import InUse, Restored, in_use_error
 from pyswarm._core.backups.requests import BackupUnavailable
 from pyswarm._core.node import NodeRecord, RecoveredLog
+from pyswarm._core.node.base.history import Position, contains
+from pyswarm._core.node.base.record import is_init_unfinished
 from pyswarm._core.node.formation import (
     Formation,
     FoundSwarm,
@@ -39,9 +41,7 @@ from pyswarm._core.node.formation import (
     stored_state,
     unanswered_peers_error,
 )
-from pyswarm._core.node.history import Position, contains
 from pyswarm._core.node.manager import LEFT_OUT, RECOVERING, REMOVED, STRAY
-from pyswarm._core.node.record import is_init_unfinished
 from pyswarm._core.node.rescue import has_precedence, is_rival, recovering_state, was_left_out
 from pyswarm._core.replicas.requests import (
     Ask,

@@ -18,6 +18,7 @@ from math import inf
 import attrs
 
 from pyswarm._core.node import NodeMachine
+from pyswarm._core.node.base.inputs import NodeInput, PeerSeen, RefuseDisk
 from pyswarm._core.node.formation import (
     PeerState,
     Survey,
@@ -32,7 +33,6 @@ from pyswarm._core.node.formation import (
     states_of,
     unanswered_peers_error,
 )
-from pyswarm._core.node.inputs import NodeInput, PeerSeen, RefuseDisk
 from pyswarm._core.node.leadership import is_superseded
 from pyswarm._core.node.manager import LEFT_OUT, RECOVERING, STRAY
 from pyswarm._core.node.peer_watch import PeerWatch, foreign_problem, has_missed_rotation

@@ -24,7 +24,7 @@ from pyswarm._core.node.certificate_policy import (
     rejection_reason,
     role_for,
 )
-from pyswarm._core.node.rights import Rights, earliest_start
+from pyswarm._core.node.members.rights import Rights, earliest_start
 from pyswarm._core.node.snapshots import replay_log
 from pyswarm._core.sim.disk import HostCredentials, SimulatedCertificate
 from pyswarm._core.sim.world import EPOCH_S, SimulatedHost, World

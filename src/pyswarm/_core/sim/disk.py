@@ -11,7 +11,7 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
-from pyswarm._core.node.record import RECORD
+from pyswarm._core.node.base.record import RECORD
 from pyswarm._core.sim.logdisk import DiskFaults, LogDisk
 from pyswarm.ca.renewal import Renewal
 from pyswarm.model import Role, Task, TaskStatus, TLSInfo

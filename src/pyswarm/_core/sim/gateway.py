@@ -1,7 +1,7 @@
 """A simulated NAT gateway that forgets its open connections, while new ones work.
 
 The simulator has no sockets, so this stands in for the TLS transport. It lets the transport's own
-:class:`~pyswarm._core.node.silence.SilenceDetector` decide when a connection is replaced.
+:class:`~pyswarm._core.node.members.silence.SilenceDetector` decide when a connection is replaced.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from functools import partial
 from itertools import permutations
 from math import inf
 
-from pyswarm._core.node.silence import CHECK_EVERY_S, SILENT_S, Remedy, SilenceDetector
+from pyswarm._core.node.members.silence import CHECK_EVERY_S, SILENT_S, Remedy, SilenceDetector
 
 
 class Gateway:

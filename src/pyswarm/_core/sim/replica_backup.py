@@ -22,7 +22,7 @@ from pyswarm._core.backups.requests import (
 )
 from pyswarm._core.backups.writer import Writer, is_sound, must_flush
 from pyswarm._core.node import Halted, NodeMachine
-from pyswarm._core.node.inputs import AdvanceTokens
+from pyswarm._core.node.base.inputs import AdvanceTokens
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.sim.world import Done, SimulatedHost, World
 from pyswarm._core.store import Store
@@ -112,7 +112,8 @@ class SimulatedObjectStore:
 
 
 class ReplicaBackup:
-    """Does what :class:`pyswarm._runtime.backup_stream.BackupStream` does, for every host."""
+    """Does what :class:`pyswarm._runtime.backups.backup_stream.BackupStream` does, for every
+    host."""
 
     def __init__(self, world: World, rng: Rng) -> None:
         self._world = world

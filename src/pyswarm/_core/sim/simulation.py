@@ -31,8 +31,8 @@ from pyswarm._core.invariants.tasks import check_lifecycles
 from pyswarm._core.invariants.waits import check_waits
 from pyswarm._core.invariants.watch import checkers_by_effect
 from pyswarm._core.node import Observed, Published, SendTo
-from pyswarm._core.node.membership import node_of_member
-from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.base.messages import RaftPacket
+from pyswarm._core.node.members.membership import node_of_member
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.capacity import CapacityWorkload
 from pyswarm._core.sim.workloads.certificates import CertificateWorkload, RotationWorkload

@@ -52,11 +52,11 @@ from pyswarm._core.node import (
     Wake,
     WrapKeys,
 )
-from pyswarm._core.node.config import TICK_S
+from pyswarm._core.node.base.config import TICK_S
+from pyswarm._core.node.base.messages import JoinReply, JoinRequest
+from pyswarm._core.node.base.record import RECORD, NodeRecord
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.membership import member_context
-from pyswarm._core.node.messages import JoinReply, JoinRequest
-from pyswarm._core.node.record import RECORD, NodeRecord
+from pyswarm._core.node.members.membership import member_context
 from pyswarm._core.sim.disk import SimulatedDisk
 from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm._core.sim.faults import Decisions

@@ -22,7 +22,7 @@ import attrs
 
 from pyswarm._core.agent import TaskContext, parse_environment
 from pyswarm._core.network.loopback import is_of_network
-from pyswarm._io.ioutil.process_table import listening
+from pyswarm._io.ioutil.host.process_table import listening
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.states import Protocol
 

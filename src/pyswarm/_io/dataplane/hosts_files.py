@@ -41,8 +41,8 @@ from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm._io.dataplane.port_discovery import PortWatcher
 from pyswarm._io.ioutil.clock import virtual_clock
-from pyswarm._io.ioutil.host_report import HostReport
-from pyswarm._io.ioutil.temporary import PREFIX, TemporaryDirectory, temporary_place
+from pyswarm._io.ioutil.host.host_report import HostReport
+from pyswarm._io.ioutil.host.temporary import PREFIX, TemporaryDirectory, temporary_place
 from pyswarm.model import PortConfig, Task
 
 HOSTS, HOST = "PYSWARM_HOSTS", "PYSWARM_HOST_"

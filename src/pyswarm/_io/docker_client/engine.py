@@ -20,7 +20,7 @@ import trio
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.ioutil.clock import monotonic
 from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.httpclient import HttpReply, exchange
+from pyswarm._io.ioutil.net.httpclient import HttpReply, exchange
 from pyswarm._io.ioutil.outcomes import with_unknown_outcome
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 

@@ -22,7 +22,7 @@ import attrs
 from pyswarm._base.env import system_entropy
 
 if TYPE_CHECKING:
-    from pyswarm._io.ioutil.virtual_clock import VirtualClock
+    from pyswarm._io.ioutil.virtual.virtual_clock import VirtualClock
 
 # Linux's CLOCK_MONOTONIC stands still during a suspend. That of macOS does not, but
 # ``time.monotonic`` reads another clock there.

@@ -16,10 +16,10 @@ from typing import Any
 import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from pyswarm._core.node.silence import PROBE_AFTER_S, SILENT_S, SilenceDetector
-from pyswarm._io.ioutil.channel import Channel
+from pyswarm._core.node.members.silence import PROBE_AFTER_S, SILENT_S, SilenceDetector
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.concurrency import BurstHint
+from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.credentials import certificate_of
 from pyswarm._runtime.tls.exchange import Hello, Ping, RootRequest

@@ -4,16 +4,16 @@ A :class:`PeerLink` leads to one peer. Its key is the peer's node id, or the giv
 id is unknown. It sends on at most one connection, opened by either side: if both sides open a
 connection at the same time, the connection from the node with the smaller id is kept. A link
 connects when it has a message to send. After a failure it waits a random part of a back-off that
-grows to 2 s, and refuses messages meanwhile. :mod:`pyswarm._core.node.silence` decides when it
-replaces a connection that has gone silent.
+grows to 2 s, and refuses messages meanwhile. :mod:`pyswarm._core.node.members.silence` decides when
+it replaces a connection that has gone silent.
 
 **Only the certificate identifies a peer**, never a message. A message for a node id is sent only on
 a connection whose certificate names that node, whatever address the peer claims. Callers without a
 certificate have no address: they get answers on their own connection.
 
-**A peer has the rights of its present role** (:mod:`pyswarm._core.node.rights`). They are applied
-here, to new and open connections, so the rest of the node never sees a former manager as a manager.
-A removed node's connection belongs to no link, and only tells that node of its removal.
+**A peer has the rights of its present role** (:mod:`pyswarm._core.node.members.rights`). They are
+applied here, to new and open connections, so the rest of the node never sees a former manager as a
+manager. A removed node's connection belongs to no link, and only tells that node of its removal.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ import trio
 from pyswarm._base.backoff import backoff
 from pyswarm._base.env import Rng, system_entropy
 from pyswarm._core.node import SessionBroken
-from pyswarm._core.node.join import REMOVED_CODE
-from pyswarm._core.node.messages import RaftPacket
-from pyswarm._core.node.rights import Rights
-from pyswarm._core.node.silence import CHECK_EVERY_S, PROBE_AFTER_S, Remedy, SilenceDetector
-from pyswarm._io.ioutil.addresses import split
-from pyswarm._io.ioutil.channel import Channel
+from pyswarm._core.node.base.join import REMOVED_CODE
+from pyswarm._core.node.base.messages import RaftPacket
+from pyswarm._core.node.members.rights import Rights
+from pyswarm._core.node.members.silence import CHECK_EVERY_S, PROBE_AFTER_S, Remedy, SilenceDetector
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.errorgroups import cause_of
-from pyswarm._io.ioutil.shared_secret import CONTROL_PROTOCOL
+from pyswarm._io.ioutil.net.addresses import split
+from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL
 from pyswarm._runtime.network import OnBroken, Receive
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.connection import (

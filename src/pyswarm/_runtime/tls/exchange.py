@@ -11,7 +11,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._core.node.messages import JoinReply, JoinRequest
+from pyswarm._core.node.base.messages import JoinReply, JoinRequest
 from pyswarm._runtime.tls.wire import (
     Lane,
     Sender,

@@ -14,7 +14,7 @@ from functools import partial
 
 import attrs
 
-from pyswarm._core.node.rights import earliest_start, role_for
+from pyswarm._core.node.members.rights import earliest_start, role_for
 from pyswarm._core.node.snapshots import replay_log as replay_log
 from pyswarm._core.store import Store
 from pyswarm._io.ioutil.clock import wall_time

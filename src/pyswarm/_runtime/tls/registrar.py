@@ -20,11 +20,11 @@ import attrs
 import trio
 
 from pyswarm._core.node import FromPeer
-from pyswarm._core.node.join import JOINED_AND_REMOVED, node_id_for
+from pyswarm._core.node.base.join import JOINED_AND_REMOVED, node_id_for
+from pyswarm._core.node.base.messages import JoinReply, JoinRequest
+from pyswarm._core.node.handlers.nodes import role_of
 from pyswarm._core.node.machine import NOT_A_MANAGER
-from pyswarm._core.node.messages import JoinReply, JoinRequest
-from pyswarm._core.node.nodes import role_of
-from pyswarm._core.node.rights import earliest_start, role_for
+from pyswarm._core.node.members.rights import earliest_start, role_for
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import expiry
 from pyswarm._runtime.tls.cfssl import signing_function

@@ -19,7 +19,7 @@ from typing import Any
 import attrs
 import msgpack
 
-from pyswarm._core.node.messages import (
+from pyswarm._core.node.base.messages import (
     AttachmentRequest,
     ForwardReply,
     ForwardRequest,

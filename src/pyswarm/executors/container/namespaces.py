@@ -34,7 +34,7 @@ from pyswarm._core.agent.executor import Attachment
 from pyswarm._io.dataplane.host_ports import in_namespace
 from pyswarm._io.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
-from pyswarm._io.ioutil.code_archive import Entry, write_archive
+from pyswarm._io.ioutil.host.code_archive import Entry, write_archive
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import (
     Endpoints,

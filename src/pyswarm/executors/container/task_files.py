@@ -24,9 +24,9 @@ from typing import Any, BinaryIO
 from pyswarm._core.agent import TaskContext, TaskFile, TaskRejected
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.engine import items
-from pyswarm._io.ioutil.paths import make_directory
-from pyswarm._io.ioutil.programs import run_program
-from pyswarm._io.ioutil.temporary import TemporaryDirectory, is_temporary, sweep
+from pyswarm._io.ioutil.host.paths import make_directory
+from pyswarm._io.ioutil.host.programs import run_program
+from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, is_temporary, sweep
 from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
 
 

@@ -20,9 +20,9 @@ from functools import partial
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.fork import no_fork
-from pyswarm._io.ioutil.interpreter import Interpreter, find_interpreter
-from pyswarm._io.ioutil.open_files import restore_limit
-from pyswarm._io.ioutil.programs import ReapedProcess, source
+from pyswarm._io.ioutil.host.interpreter import Interpreter, find_interpreter
+from pyswarm._io.ioutil.host.open_files import restore_limit
+from pyswarm._io.ioutil.host.programs import ReapedProcess, source
 from pyswarm._io.ioutil.thread import DedicatedThread
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process.execution import encode_frame

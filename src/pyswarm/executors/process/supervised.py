@@ -20,7 +20,7 @@ import trio
 
 from pyswarm._core.agent.executor import Exited, TaskContext
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.process_table import kill_rest
+from pyswarm._io.ioutil.host.process_table import kill_rest
 from pyswarm.errors import TaskFailed, TaskGone, TemporaryFailure
 from pyswarm.executors.process.execution import (
     CANNOT_RUN,

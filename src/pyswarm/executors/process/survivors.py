@@ -29,9 +29,9 @@ from pyswarm._core.agent.abilities import AdoptedTask
 from pyswarm._core.agent.context import task_context
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.paths import make_directory
-from pyswarm._io.ioutil.process_table import kill_rest
-from pyswarm._io.ioutil.temporary import remove_tree
+from pyswarm._io.ioutil.host.paths import make_directory
+from pyswarm._io.ioutil.host.process_table import kill_rest
+from pyswarm._io.ioutil.host.temporary import remove_tree
 from pyswarm.executors.process.handover import OUTCOME, SOCKET
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch, ProcessTask
 from pyswarm.model.objects import Task

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm._io.ioutil.resolver import LookupFailed, look_up
+from pyswarm._io.ioutil.net.resolver import LookupFailed, look_up
 from pyswarm._io.ioutil.thread import DedicatedThread
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process import sandbox

@@ -30,7 +30,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import attrs
 
-from pyswarm._core.node.preview import is_placed
+from pyswarm._core.node.queries.preview import is_placed
 from pyswarm._core.orchestrator.rollout import settings
 from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.model import UpdateOrder

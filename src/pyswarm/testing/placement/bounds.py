@@ -33,7 +33,7 @@ from typing import TypeVar
 
 import attrs
 
-from pyswarm._core.node.preview import abandoned_slots, is_placed, unfinished_updates
+from pyswarm._core.node.queries.preview import abandoned_slots, is_placed, unfinished_updates
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.place import load_scheduler
 from pyswarm._core.orchestrator.rollout import settings

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterator, Sequence
 
-from pyswarm._core.node.preview import Action
+from pyswarm._core.node.queries.preview import Action
 from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.model import Replicated
 from pyswarm.model.draining import GRACEFUL, drained, starts_first

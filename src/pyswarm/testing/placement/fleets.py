@@ -20,11 +20,11 @@ from typing import TypedDict
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.admission import Admission, AdmissionFunction, admission_functions
-from pyswarm._core.node.context import Context
-from pyswarm._core.node.ignored import ignored_preferences
-from pyswarm._core.node.label_warnings import label_warnings
-from pyswarm._core.node.preview import (
+from pyswarm._core.node.base.admission import Admission, AdmissionFunction, admission_functions
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers.ignored import ignored_preferences
+from pyswarm._core.node.handlers.label_warnings import label_warnings
+from pyswarm._core.node.queries.preview import (
     TURN_S,
     Action,
     Preview,

@@ -21,7 +21,7 @@ from operator import attrgetter
 
 import attrs
 
-from pyswarm._core.node.preview import Action, Preview, copy_of, is_placed
+from pyswarm._core.node.queries.preview import Action, Preview, copy_of, is_placed
 from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model import Node, ServiceSpec, Task
 from pyswarm.scheduler import Assignment, PendingTask, Plan, Scheduler

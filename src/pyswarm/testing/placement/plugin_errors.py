@@ -6,7 +6,7 @@ reason.
 
 from __future__ import annotations
 
-from pyswarm._core.node.preview import Action, Preview
+from pyswarm._core.node.queries.preview import Action, Preview
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import exception_text
 from pyswarm.model import Task

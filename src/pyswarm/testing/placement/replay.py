@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from pyswarm._core.agent import TaskContext
-from pyswarm._core.node.preview import quorum_warning
+from pyswarm._core.node.queries.preview import quorum_warning
 from pyswarm._core.orchestrator.budget import budget_waits
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import Rollout

@@ -12,11 +12,11 @@ from collections.abc import Container, Iterable, Sequence
 import attrs
 
 from pyswarm._base.machine import Reason
-from pyswarm._core.node import control
-from pyswarm._core.node.context import Context
-from pyswarm._core.node.networks import INGRESS
-from pyswarm._core.node.preview import TURN_S
-from pyswarm._core.node.stacks import with_chosen_versions
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers import control
+from pyswarm._core.node.handlers.networks import INGRESS
+from pyswarm._core.node.handlers.stacks import with_chosen_versions
+from pyswarm._core.node.queries.preview import TURN_S
 from pyswarm._core.orchestrator.ports import is_ingress
 from pyswarm._core.orchestrator.replicated import Replicated
 from pyswarm._core.orchestrator.task import is_pinned

@@ -21,7 +21,7 @@ from math import inf
 
 import attrs
 
-from pyswarm._core.node.preview import is_placed, missing_tasks, quorum_warning
+from pyswarm._core.node.queries.preview import is_placed, missing_tasks, quorum_warning
 from pyswarm._core.orchestrator.conditions import has_never_run
 from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm._core.store import Store

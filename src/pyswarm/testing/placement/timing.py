@@ -28,9 +28,9 @@ from math import ceil, inf
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.context import Context
-from pyswarm._core.node.nodes import record_status
-from pyswarm._core.node.preview import Action, Preview, copy_of
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers.nodes import record_status
+from pyswarm._core.node.queries.preview import Action, Preview, copy_of
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import settings
 from pyswarm._core.orchestrator.task import is_invalid_node, is_live, is_node_up, is_unplaced

@@ -3,8 +3,8 @@
 The nodes of a swarm need trio, which under asyncio normally gets a thread. Here it runs as a guest
 in the loop's own thread, for as long as a ``LocalSwarm`` runs. The two loops take turns: trio runs
 until all of its tasks wait, and then asyncio runs one round of callbacks. When neither has work,
-the swarm's :class:`~pyswarm._io.ioutil.virtual_clock.VirtualClock` advances, at most to asyncio's
-next timer. Without a swarm, the loop goes straight to that timer.
+the swarm's :class:`~pyswarm._io.ioutil.virtual.virtual_clock.VirtualClock` advances, at most to
+asyncio's next timer. Without a swarm, the loop goes straight to that timer.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from pyswarm._io.ioutil.determinism import (
 )
 from pyswarm._io.ioutil.internals import RoundBasedLoop, context_of, run_handle
 from pyswarm._io.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
-from pyswarm._io.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
-from pyswarm._io.ioutil.virtual_process import current_process
+from pyswarm._io.ioutil.virtual.virtual_clock import START_S, VirtualGuest, spin_step
+from pyswarm._io.ioutil.virtual.virtual_process import current_process
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.testing.virtual.anyio_support import Workers, is_repeated_cancellation
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from pyswarm import Cluster, MemoryNetwork
-from pyswarm._core.node.calls import Barrier
-from pyswarm._core.node.whatif import Drain, Scale
+from pyswarm._core.node.base.calls import Barrier
+from pyswarm._core.node.queries.whatif import Drain, Scale
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,

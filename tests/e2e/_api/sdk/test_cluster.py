@@ -13,7 +13,7 @@ import trio.testing
 
 from pyswarm import Cluster, MemoryNetwork, ProcessExecutor
 from pyswarm._api.sdk import Blocked, Converged, Failed
-from pyswarm._core.node.whatif import AddService, ChangeService, Drain, Lose, Remove, Scale
+from pyswarm._core.node.queries.whatif import AddService, ChangeService, Drain, Lose, Remove, Scale
 from pyswarm.errors import Compacted, DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import (

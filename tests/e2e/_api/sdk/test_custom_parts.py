@@ -21,7 +21,7 @@ from pyswarm import (
     testing,
 )
 from pyswarm._api.sdk import core
-from pyswarm._core.node.messages import LeaveNotice
+from pyswarm._core.node.base.messages import LeaveNotice
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, IPAMConfig, IPAMOptions
 from pyswarm.storage import DamagedRecords, MemoryDirectory

@@ -13,8 +13,8 @@ from pyswarm import AddService, Cluster, Daemon, MemoryNetwork
 from pyswarm._api.control import frames
 from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._api.docker_server.server import serve
-from pyswarm._api.sdk import jobs
-from pyswarm._core.node import batch
+from pyswarm._api.sdk.workloads import jobs
+from pyswarm._core.node.handlers import batch
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     IPAMConfig,

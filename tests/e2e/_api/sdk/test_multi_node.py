@@ -10,7 +10,7 @@ import trio
 
 from pyswarm import Cluster, LocalSwarm
 from pyswarm._api.sdk import Converged
-from pyswarm._core.node.whatif import Drain
+from pyswarm._core.node.queries.whatif import Drain
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.raft import RaftConfig

@@ -16,7 +16,7 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster, PeerUnreachable
-from pyswarm._core.node import divergence
+from pyswarm._core.node.members import divergence
 from pyswarm._core.replicas import startup, supervisor
 from pyswarm._runtime import bootstrap
 from pyswarm._runtime.node_disk import set_aside

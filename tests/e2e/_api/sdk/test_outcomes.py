@@ -11,9 +11,9 @@ import trio
 
 from pyswarm import CallableExecutor, Cluster
 from pyswarm._core.docker_api.errors import status_and_text
-from pyswarm._core.node import held_replies
-from pyswarm._core.node.calls import RequestForwarder
-from pyswarm._core.node.messages import ForwardReply, ForwardRequest, JoinReply
+from pyswarm._core.node.base.calls import RequestForwarder
+from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, JoinReply
+from pyswarm._core.node.turns import held_replies
 from pyswarm._core.store import records
 from pyswarm._io.ioutil import clock
 from pyswarm.errors import (

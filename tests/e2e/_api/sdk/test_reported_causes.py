@@ -6,7 +6,7 @@ import time
 import pytest
 
 from pyswarm import CallableExecutor, Cluster, Unavailable, blocking
-from pyswarm._api.sdk import callbacks
+from pyswarm._api.sdk.leases import callbacks
 from pyswarm._io.ioutil import internals
 from support.held_objects import Member, one_node
 from support.storages import DictStorage

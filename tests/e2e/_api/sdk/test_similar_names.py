@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from pyswarm import LocalSwarm, NotFound
-from pyswarm._core.node import payloads, rotations
+from pyswarm._core.node.handlers import payloads, rotations
 from pyswarm.model import replace
 
 

@@ -7,9 +7,9 @@ import trio
 
 from pyswarm import Cluster, Grants, new_secret
 from pyswarm._api.control import server
-from pyswarm._api.sdk import locks
+from pyswarm._api.sdk.leases import locks
 from pyswarm._api.sdk.object_requests import ObjectRequests
-from pyswarm._core.node.listeners import BOOKMARK_EVERY, Interest, Listeners
+from pyswarm._core.node.coordination.listeners import BOOKMARK_EVERY, Interest, Listeners
 from pyswarm._core.store import watch
 from pyswarm._runtime.node import RunningNode
 from pyswarm.model.object_filter import ObjectFilter

@@ -20,7 +20,7 @@ from pyswarm._api.control.pacing import (
     VALUE_S,
 )
 from pyswarm._api.control.permissions import Permission
-from pyswarm._core.node import access
+from pyswarm._core.node.coordination import access
 from pyswarm.errors import InvalidArgument, PermissionDenied, ResourceExhausted
 from pyswarm.model import Lock, RequestRecord
 from pyswarm.model.requests import Fence, RemoveCredential, RequestScope

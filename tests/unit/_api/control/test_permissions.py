@@ -7,8 +7,8 @@ import pytest
 from pyswarm._api.control import permissions
 from pyswarm._api.control.pacing import OBJECT_S, SCAN_S
 from pyswarm._api.control.permissions import METHODS
+from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._api.sdk.events import Event
-from pyswarm._api.sdk.health import Health, Problem
 from pyswarm.errors import InvalidArgument, PermissionDenied, ResourceExhausted
 from pyswarm.model import (
     Config,

@@ -43,7 +43,7 @@ from pyswarm._api.daemon import Host, HostConfig, control, open_host
 from pyswarm._api.daemon.process import notify
 from pyswarm._api.sdk.operations import all_targets
 from pyswarm._core.docker_api import host_operations
-from pyswarm._runtime.backup import Backup
+from pyswarm._runtime.backups.backup import Backup
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import (
     AlreadyExists,

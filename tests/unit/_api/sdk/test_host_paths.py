@@ -9,7 +9,7 @@ import pytest
 from pyswarm import Cluster, Daemon, InvalidArgument
 from pyswarm._api.daemon import HostConfig, open_host
 from pyswarm._api.daemon.control import serving
-from pyswarm._api.sdk import services
+from pyswarm._api.sdk.workloads import services
 from pyswarm.model import Mount, MountType, service_spec
 from support.swarms import executor
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, blocking
-from pyswarm._api.sdk.object_files import parse_objects
+from pyswarm._api.sdk.data.object_files import parse_objects
 from pyswarm.raftnode import MemoryTransport, RaftNode
 from pyswarm.storage import MemoryStorage
 

@@ -17,8 +17,8 @@ from pyswarm._core.backups.ownership import (
     has_later_writes,
     verdict_error,
 )
+from pyswarm._core.node.base.history import Mark, Position
 from pyswarm._core.node.formation import PeerState
-from pyswarm._core.node.history import Mark, Position
 from pyswarm.errors import Unavailable
 
 EARLIER, EPOCH, LATER, UNRELATED = (generation << 32 | 7 for generation in (4, 5, 6, 900))

@@ -11,8 +11,9 @@ from pyswarm._core.backups.founding import Empty, Founder, InUse
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.requests import BackupUnavailable, Create
 from pyswarm._core.backups.revocations import Access
-from pyswarm._core.node import credentials, stack_record
+from pyswarm._core.node.coordination import credentials
 from pyswarm._core.node.formation import Join, PeerState
+from pyswarm._core.node.handlers import stack_record
 from pyswarm.errors import AlreadyExists, FailedPrecondition
 from pyswarm.model import (
     ContainerSpec,

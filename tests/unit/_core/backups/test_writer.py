@@ -20,7 +20,7 @@ from pyswarm._core.backups.requests import (
     List,
     Pause,
 )
-from pyswarm._core.node.inputs import Reinstate
+from pyswarm._core.node.base.inputs import Reinstate
 from pyswarm.errors import FailedPrecondition, Locked, Unavailable, WrongSecret
 from pyswarm.model import Node, NodeDescription, NodeState
 from pyswarm.model.formats import FORMAT

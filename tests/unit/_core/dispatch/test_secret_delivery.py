@@ -10,7 +10,7 @@ from pyswarm._core.agent import task_context
 from pyswarm._core.agent.context import own_addresses
 from pyswarm._core.agent.files import Dependencies
 from pyswarm._core.dispatch.session import Session, is_stable
-from pyswarm._runtime.secret_drivers import SecretDrivers, checked_secret_drivers
+from pyswarm._runtime.plugins.secret_drivers import SecretDrivers, checked_secret_drivers
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Config,

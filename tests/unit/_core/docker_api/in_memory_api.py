@@ -17,7 +17,7 @@ from pyswarm._core.docker_api.local import AttachedNetworks, Container, Containe
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.docker_api.routes import request_of, route
-from pyswarm._core.node.unmet_limits import unmet_limits
+from pyswarm._core.node.handlers.unmet_limits import unmet_limits
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed, Service, Task
 from support.control_harness import ControlHarness

@@ -15,7 +15,7 @@ import pytest
 from pyswarm._base.env import Rng
 from pyswarm._core.docker_api.client import Mirror, SwarmPart, adapt_to_version, call_for
 from pyswarm._core.docker_api.convert.payloads import unsealed
-from pyswarm._core.node.whatif import Prediction, Scale
+from pyswarm._core.node.queries.whatif import Prediction, Scale
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.model import ConfigSpec, MountType, Replicated, SecretSpec
 from pyswarm.model.requests import (

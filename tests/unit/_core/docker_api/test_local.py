@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from pyswarm._api.sdk.logs import TaskLine
+from pyswarm._api.sdk.workloads.logs import TaskLine
 from pyswarm._core.agent import LogLine
 from pyswarm._core.docker_api.container_view import format_duration
 from pyswarm._core.docker_api.local import Container, ContainerLogOptions, Containers, container_id

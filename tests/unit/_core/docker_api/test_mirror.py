@@ -23,7 +23,7 @@ from pyswarm._core.docker_api.client import (
 from pyswarm._core.docker_api.client.patch import merge_change
 from pyswarm._core.docker_api.client.task_variables import with_variables
 from pyswarm._core.invariants.state import check_view
-from pyswarm._core.node.whatif import Prediction, Scale
+from pyswarm._core.node.queries.whatif import Prediction, Scale
 from pyswarm.errors import (
     FailedPrecondition,
     Locked,

@@ -314,7 +314,9 @@ def test_a_name_server_must_be_an_address(
     status, message = api.status_and_message("POST", "/services/create", request)
     assert (status, "invalid name server '10.0.0.2:53'" in message) == (400, True)
     with monkeypatch.context() as earlier_version:
-        earlier_version.setattr("pyswarm._core.node.services.check_name_servers", lambda *_: None)
+        earlier_version.setattr(
+            "pyswarm._core.node.handlers.services.check_name_servers", lambda *_: None
+        )
         api.post("/services/create", request)
     [shown] = api.get("/services")
     dns = shown["Spec"]["TaskTemplate"]["ContainerSpec"]["DNSConfig"]

@@ -7,7 +7,8 @@ import cProfile
 import pytest
 
 from pyswarm._core.dispatch import dispatcher, tables
-from pyswarm._core.node import Wake, leadership, reconcilers, supervisor
+from pyswarm._core.node import Wake, leadership
+from pyswarm._core.node.turns import reconcilers, supervisor
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, comparison, transaction, watch
 from pyswarm.model import IPAMConfig, IPAMOptions, NetworkSpec, SwarmSpec, TaskState, service_spec

@@ -2,8 +2,8 @@
 
 import pytest
 
-from pyswarm._core.node import nodes
-from pyswarm._core.node.rights import record_role_changes
+from pyswarm._core.node.handlers import nodes
+from pyswarm._core.node.members.rights import record_role_changes
 from pyswarm.model import replace
 from pyswarm.model.requests import RemoveNode, UpdateSwarm
 from pyswarm.model.trust import RootCAState, RootRotation

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm._core.node import SendTo, Wake
-from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm.raft.message import VoteRequest
 from support.stepped_cluster import TICK_S, SteppedCluster, SteppedHost
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm._core.node import leadership, supervisor
+from pyswarm._core.node import leadership
+from pyswarm._core.node.turns import supervisor
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm._core.node.inputs import Wake
+from pyswarm._core.node.base.inputs import Wake
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import TaskState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService

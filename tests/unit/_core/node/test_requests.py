@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from pyswarm._core.node import Barrier, Call, FromPeer
-from pyswarm._core.node.inputs import CallBatch
+from pyswarm._core.node.base.inputs import CallBatch
+from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.manager import NO_LEADER, READ_TIMEOUT_S
-from pyswarm._core.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Identity, Role, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveService
@@ -47,7 +47,7 @@ def test_a_follower_forwards_and_passes_the_answer_on() -> None:
 
 
 def test_a_follower_forwards_no_more_than_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyswarm._core.node.calls.FORWARDED_MAX", 1)
+    monkeypatch.setattr("pyswarm._core.node.base.calls.FORWARDED_MAX", 1)
     cluster = SteppedCluster.formed(3)
     cluster.send("m2", service("first"))
     with pytest.raises(Unavailable, match="1 requests are already in flight") as caught:

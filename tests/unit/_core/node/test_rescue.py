@@ -5,8 +5,8 @@ import os
 import attrs
 import pytest
 
+from pyswarm._core.node.base.history import Mark, Position
 from pyswarm._core.node.formation import PeerState
-from pyswarm._core.node.history import Mark, Position
 from pyswarm._core.node.rescue import QuorumExists, choose_survivor
 from pyswarm.errors import FailedPrecondition
 from pyswarm.raft.disaster import EPOCH_BITS, succeeds, successor_epoch

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm._core.node.convergence import ConvergenceWatcher
+from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm.ipam import PoolExhausted, PoolOverlap, PortInUse
 from pyswarm.model.objects import VXLAN_OPTION, Endpoint, Service

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.docker_api.convert.tasks import show_task
-from pyswarm._core.node.explain import explain_task
+from pyswarm._core.node.queries.explain import explain_task
 from pyswarm._core.orchestrator.event_messages import describe_change
 from pyswarm.model.backoff import STEADY_S, retry_note
 from pyswarm.model.defaults import RESTART_DELAYS

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm._core.node.explain import explain_service, explain_task
+from pyswarm._core.node.queries.explain import explain_service, explain_task
 from pyswarm._core.store import Change, Store
 from pyswarm.model import Node, TaskState, replace
 from pyswarm.model.session import NO_OVERLAY_LABEL

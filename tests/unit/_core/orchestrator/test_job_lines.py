@@ -10,7 +10,7 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.reconcilers import Reconcilers
+from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store
 from pyswarm.model import Service, Task, TaskState

@@ -8,7 +8,7 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.explain import explain_task
+from pyswarm._core.node.queries.explain import explain_task
 from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.store import Store
 from pyswarm.model.objects import Network, NetworkAttachment, Node, NodeDescription, Plugin, Task

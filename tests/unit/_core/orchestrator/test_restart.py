@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm._core.node.explain import explain_task
+from pyswarm._core.node.queries.explain import explain_task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
 from support.reconciler_harness import Program, ReconcilerHarness, make_spec

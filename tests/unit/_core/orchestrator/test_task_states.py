@@ -6,7 +6,7 @@ import pytest
 from pyswarm import service_spec
 from pyswarm._core.invariants import check_view
 from pyswarm._core.invariants.planned import check_planned_work
-from pyswarm._core.node.convergence import Blocked, Converged, ConvergenceWatcher
+from pyswarm._core.node.queries.convergence import Blocked, Converged, ConvergenceWatcher
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE

@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm._base.machine import Reason
-from pyswarm._core.node import work_records
+from pyswarm._core.node.coordination import work_records
 from pyswarm._core.store import Store
 from pyswarm.model import Lock, Resource, ResourceSpec, RolledBackSpec, Service, Swarm, service_spec
 from pyswarm.model.wire import packed

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from pyswarm._base.machine import Caller, Reason
-from pyswarm._core.node.object_watch import ObjectCursor, ObjectMirror
+from pyswarm._core.node.coordination.object_watch import ObjectCursor, ObjectMirror
 from pyswarm._core.store import Change, Commit, Store, watch
 from pyswarm._core.store.packing import pack
 from pyswarm.errors import Compacted

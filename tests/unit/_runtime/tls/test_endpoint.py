@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from pyswarm._core.node import SessionBroken
-from pyswarm._core.node.messages import RaftPacket
-from pyswarm._core.node.rights import Rights
+from pyswarm._core.node.base.messages import RaftPacket
+from pyswarm._core.node.members.rights import Rights
 from pyswarm._runtime.tls import connection, endpoint, wire
 from pyswarm._runtime.tls.endpoint import CONNECT_S
 from pyswarm._runtime.tls.forming import ask_peer

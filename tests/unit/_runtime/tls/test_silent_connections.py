@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from pyswarm._core.node import silence
-from pyswarm._io.ioutil.addresses import split
+from pyswarm._core.node.members import silence
+from pyswarm._io.ioutil.net.addresses import split
 from pyswarm._runtime.tls import connection, endpoint
 from pyswarm.model import Role
 from pyswarm.model.session import SessionRefused

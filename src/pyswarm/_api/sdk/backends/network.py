@@ -11,12 +11,12 @@ from typing import Any, ClassVar, cast
 from pyswarm._api.control.client import Connection
 from pyswarm._api.control.failover import UrlFailover
 from pyswarm._api.control.task_failover import TaskFailover
+from pyswarm._api.sdk.admin.rescue import download_backup
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.protocols import Operation, Target, require
 from pyswarm._api.sdk.backends.remote import RemoteBackend
-from pyswarm._api.sdk.rescue import download_backup
 from pyswarm._io.ioutil.clock import loop_entropy
-from pyswarm._io.ioutil.task_identity import own_credential
+from pyswarm._io.ioutil.host.task_identity import own_credential
 
 LOST = "the connection to the replica was lost"
 

@@ -43,18 +43,18 @@ from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
 
 if TYPE_CHECKING:
-    from pyswarm._api.sdk.recovery_plan import Recovery
-    from pyswarm._api.sdk.status import Status
+    from pyswarm._api.sdk.admin.recovery_plan import Recovery
+    from pyswarm._api.sdk.admin.status import Status
     from pyswarm._api.sdk.streams import Stream
-    from pyswarm._core.node.admission import Admission
-    from pyswarm._core.node.listeners import Interest, Topic
-    from pyswarm._core.node.suspects import Suspects
+    from pyswarm._core.node.base.admission import Admission
+    from pyswarm._core.node.coordination.listeners import Interest, Topic
+    from pyswarm._core.node.queries.suspects import Suspects
     from pyswarm._core.store import Store
     from pyswarm._io.dataplane.mesh import Mesh
     from pyswarm._io.ioutil.startable import StartedBlocks
-    from pyswarm._runtime.backup import Image
+    from pyswarm._runtime.backups.backup import Image
     from pyswarm._runtime.log_broker import LogBroker, LogSource
-    from pyswarm._runtime.secret_drivers import SecretDrivers
+    from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
     from pyswarm._runtime.tls.cfssl_settings import Signers
     from pyswarm._runtime.usage import UsageBroker
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm

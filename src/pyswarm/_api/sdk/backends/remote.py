@@ -22,9 +22,9 @@ from pyswarm._api.control.releases import adapt_call
 from pyswarm._api.sdk.backends.protocols import ForwardingBackend, Operation, Target
 from pyswarm._api.sdk.backends.support import MAY_WRITE, READ_ONLY, REMOTE, Unsupported
 from pyswarm._api.sdk.handles import Handle, Handles
-from pyswarm._api.sdk.mistakes import log_mistakes
 from pyswarm._api.sdk.operations import ApiObject, has_state, target_class
 from pyswarm._api.sdk.streams import Stream
+from pyswarm._api.sdk.workloads.mistakes import log_mistakes
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.objects import find_object, object_name, objects_of
-from pyswarm._core.node.turn import APPLIED_KEY
+from pyswarm._core.node.coordination.objects import find_object, object_name, objects_of
+from pyswarm._core.node.turns.turn import APPLIED_KEY
 from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store

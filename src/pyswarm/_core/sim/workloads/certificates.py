@@ -27,7 +27,7 @@ from typing import Any
 from pyswarm._base.env import Rng
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.certificate_policy import role_for
-from pyswarm._core.node.membership import LEFT_OUT_MESSAGE
+from pyswarm._core.node.members.membership import LEFT_OUT_MESSAGE
 from pyswarm._core.sim.certificates import Certificates, first_root, newest_store, next_root
 from pyswarm._core.sim.disk import HostCredentials
 from pyswarm._core.sim.faults import Faults

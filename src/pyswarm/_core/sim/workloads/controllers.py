@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.objects import find_object, object_name, objects_of
+from pyswarm._core.node.coordination.objects import find_object, object_name, objects_of
 from pyswarm._core.sim.workloads.locks import LockCaller, LocksWorkload
 from pyswarm._core.sim.workloads.services import RequestMaker
 from pyswarm._core.sim.world import SimulatedHost, World

@@ -20,14 +20,14 @@ from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.backups.founding import TOKEN_MARGIN_S, Restored
 from pyswarm._core.node import Halted, NodeMachine, SendTo
-from pyswarm._core.node.divergence import DIVERGED
+from pyswarm._core.node.base.messages import RaftPacket
+from pyswarm._core.node.coordination.objects import find_object
 from pyswarm._core.node.manager import LEFT_OUT, RECOVERING
-from pyswarm._core.node.membership import RECOVERY_MARGIN_S
-from pyswarm._core.node.messages import RaftPacket
-from pyswarm._core.node.objects import find_object
-from pyswarm._core.node.rights import role_for
+from pyswarm._core.node.members.divergence import DIVERGED
+from pyswarm._core.node.members.membership import RECOVERY_MARGIN_S
+from pyswarm._core.node.members.rights import role_for
+from pyswarm._core.node.members.voters import REPLACE_AFTER_S
 from pyswarm._core.node.timekeeping import TOLERANCE_S
-from pyswarm._core.node.voters import REPLACE_AFTER_S
 from pyswarm._core.replicas.supervisor import WATCH_EVERY_S
 from pyswarm._core.sim.certificates import first_root, newest_store
 from pyswarm._core.sim.faults import Faults

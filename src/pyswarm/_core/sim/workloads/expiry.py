@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.objects import object_name, objects_of
+from pyswarm._core.node.coordination.objects import object_name, objects_of
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.locks import ExpiryTimers
 from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload

@@ -15,7 +15,7 @@ from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.locks import LOCK_LABEL, TOKEN_LABEL, LockHistory
 from pyswarm._core.node import Published
-from pyswarm._core.node.locks import HOLD_FRACTION, RENEW_FRACTION
+from pyswarm._core.node.coordination.locks import HOLD_FRACTION, RENEW_FRACTION
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload
 from pyswarm._core.sim.world import Done, SimulatedHost, World

@@ -16,9 +16,9 @@ from typing import Any
 from pyswarm._base.env import Rng
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Halted
-from pyswarm._core.node.calls import Leave
-from pyswarm._core.node.inputs import FromPeer
-from pyswarm._core.node.messages import ForwardRequest
+from pyswarm._core.node.base.calls import Leave
+from pyswarm._core.node.base.inputs import FromPeer
+from pyswarm._core.node.base.messages import ForwardRequest
 from pyswarm._core.sim.workloads.services import (
     MANAGERS_MAX,
     MANAGERS_MIN,

@@ -13,9 +13,9 @@ from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node.coordination.object_watch import Bookmark, ObjectCursor, ObjectMirror
+from pyswarm._core.node.coordination.objects import objects_of
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.object_watch import Bookmark, ObjectCursor, ObjectMirror
-from pyswarm._core.node.objects import objects_of
 from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import World
 from pyswarm._core.store import Commit, Store

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pyswarm._core.invariants.state import Violation
-from pyswarm._core.node.stacks import ChosenVersion, deployment_steps, with_chosen_versions
+from pyswarm._core.node.handlers.stacks import ChosenVersion, deployment_steps, with_chosen_versions
 from pyswarm._core.sim.workloads.services import (
     PAYLOAD,
     RequestMaker,

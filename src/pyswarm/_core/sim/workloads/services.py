@@ -15,9 +15,9 @@ from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
-from pyswarm._core.node.config import TICK_S
-from pyswarm._core.node.membership import node_of_member
-from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.node.base.config import TICK_S
+from pyswarm._core.node.handlers.rebalancing import plan_moves
+from pyswarm._core.node.members.membership import node_of_member
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store

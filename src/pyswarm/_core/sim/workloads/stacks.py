@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import Any
 
 from pyswarm._core.invariants.state import Violation
-from pyswarm._core.node.stack_undo import inverse_steps, rollback_request
-from pyswarm._core.node.stacks import (
+from pyswarm._core.node.handlers.stack_undo import inverse_steps, rollback_request
+from pyswarm._core.node.handlers.stacks import (
     ChosenVersion,
     deployed_stacks,
     deployment_steps,

@@ -20,7 +20,7 @@ from typing import Any
 
 from pyswarm._io.dataplane.mesh.pipe import Pipe
 from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.open_files import raise_limit, release_limit
+from pyswarm._io.ioutil.host.open_files import raise_limit, release_limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 

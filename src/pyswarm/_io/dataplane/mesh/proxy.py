@@ -19,8 +19,8 @@ from pyswarm._io.dataplane.host_ports import is_own_address
 from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_port
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
-from pyswarm._io.ioutil.addresses import is_local_address
-from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.net.addresses import is_local_address
+from pyswarm._io.ioutil.net.channel import Channel
 
 AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0
 """How long a task is avoided after it has refused a connection, and after its node has failed to

@@ -24,7 +24,7 @@ from pyswarm._io.dataplane.mesh.tunnel import (
     TunnelStream,
 )
 from pyswarm._io.dataplane.mesh.udp_proxy import connect_datagrams
-from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.net.channel import Channel
 
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
 

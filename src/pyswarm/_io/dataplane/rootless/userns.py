@@ -25,9 +25,9 @@ from threading import Lock
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.interpreter import Interpreter, find_interpreter, host_environment
-from pyswarm._io.ioutil.open_files import restore_limit
-from pyswarm._io.ioutil.programs import run_program, source
+from pyswarm._io.ioutil.host.interpreter import Interpreter, find_interpreter, host_environment
+from pyswarm._io.ioutil.host.open_files import restore_limit
+from pyswarm._io.ioutil.host.programs import run_program, source
 from pyswarm.errors import FailedPrecondition
 from pyswarm.ipam import Subnet
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._io.ioutil.interpreter import import_path
+from pyswarm._io.ioutil.host.interpreter import import_path
 from pyswarm._io.ioutil.recreatable import Recreatable
 from pyswarm.errors import InvalidArgument
 

@@ -23,8 +23,8 @@ from pyswarm._api.control.meeting import LOCK
 from pyswarm._api.sdk.backends.child.description import NodeLaunch
 from pyswarm._api.sdk.backends.child.methods import OUTPUT
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.interpreter import Interpreter, host_environment
-from pyswarm._io.ioutil.programs import ReapedProcess
+from pyswarm._io.ioutil.host.interpreter import Interpreter, host_environment
+from pyswarm._io.ioutil.host.programs import ReapedProcess
 
 MODULE = "pyswarm._api.daemon.child"
 PROGRAM = f"import pyswarm, {MODULE}; {MODULE}.main(pyswarm.Cluster)"

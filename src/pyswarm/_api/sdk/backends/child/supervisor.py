@@ -32,11 +32,11 @@ from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.clock import simulated_clock
 from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.interpreter import KEYWORD_HINT, checked_python, find_interpreter
+from pyswarm._io.ioutil.host.interpreter import KEYWORD_HINT, checked_python, find_interpreter
+from pyswarm._io.ioutil.host.paths import checked_path, make_directory
+from pyswarm._io.ioutil.host.temporary import TemporaryDirectory
 from pyswarm._io.ioutil.loops import AsyncioLoop, is_unattended, user_loop
 from pyswarm._io.ioutil.observe import SafeObserver, log_event, logger
-from pyswarm._io.ioutil.paths import checked_path, make_directory
-from pyswarm._io.ioutil.temporary import TemporaryDirectory
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import (
     FailedPrecondition,

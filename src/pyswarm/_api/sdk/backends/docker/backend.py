@@ -14,6 +14,8 @@ from typing import Any, ClassVar, TypeVar, cast
 import attrs
 import trio
 
+from pyswarm._api.sdk.admin.status import ManagerState, Status
+from pyswarm._api.sdk.admin.swarm import plan
 from pyswarm._api.sdk.backends.docker.adapters import SINCE, EngineImageResolver, TaskLogs
 from pyswarm._api.sdk.backends.docker.convergence import DockerConvergenceWatcher
 from pyswarm._api.sdk.backends.docker.engine import SwarmEngine
@@ -21,8 +23,6 @@ from pyswarm._api.sdk.backends.docker.watch import ChangeWatcher
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm._api.sdk.backends.support import DOCKER, MAY_WRITE, READ_ONLY
 from pyswarm._api.sdk.handles import retry_on_conflict
-from pyswarm._api.sdk.status import ManagerState, Status
-from pyswarm._api.sdk.swarm import plan
 from pyswarm._base.env import Rng, system_entropy
 from pyswarm._core.docker_api.client import (
     DIGEST_LABEL,
@@ -43,13 +43,17 @@ from pyswarm._core.docker_api.client import (
 from pyswarm._core.docker_api.client.refusals import LEADERLESS
 from pyswarm._core.docker_api.client.task_variables import VARIABLES_SINCE, with_variables
 from pyswarm._core.docker_api.convert.payloads import payload_of, unsealed
-from pyswarm._core.node.admission import Admission
-from pyswarm._core.node.batch import error_details, resolve_references
-from pyswarm._core.node.convergence import ConvergenceWatcher
-from pyswarm._core.node.ignored import ignored_by_any_swarm, ignored_by_docker, without_nodes
-from pyswarm._core.node.listeners import Interest, Topic
-from pyswarm._core.node.rotations import check_not_rotated
-from pyswarm._core.node.stack_record import save_undo_plan
+from pyswarm._core.node.base.admission import Admission
+from pyswarm._core.node.coordination.listeners import Interest, Topic
+from pyswarm._core.node.handlers.batch import error_details, resolve_references
+from pyswarm._core.node.handlers.ignored import (
+    ignored_by_any_swarm,
+    ignored_by_docker,
+    without_nodes,
+)
+from pyswarm._core.node.handlers.rotations import check_not_rotated
+from pyswarm._core.node.handlers.stack_record import save_undo_plan
+from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.store import Store
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.loops import TrioLoop, trio_loop

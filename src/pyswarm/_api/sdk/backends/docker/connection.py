@@ -17,7 +17,7 @@ import trio
 
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.unix_sockets import connect_unix
+from pyswarm._io.ioutil.net.unix_sockets import connect_unix
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pyswarm._core.node.convergence import ConvergenceWatcher, by_slot, describe_ended
-from pyswarm._core.node.convergence_results import Blocked, Failed, Outcome
+from pyswarm._core.node.queries.convergence import ConvergenceWatcher, by_slot, describe_ended
+from pyswarm._core.node.queries.convergence_results import Blocked, Failed, Outcome
 from pyswarm._core.orchestrator.task import Outdated
 from pyswarm._core.store import Reader
 from pyswarm.model import (

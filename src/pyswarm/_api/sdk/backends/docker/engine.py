@@ -19,7 +19,7 @@ import trio
 from pyswarm._core.docker_api.client import Call, SwarmPart, error_from_response, has_kind
 from pyswarm._core.docker_api.client.refusals import LEADERLESS as LEADERLESS_MARK, NO_LEADER
 from pyswarm._core.docker_api.system import ENGINE
-from pyswarm._core.node.networks import PREDEFINED
+from pyswarm._core.node.handlers.networks import PREDEFINED
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal
 from pyswarm._io.ioutil.errorgroups import first_error

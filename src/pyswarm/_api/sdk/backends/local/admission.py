@@ -9,8 +9,8 @@ interrupted.
 
 from __future__ import annotations
 
-from pyswarm._core.node.replacement import predecessors
-from pyswarm._core.node.voters import REPLICAS_FORMAT
+from pyswarm._core.node.members.replacement import predecessors
+from pyswarm._core.node.members.voters import REPLICAS_FORMAT
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.forming import PromotionRequest
 from pyswarm.errors import Unavailable

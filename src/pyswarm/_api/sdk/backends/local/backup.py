@@ -8,13 +8,19 @@ from pathlib import Path
 import attrs
 import trio
 
+from pyswarm._core.node.base.record import RECORD
 from pyswarm._core.node.machine import NOT_A_MANAGER
-from pyswarm._core.node.record import RECORD
 from pyswarm._core.node.snapshots import SnapshotTaker
 from pyswarm._core.store import Store
-from pyswarm._io.ioutil.addresses import DEFAULT_LISTEN, advertise_address, is_ip, split
-from pyswarm._io.ioutil.paths import checked_path
-from pyswarm._runtime.backup import MANIFEST_FILE, Backup as Backup, Image, copy_files, verify
+from pyswarm._io.ioutil.host.paths import checked_path
+from pyswarm._io.ioutil.net.addresses import DEFAULT_LISTEN, advertise_address, is_ip, split
+from pyswarm._runtime.backups.backup import (
+    MANIFEST_FILE,
+    Backup as Backup,
+    Image,
+    copy_files,
+    verify,
+)
 from pyswarm._runtime.location import save_given_address
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.node_disk import open_disk
@@ -96,8 +102,8 @@ async def restore(
     node's id.
 
     The node will be the only manager of its swarm. Raises ``AlreadyExists``, ``Locked``, and the
-    errors of :func:`~pyswarm._runtime.backup.verify` and of opening a directory; ``state_dir`` does
-    not exist afterwards.
+    errors of :func:`~pyswarm._runtime.backups.backup.verify` and of opening a directory;
+    ``state_dir`` does not exist afterwards.
     """
     source, state_dir = checked_path(source, "a backup"), new_path(state_dir, "state_dir")
     with read_errors():

@@ -35,11 +35,11 @@ from pyswarm._api.control.server import ControlServer
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.operations import target_class
 from pyswarm._base.machine import Caller
-from pyswarm._core.node.access import Access, find_access
-from pyswarm._core.node.credentials import credential_of, find_credential
+from pyswarm._core.node.coordination.access import Access, find_access
+from pyswarm._core.node.coordination.credentials import credential_of, find_credential
 from pyswarm._core.node.formation import lacks_leader
+from pyswarm._io.ioutil.net.tls_server import TlsStream
 from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.tls_server import TlsStream
 from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm._runtime.relay import RelayStream
 from pyswarm._runtime.tls.connection import HANDSHAKE_S, PeerConnection, PeerRefused

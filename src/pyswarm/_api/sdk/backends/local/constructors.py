@@ -11,7 +11,8 @@ from typing import Any
 
 import attrs
 
-from pyswarm._api.sdk.authority import Pem, parse_root
+from pyswarm._api.sdk.admin.authority import Pem, parse_root
+from pyswarm._api.sdk.admin.node_options import OPTIONS
 from pyswarm._api.sdk.backends.local.forming import ReplicaStartup
 from pyswarm._api.sdk.backends.local.startup import (
     Wait,
@@ -20,10 +21,9 @@ from pyswarm._api.sdk.backends.local.startup import (
     until_joined,
     until_ready,
 )
-from pyswarm._api.sdk.node_options import OPTIONS
 from pyswarm._runtime import bootstrap
+from pyswarm._runtime.backups.object_store import as_policy
 from pyswarm._runtime.bootstrap import Prepare, Settings
-from pyswarm._runtime.object_store import as_policy
 from pyswarm._runtime.recovery import resuming
 from pyswarm._runtime.tls import TlsNetwork
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import trio
 
-from pyswarm._core.node.calls import Leave
+from pyswarm._core.node.base.calls import Leave
 from pyswarm._core.node.manager import Manager
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import FailedPrecondition, SwarmError

@@ -32,9 +32,9 @@ from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.backups.founding import Founder, Restored
 from pyswarm._core.node import FromExecutor, NodeRecord
+from pyswarm._core.node.base.inputs import NodeInput
 from pyswarm._core.node.formation import FoundSwarm, is_forming, unanswered_peers_error
-from pyswarm._core.node.inputs import NodeInput
-from pyswarm._core.node.nodes import TOKEN_ERROR
+from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.replicas import requests
 from pyswarm._core.replicas.requests import Listing, Request, SansIOCoroutine
 from pyswarm._core.replicas.startup import (
@@ -47,13 +47,13 @@ from pyswarm._core.replicas.startup import (
     only_address,
 )
 from pyswarm._core.replicas.supervisor import Supervisor
-from pyswarm._io.ioutil import addresses
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
-from pyswarm._io.ioutil.resolver import PATIENCE_S
+from pyswarm._io.ioutil.net import addresses
+from pyswarm._io.ioutil.net.resolver import PATIENCE_S
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm._runtime import bootstrap
-from pyswarm._runtime.backup_restore import new_founder
+from pyswarm._runtime.backups.backup_restore import new_founder
 from pyswarm._runtime.bootstrap import PreparedNode, Settings
 from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm._runtime.location import former_addresses

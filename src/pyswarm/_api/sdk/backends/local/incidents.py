@@ -2,7 +2,7 @@
 
 Every node examines its own view at intervals, so the log of any manager has the whole incident,
 also across elections and without a quorum. A check reads only the suspects
-(:mod:`pyswarm._core.node.suspects`), and so costs the same in a quiet swarm of any size.
+(:mod:`pyswarm._core.node.queries.suspects`), and so costs the same in a quiet swarm of any size.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
-from pyswarm._api.sdk.health import Problem
-from pyswarm._api.sdk.health_checks import assess, problems_of_service, stored_contents
+from pyswarm._api.sdk.admin.health import Problem
+from pyswarm._api.sdk.admin.health_checks import assess, problems_of_service, stored_contents
 from pyswarm.errors import exception_text
 from pyswarm.model.strings import abridged
 

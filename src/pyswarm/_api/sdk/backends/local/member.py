@@ -10,38 +10,42 @@ from typing import Any, ClassVar, TypeVar
 
 import trio
 
+from pyswarm._api.sdk.admin.recovery_plan import Recovery
+from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.local import backup, departure, readiness, traces
 from pyswarm._api.sdk.backends.local.rescue import Rescuer
 from pyswarm._api.sdk.backends.local.status import status_of
 from pyswarm._api.sdk.backends.protocols import NodeBackend, with_timeout
 from pyswarm._api.sdk.core import ImageResolver
-from pyswarm._api.sdk.recovery_plan import Recovery
-from pyswarm._api.sdk.status import Status
 from pyswarm._core.agent import Executor
 from pyswarm._core.network import Names
-from pyswarm._core.node.admission import Admission
-from pyswarm._core.node.ignored import ignored_in_network, ignored_in_service, without_nodes
-from pyswarm._core.node.label_warnings import label_warnings
-from pyswarm._core.node.listeners import Interest, Topic
+from pyswarm._core.node.base.admission import Admission
+from pyswarm._core.node.base.plugins import scheduler_for
+from pyswarm._core.node.coordination.listeners import Interest, Topic
+from pyswarm._core.node.handlers.ignored import (
+    ignored_in_network,
+    ignored_in_service,
+    without_nodes,
+)
+from pyswarm._core.node.handlers.label_warnings import label_warnings
+from pyswarm._core.node.handlers.unmet_limits import unmet_limits
 from pyswarm._core.node.machine import NOT_A_MANAGER
-from pyswarm._core.node.plugins import scheduler_for
-from pyswarm._core.node.suspects import Suspects
-from pyswarm._core.node.unmet_limits import unmet_limits
+from pyswarm._core.node.queries.suspects import Suspects
 from pyswarm._core.store import Store
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.platforms import IS_WINDOWS
-from pyswarm._runtime.backup import Backup, Image, backup_target, write_image
+from pyswarm._runtime.backups.backup import Backup, Image, backup_target, write_image
 from pyswarm._runtime.callers import client_format, current_caller
 from pyswarm._runtime.commit_hint import save_commit_hint
 from pyswarm._runtime.log_broker import LogBroker
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S
 from pyswarm._runtime.node_disk import Disk
-from pyswarm._runtime.secret_drivers import SecretDrivers
+from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
 from pyswarm._runtime.tls import TlsEndpoint
 from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm._runtime.usage import UsageBroker

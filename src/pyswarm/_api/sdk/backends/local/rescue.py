@@ -10,14 +10,14 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm._api.sdk.recovery_plan import Recovery
+from pyswarm._api.sdk.admin.recovery_plan import Recovery
 from pyswarm._core.backups.agreement import has_backup
 from pyswarm._core.backups.ownership import has_later_writes
 from pyswarm._core.node.formation import PeerState
 from pyswarm._core.orchestrator.diagnosis import distinct_names
 from pyswarm._core.replicas.requests import SansIOCoroutine
 from pyswarm._core.replicas.supervisor import Supervisor
-from pyswarm._runtime.backup_progress import RunningBackup
+from pyswarm._runtime.backups.backup_progress import RunningBackup
 from pyswarm.errors import DeadlineExceeded, SwarmError
 
 RECOVER_S = 120.0  # enough to load a large state again

@@ -21,21 +21,21 @@ from pyswarm._core.backups.founding import Restored
 from pyswarm._core.backups.policy import BackupPolicy, check_not_mangled
 from pyswarm._core.backups.reader import Reader
 from pyswarm._core.backups.requests import retrying
-from pyswarm._io.ioutil.addresses import is_ip, split
+from pyswarm._io.ioutil.net.addresses import is_ip, split
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.platforms import require_unix
-from pyswarm._runtime.backup import MANIFEST_FILE, read_manifest
-from pyswarm._runtime.backup_clone import (
+from pyswarm._runtime.backups.backup import MANIFEST_FILE, read_manifest
+from pyswarm._runtime.backups.backup_clone import (
     check_other_secret,
     cloned,
     read_single_state,
     unused_address,
 )
-from pyswarm._runtime.backup_restore import new_reader
+from pyswarm._runtime.backups.backup_restore import new_reader
+from pyswarm._runtime.backups.object_store import BackupLocation, as_policy
 from pyswarm._runtime.expired_root import with_valid_root
 from pyswarm._runtime.location import certify_restored, save_given_address
 from pyswarm._runtime.node_disk import open_disk
-from pyswarm._runtime.object_store import BackupLocation, as_policy
 from pyswarm._runtime.recovery import resuming
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import NodeDescription

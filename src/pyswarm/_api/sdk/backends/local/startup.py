@@ -27,7 +27,7 @@ from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.wsgi_servers import check_node_can_run
 from pyswarm._runtime import callers
-from pyswarm._runtime.backup_stream import BackupStream
+from pyswarm._runtime.backups.backup_stream import BackupStream
 from pyswarm._runtime.bootstrap import (
     JOIN_TIMEOUT_S,
     Prepare,
@@ -36,8 +36,8 @@ from pyswarm._runtime.bootstrap import (
     describe_node,
 )
 from pyswarm._runtime.commit_hint import restore_commit_hint, save_commit_hints
-from pyswarm._runtime.ipam_drivers import IpamDrivers
 from pyswarm._runtime.node import RunningNode, run_node
+from pyswarm._runtime.plugins.ipam_drivers import IpamDrivers
 from pyswarm._runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm._runtime.tls import TlsNetwork
 from pyswarm._runtime.tls.network import NodeNetwork

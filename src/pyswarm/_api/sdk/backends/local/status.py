@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from pyswarm._api.sdk.raft_status import Follower, LogStatus
-from pyswarm._api.sdk.status import ManagerState, Status
+from pyswarm._api.sdk.admin.raft_status import Follower, LogStatus
+from pyswarm._api.sdk.admin.status import ManagerState, Status
 from pyswarm._base.durations import Histogram
-from pyswarm._core.node.membership import node_of_member
+from pyswarm._core.node.members.membership import node_of_member
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.self_check import own_problem, status_faults
 from pyswarm.model.formats import format_of

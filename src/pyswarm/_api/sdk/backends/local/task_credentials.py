@@ -28,10 +28,8 @@ from pyswarm._api.control.meeting import SOCKET
 from pyswarm._core.agent import TaskContext, TaskFile
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.listener import BACKLOG, SocketStream, accept_all
-from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
-from pyswarm._io.ioutil.paths import make_directory
-from pyswarm._io.ioutil.task_identity import (
+from pyswarm._io.ioutil.host.paths import make_directory
+from pyswarm._io.ioutil.host.task_identity import (
     FILE_NAME,
     FILE_PATH,
     SOCKET_TARGET,
@@ -39,8 +37,10 @@ from pyswarm._io.ioutil.task_identity import (
     TaskCredential,
     in_process,
 )
-from pyswarm._io.ioutil.temporary import TemporaryDirectory, remove_tree, temporary_place
-from pyswarm._io.ioutil.unix_sockets import socket_address
+from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, remove_tree, temporary_place
+from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
+from pyswarm._io.ioutil.net.listener import BACKLOG, SocketStream, accept_all
+from pyswarm._io.ioutil.net.unix_sockets import socket_address
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.relay import CHUNK_BYTES, Relay, RelayStream
 from pyswarm.errors import Cancelled, TaskRejected

@@ -1,0 +1,1 @@
+"""Internal: operating the swarm itself: its nodes, keys, credentials, health and recovery."""

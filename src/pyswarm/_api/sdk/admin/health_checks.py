@@ -1,0 +1,308 @@
+"""Computes a swarm's health from one node's status and its copy of the state.
+
+This is the only place that decides what counts as a problem. ``cluster.health()``, ``pyswarm
+status``, the metrics and the dashboard all report the result of :func:`assess`. A node finds its
+own faults in :mod:`pyswarm._runtime.self_check`, and reports them to the others in engine labels.
+
+If several problems can have one code, each message begins with its subject, such as ``node a`` or a
+service's name. :mod:`pyswarm._api.sdk.backends.local.incidents` tells them apart by that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, NamedTuple
+
+import attrs
+
+from pyswarm._api.sdk.admin.health import Health, Problem
+from pyswarm._api.sdk.admin.status import Status
+from pyswarm._api.sdk.backends.protocols import StoreBackend, has_node, supports
+from pyswarm._api.sdk.leases.locks import Locks
+from pyswarm._api.sdk.object_requests import object_problems, stuck_objects
+from pyswarm._core.node.coordination.work_report import work_problems
+from pyswarm._core.node.members.voters import wanted_voters
+from pyswarm._core.node.queries.suspects import Suspects
+from pyswarm._core.node.turns import quota
+from pyswarm._core.orchestrator.diagnosis import (
+    UNHEALTHY_STATES,
+    ServiceSummary,
+    describe_activity,
+    distinct_names,
+    node_problem,
+    service_state,
+    summarize,
+)
+from pyswarm._core.orchestrator.schedules import blocks_schedule
+from pyswarm.model import Node, NodeState, Role, Service, Task
+from pyswarm.model.faults import OUTAGE_CODE, REJOINING, WARNINGS, reported_faults
+from pyswarm.model.replicas import has_stopped, replica_policy
+from pyswarm.model.work import WORK_FORMAT
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+NODE_ADVICE = "restart it, or remove it if it is gone for good"
+
+ADVICE: Mapping[str, str] = {
+    "no-leader": "an election is in progress; if it lasts, check the links between the managers",
+    "quorum-lost": (
+        "start or reconnect the others, and use `pyswarm swarm recover` only if they are gone for "
+        "good"
+    ),
+    "no-session": "check that the managers run, and that this node can reach them",
+    "stopped": "fix the cause, and start the node again",
+    "manager-unreachable": NODE_ADVICE,
+    "node-down": NODE_ADVICE,
+    "node": "see that node's log",
+    "executor": "repair or restart the engine that runs its tasks",
+    "network": "check that host's ports and firewall",
+    "plugin": "check the system behind the plug-in, and see that node's log",
+    "stalled": "check the managers' disks and links, since a majority must store each write",
+    "disk": "free some space, or repair its disk or storage and restart it",
+    "few-voters": "start more replicas, or lower `managers`",
+    "older-leader": "finish the upgrade, so that an upgraded manager leads",
+    "state-quota": quota.ADVICE,
+    "service": "`pyswarm explain` shows the details",
+    "job-overrun": "check its log, and give it a `time_limit`",
+    "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
+    "work-failing": "the log of that process has the traceback",
+    "work-stuck": "make the function end when it is cancelled, or restart that process",
+}
+"""What to do about each kind of problem. A fault that is not listed here has its advice in its own
+message."""
+
+REPLACEMENT_ADVICE = "check that the platform starts another replica, which then takes its vote"
+
+QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
+"""The shares of the state's quota from which it is a problem. Callers are refused before the last
+byte is used. The manager stays ready, because its callers need it to remove objects."""
+
+NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
+"""The faults with which a manager cannot answer requests, even if the swarm has a leader."""
+
+
+class ServiceReport(NamedTuple):
+    """A service with the summary of its tasks."""
+
+    service: Service
+    tasks: Sequence[Task]
+    summary: ServiceSummary
+    state: str
+
+    @property
+    def blocks_schedule(self) -> bool:
+        """Whether a run of the job is still active, and has caused a later one to be skipped."""
+        return blocks_schedule(self.service, self.tasks)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the service has no problem, and cannot get one unless it changes."""
+        return not (self.state in UNHEALTHY_STATES or self.summary.until or self.blocks_schedule)
+
+
+@attrs.frozen
+class Contents:
+    """The objects from which a manager computes the swarm's health at the time ``now``."""
+
+    nodes: Sequence[Node] = ()
+    services: Sequence[Service] = ()
+    tasks: Sequence[Task] = ()
+    now: float = 0.0
+    stuck_objects: Sequence[str] = ()
+    work_problems: Sequence[tuple[str, str]] = ()
+
+    @cached_property
+    def service_reports(self) -> list[ServiceReport]:
+        """The state of each service."""
+        return list(self.examine_services())
+
+    def examine_services(self) -> Iterator[ServiceReport]:
+        """Yield the state of one service after another."""
+        nodes = {node.id: node for node in self.nodes}
+        tasks: dict[str, list[Task]] = {service.id: [] for service in self.services}
+        for task in self.tasks:
+            tasks.setdefault(task.service_id, []).append(task)
+        for service in self.services:
+            summary = summarize(service, tasks[service.id], self.now, nodes)
+            state = service_state(service, summary)
+            yield ServiceReport(service, tasks[service.id], summary, state)
+
+
+async def stored_health(backend: StoreBackend) -> Health:
+    """Return the health according to this process's store. On a node, this is the readiness probe,
+    so it reads only the suspects (:mod:`pyswarm._core.node.queries.suspects`)."""
+    if not has_node(backend):
+        status = await backend.status()
+        return assess(status, await backend.loop.evaluate(partial(stored_contents, backend)))
+    status, suspects, contents = await backend.loop.evaluate(
+        lambda: (
+            backend.current_status(counts_tasks=False),
+            backend.suspects,
+            stored_contents(backend, backend.suspects),
+        )
+    )
+    if suspects is not None and contents is not None:
+        healthy = [report.service.id for report in contents.service_reports if report.is_settled]
+        if healthy:
+            backend.loop.soon(partial(suspects.clear_services, healthy, status.version))
+    return assess(status, contents)
+
+
+def stored_contents(backend: StoreBackend, suspects: Suspects | None = None) -> Contents | None:
+    """Return the contents of this process's store, or only the ``suspects``; None on a worker. Call
+    it in the backend's loop."""
+    if not backend.is_manager:
+        return None
+    store, now = backend.store, backend.cluster_time()
+    if suspects is None:
+        services, tasks = list(store.services()), list(store.tasks())
+        objects, locks = list(store.all("resource")), list(store.all("lock"))
+    else:
+        services, objects, locks = suspects.services(), suspects.objects(), suspects.locks()
+        tasks = [task for one in services for task in store.select("task", "service", one.id)]
+    work = work_problems(store, now, locks, objects)
+    nodes = suspects.nodes() if suspects is not None else []
+    if suspects is None or services or any(map(node_problem, nodes)):
+        nodes = list(store.nodes())  # for the tasks' nodes, and for host names that occur twice
+    return Contents(nodes, services, tasks, now, stuck_objects(objects, now), work)
+
+
+async def listed_contents(cluster: Cluster, status: Status) -> Contents | None:
+    """Fetch the contents with ``list`` calls, which every kind of connection supports. Return None
+    on a worker."""
+    if not status.managers:
+        return None
+    contents = await listed_objects(cluster)
+    backend = cluster._backend
+    stuck = await object_problems(backend, stale=True)
+    has_records = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
+    work = await Locks(backend)._problems() if has_records else []
+    return attrs.evolve(contents, stuck_objects=stuck, work_problems=work)
+
+
+async def listed_objects(cluster: Cluster) -> Contents:
+    """Fetch the part of the contents that a caller with limited rights can list."""
+    nodes = [node.value for node in await cluster.nodes.list(stale=True)]
+    services = [service.value for service in await cluster.services.list(stale=True)]
+    tasks = [task.value for task in await cluster.tasks.list(stale=True)]
+    return Contents(nodes, services, tasks, cluster._backend.cluster_time())
+
+
+def assess(status: Status, contents: Contents | None) -> Health:
+    """Return the health of a swarm as the node with this status sees it."""
+    # An earlier release reports its own fault without a code.
+    faults = status.faults or ({"node": status.problem} if status.problem else {})
+    if REJOINING in faults:
+        message = f"node {status.hostname}: {faults[REJOINING]}"
+        return Health(False, (Problem("stopped", "error", message),))
+    problems = list(_fault_problems(status.hostname, faults))
+    if "stopped" in faults:
+        return Health(False, tuple(problems))
+    if status.role is Role.WORKER or contents is None:
+        if not status.has_session:
+            problems.append(_problem("no-session", f"no session with a manager: {status.reason}"))
+        return Health(False, tuple(problems))
+    problems = [
+        *_leader_problems(status),
+        *problems,
+        *_node_problems(status, contents.nodes),
+        *_service_problems(contents),
+        *(_problem("object-stuck", text) for text in contents.stuck_objects),
+        *(_problem(code, text) for code, text in contents.work_problems),
+        *_quota_problems(status),
+        *_voter_warnings(contents.nodes),
+        *_option_warnings(status),
+    ]
+    is_ready = bool(status.leader_id) and NOT_SERVING.isdisjoint(faults)
+    problems.sort(key=lambda problem: problem.severity != "error")
+    return Health(is_ready and not status.is_catching_up, tuple(dict.fromkeys(problems)))
+
+
+def _problem(code: str, *parts: str, advice: str = "") -> Problem:
+    message, advice = ": ".join(filter(None, parts)), advice or ADVICE.get(code, "")
+    message = f"{message}; {advice}" if advice else message
+    return Problem(code, "warning" if code in WARNINGS else "error", message)
+
+
+def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:
+    return (_problem(code, f"node {name}", text) for code, text in faults.items())
+
+
+def _leader_problems(status: Status) -> Iterator[Problem]:
+    if status.leader_id:
+        return
+    voters = [manager for manager in status.managers if manager.is_voter]
+    answering = sum(manager.reachability != "unreachable" for manager in voters)
+    # A manager cannot tell whether its peers are down or only cut off, so it speaks for itself.
+    text = "this manager has no leader, so nothing can change through it"
+    if voters and 2 * answering <= len(voters):
+        reachable = f"this manager reaches only {answering} of {len(voters)} voters"
+        yield _problem("quorum-lost", "no quorum, and so no leader", reachable)
+    elif "disk" in status.faults:
+        advice = "a manager cannot vote or lead while its disk or storage fails"
+        yield _problem("no-leader", text, status.faults["disk"], advice=advice)
+    else:
+        yield _problem("no-leader", text)
+
+
+def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
+    unreachable = {one.node_id for one in status.managers if one.reachability == "unreachable"}
+    names = distinct_names(nodes)
+    for node in nodes:
+        text = node_problem(node, is_unreachable=node.id in unreachable, name=names[node.id])
+        if not text:
+            continue
+        faults = reported_faults(node.description)
+        policy = replica_policy(node.description)
+        advice = REPLACEMENT_ADVICE if policy is not None and policy.is_elastic else ""
+        if node.id in unreachable:
+            yield _problem("manager-unreachable", text, advice=advice)
+        elif node.state is not NodeState.READY:
+            is_outage = node.message == faults.get(OUTAGE_CODE)
+            if not is_outage:
+                yield _problem("node-down", text, advice=advice)
+            elif node.id != status.node_id:
+                yield _problem(OUTAGE_CODE, text)
+        elif node.id != status.node_id or not status.problem:  # its own status is more recent
+            yield from _fault_problems(node.hostname or node.id, faults or {"node": node.message})
+
+
+def _service_problems(contents: Contents) -> Iterator[Problem]:
+    hostnames = {node.id: node.hostname for node in contents.nodes}
+    for report in contents.service_reports:
+        yield from problems_of_service(report, hostnames)
+
+
+def problems_of_service(report: ServiceReport, hostnames: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield the problems of one service. ``hostnames`` has the names of the nodes by their ids."""
+    service, tasks, summary, state = report
+    if state in UNHEALTHY_STATES:
+        count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
+        activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
+        yield _problem("service", service.spec.name, count, summary.problem, activity)
+    if report.blocks_schedule:
+        text = "scheduled runs are being skipped, because an earlier run has not ended"
+        yield attrs.evolve(_problem("job-overrun", service.spec.name, text), severity="warning")
+
+
+def _quota_problems(status: Status) -> Iterator[Problem]:
+    size, limit = status.state_bytes, status.state_quota
+    if limit and size >= QUOTA_WARNING * limit:
+        problem = _problem("state-quota", quota.describe_usage(size, limit))
+        yield problem if size >= QUOTA_ERROR * limit else attrs.evolve(problem, severity="warning")
+
+
+def _option_warnings(status: Status) -> Iterator[Problem]:
+    """These are only warnings, because a rolling upgrade waits for health after each manager."""
+    for option in status.ineffective_options:
+        text = f"node {status.hostname} has `{option}=`, which the leader's older release ignores"
+        yield attrs.evolve(_problem("older-leader", text), severity="warning")
+
+
+def _voter_warnings(nodes: Sequence[Node]) -> Iterator[Problem]:
+    running = sum(node.manager is not None and not has_stopped(node) for node in nodes)
+    if (wanted := wanted_voters(nodes)) is not None and running < wanted:
+        text = f"only {running} of {wanted} voters are running, and there is no spare"
+        yield attrs.evolve(_problem("few-voters", text), severity="warning")

@@ -1,0 +1,62 @@
+"""Asks a node for its health, and reports a node in another process that does not answer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from pyswarm._api.sdk.admin.health import Health, Problem
+from pyswarm._io.ioutil.internals import missing_safeguards
+from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
+from pyswarm.errors import Cancelled
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+HEALTH_FORMAT = 5  # a client computes the health of a server from an earlier release itself
+
+
+async def health(cluster: Cluster) -> Health:
+    """Return the result of ``cluster.health()``."""
+    if (timeout_s := cluster._backend.health_timeout_s) is not None:
+        found = await cluster._backend.loop.run(_health_within, cluster, timeout_s)
+    else:
+        try:
+            found = await cluster._health()
+        except Cancelled:  # a node's own thread ends with its block
+            if not cluster._closed.is_set():
+                raise
+            return Health(False, (Problem("stopped", "error", "this node's cluster was closed"),))
+    return Health(found.is_ready, (*found.problems, *_safeguard_warnings()))
+
+
+def _safeguard_warnings() -> list[Problem]:
+    """These concern the caller's process, which may be another than the node's."""
+    try:
+        if not isinstance(user_loop(), AsyncioLoop):
+            return []
+    except RuntimeError:  # a blocking caller has no loop
+        return []
+    return [
+        Problem("safeguard-off", "warning", f"{error.message}; {error.hint}")
+        for error in missing_safeguards()
+    ]
+
+
+async def _health_within(cluster: Cluster, timeout_s: float) -> Health:
+    with trio.move_on_after(timeout_s):
+        if cluster._backend.peer_format >= HEALTH_FORMAT:
+            return await cluster._health()
+        from pyswarm._api.sdk.admin import health_checks  # slow to import in a client
+
+        status = await cluster.status()
+        contents = await health_checks.listed_contents(cluster, status)
+        return health_checks.assess(status, contents)
+    message = (
+        f"the node has not answered within {timeout_s:g} s; check whether its process is "
+        "paused, overloaded or cut off"
+    )
+    if not cluster._backend.forwards:
+        message += ", and whether the engine's swarm has a leader"
+    return Health(False, (Problem("unresponsive", "error", message),))

@@ -1,0 +1,1 @@
+"""Internal: an application's own objects, with their caches, transactions and controllers."""

@@ -1,0 +1,948 @@
+"""Typed collections and handles for objects of an application's own kinds.
+
+Their methods run in the application's process, which has the classes, and pass JSON to
+:mod:`pyswarm._api.sdk.object_requests`. A spec is decoded when it is first read, so an object that
+does not fit the class never breaks a list or a watch.
+"""
+
+from __future__ import annotations
+
+import builtins
+import re
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from datetime import datetime, timedelta
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from weakref import WeakValueDictionary
+
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
+from pyswarm._api.sdk.data.object_arguments import (
+    KEEP,
+    UNCHANGED,
+    Expiry,
+    affects_expiry,
+    checked_name,
+    creation_arguments,
+    requested_expiry,
+    update_arguments,
+    warn_about_spelling,
+)
+from pyswarm._api.sdk.data.object_cache import ObjectCache
+from pyswarm._api.sdk.data.object_removal import remove_selected
+from pyswarm._api.sdk.deadlines import limited_block
+from pyswarm._api.sdk.handles import Handles, assign_with_warning, is_final, retry_on_conflict
+from pyswarm._api.sdk.leases.callbacks import arguments_for
+from pyswarm._api.sdk.leases.holds import Claim, Holds
+from pyswarm._api.sdk.leases.locks import RETRY_S
+from pyswarm._api.sdk.object_requests import (
+    EXPIRY_FORMAT,
+    ObjectRequests,
+    ObjectUpdates,
+    case_option,
+    register_finalizers,
+    require_current_daemon,
+)
+from pyswarm._api.sdk.operations import (
+    REQUIRED,
+    ApiObject,
+    in_caller,
+    local,
+    local_stream,
+    takes_default,
+)
+from pyswarm._api.sdk.streams import Stream
+from pyswarm._base.exports import exported_by
+from pyswarm._base.machine import Caller
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.startable import Startable
+from pyswarm._io.ioutil.stop_signal import StopSignal
+from pyswarm._io.ioutil.user_calls import call_user
+from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    OutOfSequence,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    UndecodableObject,
+    shown,
+)
+from pyswarm.model import Resource
+from pyswarm.model.immutable import is_immutable
+from pyswarm.model.known_fields import known_fields
+from pyswarm.model.labels import LabelFilter
+from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
+from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.object_names import KEYS_FORMAT, key_of, name_key, shown_name
+from pyswarm.model.parse import parse_duration
+from pyswarm.model.serializable import Json, to_json
+from pyswarm.model.strings import printable
+
+S = TypeVar("S")
+D = TypeVar("D")
+
+
+SPEC_SHOWN_MAX = 200  # characters of a spec in a repr, so that a list of handles stays readable
+_STRING_LITERAL = re.compile(r"""(['"])(?:\\.|[^\\])*?(?:\1|\Z)""", re.DOTALL)
+
+_spec_owners: WeakValueDictionary[int, ObjectHandle[Any]] = WeakValueDictionary()
+"""The handles by the ``id()`` of their ``spec``, for kinds that have not chosen ``copy_spec``."""
+
+
+def _warn_if_reused(spec: object, kind: str, name: str) -> None:
+    """Report the edited spec of a handle that is about to be stored in another object."""
+    if (owner := _spec_owners.get(id(spec))) is not None:
+        stored = owner._resource.spec
+        if (kind, name_key(name, stored.case_sensitive)) != (stored.kind, key_of(stored)):
+            owner._warn_if_shared(spec, "stored in another object")
+
+
+@lru_cache(maxsize=256)
+def _log_shared_spec_once(node: str, kind: str, cls: type, use: str) -> None:
+    hint = (
+        f"an edited handle.spec was {use}, and its handle keeps all edits; declare {cls.__name__} "
+        "with @kind(…, copy_spec=True) for a new instance at each read, as up to pyswarm 1.0, or "
+        "with copy_spec=False if this is intended"
+    )
+    log_event(node, "object.spec-shared", "warning", {"kind": kind, "hint": hint})
+
+
+@exported_by("pyswarm")
+class ObjectHandle(ApiObject, Generic[S]):
+    """One object of an application's own kind, as this handle last read it."""
+
+    _codec: ObjectCodec[S]
+    _resource: Resource
+    # The stop signal of the controller call that received this handle.
+    _stop: StopSignal | None = None
+    # The form that this handle last encoded. The codec can replace it without reading it.
+    _encoded: StoredForm | None = None
+    # The instance that `spec` returns, and the payload and version from which it was decoded.
+    _decoded: tuple[S, tuple[bytes, int]] | None = None
+    # The spec of the last update. After a success, `spec` returns another instance.
+    _submitted: S | None = None
+
+    def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
+        attributes = self.__dict__  # `__setattr__` would slow down long lists
+        attributes["_backend"], attributes["_codec"] = member, codec
+        attributes["_resource"] = resource
+
+    if not TYPE_CHECKING:  # type checkers would accept assignments to misspelt names
+        __setattr__ = assign_with_warning
+
+    @property
+    def id(self) -> str:
+        """The object's id. An object that is created again under the same name gets a new id."""
+        return self._resource.id
+
+    @property
+    def kind(self) -> str:
+        """The name of the object's kind."""
+        return self._resource.spec.kind
+
+    @property
+    def name(self) -> str:
+        """The object's name, which is unique within its kind."""
+        return core.objects.object_name(self._resource)
+
+    @property
+    def spec(self) -> S:
+        """The instance of the object's class. ``update(handle.spec)`` stores changes that you make
+        to it, and :meth:`refresh` discards them. If the :func:`kind` has ``copy_spec=True``, each
+        read returns a new instance instead. Raises ``UndecodableObject`` if the stored data does
+        not fit the class, or has a later version."""
+        if copy_spec := self._codec.kind.copy_spec:
+            return self._stored_spec()
+        decoded, stored = self._decoded, self._resource.spec
+        source = stored.payload, stored.class_version
+        if decoded is None or decoded[1] != source:
+            self._discard_spec()
+            self.__dict__["_decoded"] = decoded = self._stored_spec(), source
+            if copy_spec is None:
+                _spec_owners[id(decoded[0])] = self
+        return decoded[0]
+
+    def _discard_spec(self) -> None:
+        if (decoded := self.__dict__.pop("_decoded", None)) is not None:
+            _spec_owners.pop(id(decoded[0]), None)
+
+    def _stored_spec(self) -> S:
+        return self._codec.decode(self._resource.spec.payload, self.name, self.class_version)
+
+    def _is_edited(self) -> bool:
+        if self._decoded is None or is_immutable(spec := self.spec):
+            return False
+        with suppress(InvalidArgument):  # an edit may have made the spec invalid
+            stored, encode = self._stored_spec(), self._codec.encode
+            if spec == stored or encode(spec) == encode(stored):  # a class may lack `==`
+                return False
+            if encode(stored) != encode(self._stored_spec()):
+                return False  # a missing field gets a new default each time, such as a UUID
+        return True
+
+    def _warn_if_shared(self, spec: object, use: str) -> None:
+        """Report a use of :attr:`spec` whose result may depend on ``copy_spec``."""
+        if _spec_owners.get(id(spec)) is self and self._is_edited():
+            cls: type = self._codec.cls
+            _log_shared_spec_once(self._backend.log_name, self.kind, cls, use)
+
+    def _warn_if_edited(self) -> None:
+        """Report changes to :attr:`spec` that an update leaves out. They are not stored, since the
+        application may have made them for another purpose, such as a copy of the object."""
+        if not self._is_edited():
+            return
+        fields = {"kind": self.kind, "object": self.name, "hint": "pass handle.spec to update()"}
+        log_event(self._backend.log_name, "object.edit-not-stored", "warning", fields)
+
+    @property
+    def class_version(self) -> int:
+        """The version of the class in whose form the spec is stored; see :func:`kind`."""
+        return self._resource.spec.class_version
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The object's labels."""
+        return self._resource.spec.labels
+
+    @property
+    def status(self) -> dict[str, Json]:
+        """What the kind's controller last returned; empty until then."""
+        status: dict[str, Json] = decode_status(self._resource.status)
+        return status
+
+    @property
+    def error(self) -> str:
+        """The exception of the controller's last call; empty if that call succeeded."""
+        return self._resource.error
+
+    @property
+    def running_since(self) -> float | None:
+        """When the controller's current call began, if it has been running for 30 seconds or more;
+        otherwise None."""
+        return self._resource.running_since or None
+
+    @property
+    def created_at(self) -> float:
+        """When the object was created, in seconds since the Unix epoch. Its age is
+        ``cluster.now() - created_at``."""
+        return self._resource.created_at
+
+    @property
+    def updated_at(self) -> float:
+        """When the spec or labels were last written, in seconds since the epoch. If an earlier
+        release updated them, this is the time of the last change of any kind."""
+        resource = self._resource
+        if resource.edited_at:
+            return resource.edited_at
+        return resource.updated_at if resource.generation > 1 else resource.created_at
+
+    @property
+    def updated_by(self) -> Caller | None:
+        """Who last wrote the spec or labels; None if an earlier release stored that write."""
+        return self._resource.edited_by
+
+    @property
+    def version(self) -> int:
+        """The log index of the object's last change, including changes of its status. A write that
+        only renews the object does not count."""
+        return self._resource.changed_version
+
+    @property
+    def expires_at(self) -> float | None:
+        """The object's fixed deadline, or with a ``ttl`` the earliest time at which the swarm
+        removes it, or None if it is permanent. Compare it with ``cluster.now()``. Watches do not
+        report renewals of a ``ttl``, so call :meth:`refresh` for the current value."""
+        return self._resource.deadline or self._resource.expires_at or None
+
+    @property
+    def generation(self) -> int:
+        """Starts at 1, and grows when the spec or the labels change or a removal begins."""
+        return self._resource.generation
+
+    @property
+    def observed_generation(self) -> int:
+        """The generation that ``status`` describes; 0 until a controller has succeeded."""
+        return self._resource.observed_generation
+
+    @property
+    def pending_delete(self) -> bool:
+        """Whether the object was removed, and waits for its controller's ``finalize``."""
+        return self._resource.pending_delete
+
+    @property
+    def owner(self) -> str:
+        """The id of the object whose controller created this one, or an empty string. Once that
+        object has been removed, it is its ``Kind/name``."""
+        return self._resource.owner
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the controller's call that was given this handle has to stop. Blocking code
+        cannot be cancelled, so it checks this between steps. It is false for any other handle."""
+        return self._stop is not None and self._stop.is_set
+
+    @in_caller
+    async def wait_cancelled(self, timeout: float | str | timedelta | None = None) -> bool:
+        """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
+        whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``."""
+        await (self._stop or StopSignal(self._backend.loop)).wait(timeout)
+        return self.is_cancelled
+
+    def _blocking_wait_cancelled(self, timeout: float | str | timedelta | None = None) -> bool:
+        (self._stop or StopSignal(self._backend.loop)).wait_blocking(timeout)
+        return self.is_cancelled
+
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with the spec as it is stored."""
+        return {
+            "id": self.id,
+            "kind": self.kind,
+            "name": self.name,
+            "spec": plain_json(self._resource.spec.payload),
+            "class_version": self.class_version,
+            "labels": dict(self.labels),
+            "status": plain_json(self._resource.status),
+            "error": self.error,
+            "running_since": self.running_since,
+            "created_at": self.created_at,
+            "updated_at": self.updated_at,
+            "updated_by": to_json(self.updated_by),
+            "version": self.version,
+            "generation": self.generation,
+            "observed_generation": self.observed_generation,
+            "pending_delete": self.pending_delete,
+            "owner": self.owner,
+            "ttl": self._resource.ttl or None,
+            "expires_at": self.expires_at,
+            **case_option(self._resource.spec.case_sensitive),
+        }
+
+    @local(in_any_loop=True)
+    async def refresh(self, *, stale: bool = False) -> None:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+        rule = case_option(self._resource.spec.case_sensitive)
+        resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale, **rule)
+        if resource is None or resource.id != self.id:
+            raise NotFound(f"{self.kind} {shown_name(self.name)} not found", hint="it was removed")
+        self._resource = resource
+        self._discard_spec()
+
+    @local(in_any_loop=True, may_write=True)
+    async def update(
+        self,
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | timedelta | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
+    ) -> None:
+        """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        An object that has a ``ttl`` is renewed, also by a call without arguments. A deadline is
+        kept. ``ttl`` or ``expires_at`` replaces either, and None makes the object permanent.
+
+        Raises ``OutOfSequence`` if another writer has changed either since this handle read the
+        object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
+        version than the class, or if it is not clear which list item keeps such a field.
+        """
+        change = self._change(spec, labels, requested_expiry(ttl, expires_at))
+        self._resource = await ObjectRequests(self._backend)._update(*change)
+        if spec is not None:
+            self._discard_spec()
+
+    def _change(
+        self,
+        spec: S | None,
+        labels: Mapping[str, str] | None,
+        expiry: Expiry = UNCHANGED,
+        if_version: int = 0,
+    ) -> tuple[Any, ...]:
+        """Return the arguments of the request for an update."""
+        if spec is None:
+            self._warn_if_edited()
+        elif id(spec) in _spec_owners:
+            _warn_if_reused(spec, self.kind, self.name)
+            if spec is self._submitted:
+                self._warn_if_shared(spec, "submitted again without a refresh")
+            self._submitted = spec
+        stored = form = StoredForm(self._resource.spec.payload, self.class_version)
+        if self._encoded is not None and self._encoded == stored:
+            stored = self._encoded
+        if spec is not None:
+            form = self._encoded = self._codec.write(spec, stored, self.name)
+        elif labels is not None and stored.version < self._codec.written_version:
+            with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
+                form = self._codec.write(self._stored_spec(), stored, self.name)
+        labels = self.labels if labels is None else labels
+        optional = update_arguments(self._backend, form.version, expiry, self._resource, if_version)
+        return self.id, self.generation, form.payload, labels, *optional
+
+    @local(in_any_loop=True, may_write=True)
+    async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
+        """Remove the object and everything that it owns.
+
+        If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
+        until that has succeeded. ``force`` removes it without waiting for that. With
+        ``if_unchanged``, it raises ``OutOfSequence`` in the same cases as :meth:`update`.
+        """
+        if if_unchanged:
+            require_current_daemon(self._backend, "if_unchanged")
+        await register_finalizers(self._backend)
+        condition: tuple[Any, ...] = ()
+        if if_unchanged:
+            stamp = self._resource.edit_stamp
+            condition = (self.generation, 0, stamp) if stamp else (self.generation,)
+        await ObjectRequests(self._backend)._remove(self.id, force, *condition)
+
+    @local
+    async def wait_for(
+        self,
+        condition: Callable[[ObjectHandle[S]], object],
+        *,
+        timeout: float | str | timedelta | None = None,
+    ) -> ObjectHandle[S]:
+        """Wait until ``condition(current)`` is true, and return this handle, refreshed to that
+        state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
+
+        The condition is checked at once and after changes, so it may miss a brief state. The wait
+        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
+        With ``timeout=0``, it reads the object and checks the condition once.
+        """
+        backend, seconds = self._backend, optional_timeout(timeout)
+        require_current_daemon(backend, "wait_for")
+        if not callable(condition):
+            raise InvalidArgument(f"the condition must be a function, not {shown(condition)}")
+        latest = self._resource
+
+        async def wait() -> None:
+            nonlocal latest
+            version = 0
+            while True:
+                try:
+                    resource = await ObjectRequests(backend)._wait_changed(self.id, version)
+                except (Unavailable, DeadlineExceeded):
+                    if backend.has_stopped or seconds == 0:
+                        raise
+                    await trio.sleep(RETRY_S)
+                    continue
+                if resource is None:
+                    raise NotFound(
+                        f"{self.kind} {shown_name(self.name)} not found", hint="it was removed"
+                    )
+                latest, version = resource, resource.version
+                current = ObjectHandle(backend, self._codec, resource)
+                if await call_user(condition, *arguments_for(condition, current)):
+                    return
+                if seconds == 0:
+                    raise timeout_error()
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"{self.kind} {shown_name(self.name)} did not meet the condition "
+                f"within {seconds:g} s",
+                hint=latest.error and f"its controller has failed: {latest.error}",
+            )
+
+        await with_timeout(wait, seconds or None, timeout_error)
+        self._resource = latest
+        self._discard_spec()
+        return self
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ObjectHandle) and self.id == other.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __repr__(self) -> str:
+        cells = self._cells()
+        state = "".join(f" {key}={cells[key]}" for key in ("action", "version") if key in cells)
+        state += " failed" * bool(self.error) + " pending_delete" * self.pending_delete
+        name = shown_name(self.name)
+        return f"<{type(self).__name__} {self.kind} {name}{state} spec={cells['spec']}>"
+
+    def _repr_html_(self) -> str:
+        return Handles([self])._repr_html_()
+
+    def _cells(self) -> dict[str, object]:
+        try:
+            # Programs log handles, and any string may be a password or a URL that contains one.
+            spec = printable(_STRING_LITERAL.sub("'…'", repr(self._stored_spec())))
+        except Exception as error:  # its message may quote such a field
+            spec = f"<{type(error).__name__}>"
+        if len(spec) > SPEC_SHOWN_MAX:
+            spec = spec[:SPEC_SHOWN_MAX] + "…"
+        return {"name": self.name, "spec": spec, "version": self.version, "error": self.error}
+
+    def _attribute_hint(self, name: str) -> str:
+        # `hasattr` also gets here, so this must not decode the spec or evaluate its properties.
+        codec = vars(self).get("_codec")  # a test double may have none
+        for cls in codec.cls.__mro__ if codec else ():
+            with suppress(NameError):  # Python 3.14 evaluates annotations only now
+                if name in vars(cls) or name in getattr(cls, "__annotations__", ()):
+                    return f"Use `spec.{name}`"
+        return super()._attribute_hint(name)
+
+
+@exported_by("pyswarm")
+class ObjectChange(ObjectHandle[S]):
+    """An object as it was after a change, or just before its removal."""
+
+    action: Literal["create", "update", "remove"]
+    """What happened to the object."""
+    after_gap: bool = False
+    """Whether earlier changes may be missing, because the swarm no longer had them. The watch has
+    then resynchronized: it reports the net change of each object that differed, with this flag.
+    If none differed, the next change has the flag."""
+
+    def _cells(self) -> dict[str, object]:
+        return {"action": self.action, **super()._cells()}
+
+
+@exported_by("pyswarm")
+class HeldObject(ObjectHandle[S]):
+    """An object that exists for as long as the block of :meth:`Objects.hold`."""
+
+    _claim: Claim
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this block still holds the object. Once false, it stays false."""
+        return self._claim.is_held
+
+    @in_caller
+    async def wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
+        """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
+        whether it has."""
+        await self._claim.ended.wait(timeout)
+        return not self.is_held
+
+    def _blocking_wait_lost(self, timeout: float | str | timedelta | None = None) -> bool:
+        self._claim.ended.wait_blocking(timeout)
+        return not self.is_held
+
+    def _lost_error(self) -> LeaseLost:
+        return self._claim.lost_error()
+
+
+@exported_by("pyswarm")
+class Objects(ApiObject, Generic[S]):
+    """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
+    is set. Names ignore case and surrounding white space, unless the :func:`kind` is
+    case-sensitive."""
+
+    _holds: Holds  # set by `Cluster.objects`
+
+    def __init__(self, member: Backend, cls: type[S], kind: str | None = None) -> None:
+        self._backend = member
+        self._codec = ObjectCodec(cls)
+        self._requests = ObjectRequests(member)
+        self.kind: str = self._codec.kind.name if kind is None else kind
+        core.objects.check_kind(self.kind)
+        self._case_sensitive = self._codec.kind.case_sensitive
+        self._rule = case_option(self._case_sensitive)
+
+    def _filter(self, label: LabelFilter = (), **fields: Any) -> ObjectFilter:
+        return ObjectFilter.of(label, **fields, **self._rule)
+
+    def _name_to_write(self, given: str) -> str:
+        if (name := checked_name(given, self._case_sensitive)) != given:
+            warn_about_spelling(self._backend, self.kind, name, given)
+        return name
+
+    def _wrap(self, resource: Resource) -> ObjectHandle[S]:
+        return ObjectHandle(self._backend, self._codec, resource)
+
+    @local(in_any_loop=True, may_write=True)
+    async def create(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | timedelta | None = None,
+        expires_at: float | datetime | None = None,
+    ) -> ObjectHandle[S]:
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
+
+        With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
+        been written for that long. ``expires_at`` is a fixed deadline instead, as a time of
+        ``cluster.now()`` or an aware ``datetime``. No read returns the object after it.
+        """
+        creation = self._creation(name, spec, labels, requested_expiry(ttl, expires_at, None))
+        return self._wrap(await self._requests._create(*creation))
+
+    def _creation(
+        self, name: str, spec: S, labels: Mapping[str, str] | None, expiry: Expiry = UNCHANGED
+    ) -> tuple[Any, ...]:
+        """Return the arguments of the request that creates an object."""
+        name, payload = self._name_to_write(name), self._codec.encode(spec)
+        _warn_if_reused(spec, self.kind, name)
+        version = self._codec.written_version
+        optional = creation_arguments(self._backend, version, expiry, self._case_sensitive)
+        return self.kind, name, payload, dict(labels or {}), *optional
+
+    def hold(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | timedelta = 10.0,
+        timeout: float | str | timedelta | None = None,
+    ) -> Startable[HeldObject[S]]:
+        """Create an object that exists only during the block, for presence and service discovery.
+
+        If this process dies, the swarm removes the object after ``ttl`` seconds, with everything
+        that it owns. If its lease cannot be renewed or someone removes the object, the block is
+        cancelled and raises ``LeaseLost``. Blocking code cannot be cancelled, and polls
+        ``is_held``.
+
+        While another block holds the name, callers wait in order of arrival. Entering raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once. It raises
+        ``AlreadyExists`` if the name belongs to an object that is not held.
+        """
+        timeout = optional_timeout(timeout)
+        require_current_daemon(self._backend, "hold()", core.objects.RELEASES_FORMAT)
+        seconds = parse_duration(ttl)
+        core.locks.check_lock(self.kind, seconds)
+        block = self._hold(self._creation(name, spec, labels), seconds, timeout)
+        failure, error = f"{self.kind} {shown_name(name)} could not be held", HeldObject._lost_error
+        return limited_block(
+            self._backend,
+            "HeldObject",
+            block,
+            timeout,
+            failure,
+            if_closed=error,
+            ends_with_lease=True,
+        )
+
+    @asynccontextmanager
+    async def _hold(
+        self, creation: tuple[Any, ...], ttl: float, timeout: float | None
+    ) -> AsyncIterator[HeldObject[S]]:
+        async with self._holds.hold(
+            self._backend, creation, self._case_sensitive, ttl, timeout
+        ) as claim:
+            handle = HeldObject(claim.backend, self._codec, claim.resource)
+            handle._claim = claim
+            yield handle
+
+    @local(in_any_loop=True, may_write=True)
+    async def apply(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | timedelta | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
+        if_version: int | None = None,
+    ) -> ObjectHandle[S]:
+        """Create the object, or update the one of that name whatever its generation.
+
+        An existing object keeps its ``labels``, ``ttl`` and ``expires_at`` unless given, and
+        ``ttl=None`` makes it permanent. A write with an equal spec and labels only renews the
+        object: it keeps its version, and watches and controllers do not see the write.
+
+        With ``if_version``, the object must exist and have that ``version``. Otherwise this raises
+        ``NotFound`` or ``OutOfSequence``.
+        """
+        name, expiry = self._name_to_write(name), requested_expiry(ttl, expires_at)
+        _warn_if_reused(spec, self.kind, name)
+
+        async def update(handle: ObjectHandle[S]) -> ObjectHandle[S]:
+            resource = handle._resource
+            change = handle._change(spec, labels, expiry, if_version or 0)
+            is_equal = change == handle._change(None, None, expiry, if_version or 0)
+            is_needed = not is_equal or affects_expiry(expiry, resource)
+            may_be_refused = self._is_fenced or not self._backend.may_write
+            if is_needed or resource.pending_delete or may_be_refused:
+                handle = self._wrap(await self._requests._update(*change))
+            warn_about_spelling(self._backend, self.kind, handle.name, name)
+            return handle
+
+        async def attempt() -> ObjectHandle[S]:
+            requests = self._requests
+            is_applied, resource = await self._apply_or_find(name, spec, labels, expiry)
+            if resource is not None and is_applied:
+                handle = self._wrap(resource)
+                warn_about_spelling(self._backend, self.kind, handle.name, name)
+                return handle
+            if resource is not None:
+                try:
+                    return await update(self._wrap(resource))
+                except NotFound as error:
+                    if is_final(error):
+                        raise
+            # NotFound from a creation is not caught: it means that the owner is gone.
+            return self._wrap(await requests._create(*self._creation(name, spec, labels, expiry)))
+
+        if if_version is not None:
+            return await update(await self._get_at_version(name, if_version))
+        return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
+
+    async def _apply_or_find(
+        self, name: str, spec: S, labels: Mapping[str, str] | None, expiry: Expiry
+    ) -> tuple[bool, Resource | None]:
+        """Do what ``ObjectRequests._apply`` does, with a server of any release. A class with a
+        downgrade always reads first, because the form that it writes depends on the stored one."""
+        backend, codec, is_exact = self._backend, self._codec, self._case_sensitive
+        if backend.peer_format >= KEYS_FORMAT and codec.kind.downgrade is None:
+            cls: type = codec.cls
+            labels = None if labels is None else dict(labels)
+            change = codec.encode(spec), labels, codec.written_version, expiry.ttl, expiry.deadline
+            try:
+                return await self._requests._apply(
+                    self.kind, name, *change, is_exact, known_fields(cls)
+                )
+            except PermissionDenied as error:  # a caller that may only read can apply an equal spec
+                if is_final(error):
+                    raise
+            except SwarmError as error:
+                has_failed_over = backend.peer_format < KEYS_FORMAT and "release" in error.details
+                if not has_failed_over:
+                    raise
+        return False, await self._requests._find_to_write(self.kind, name, is_exact)
+
+    @local(in_any_loop=True, may_write=True)
+    async def renew(
+        self,
+        name: str,
+        *,
+        ttl: float | str | timedelta | None = KEEP,
+        expires_at: float | datetime | None = KEEP,
+    ) -> ObjectHandle[S]:
+        """Restart the ``ttl`` of an object, without reading it or conflicting with other writers.
+        The keywords change when it expires, as in :meth:`ObjectHandle.update`.
+
+        Raises ``NotFound`` if the object has expired or was removed. Without a keyword, raises
+        ``FailedPrecondition`` if it has no ``ttl``.
+        """
+        require_current_daemon(self._backend, "renew()", KEYS_FORMAT)
+        name, expiry = self._name_to_write(name), requested_expiry(ttl, expires_at)
+        renewed = await self._requests._renew(self.kind, name, *expiry, self._case_sensitive)
+        return self._wrap(renewed)
+
+    @local(in_any_loop=True, may_write=True)
+    async def remove_all(self, *, prefix: str = "", label: LabelFilter = ()) -> int:
+        """Remove the objects that :meth:`list` selects, as :meth:`ObjectHandle.remove` does, and
+        return their number. A prefix or a label is required.
+
+        This is not atomic. It removes up to 256 objects at a time, in order of names, and may miss
+        those that are created meanwhile. If it fails after a step, the error's ``details`` have the
+        number ``removed``, and the name ``after`` which objects may remain. Call it again then.
+        """
+        where = self._filter(label, prefix=prefix)
+        if not (prefix or where.has_labels):
+            raise InvalidArgument(
+                "remove_all needs a prefix or a label, so that an empty value cannot remove "
+                f"every {self.kind}",
+                hint="to empty the whole kind, remove each object that list() returns",
+            )
+        for key, equals, value in (text.partition("=") for text in where.any_label):
+            if equals and not value and not key.endswith("!"):
+                raise InvalidArgument(
+                    f"the label {key + equals!r} has no value, so it would remove every "
+                    f"{self.kind} that has this label",
+                    hint=f"write {key!r} for any value, or {key + '=='!r} for the empty value",
+                )
+        require_current_daemon(self._backend, "remove_all()", KEYS_FORMAT)
+        return await remove_selected(self._backend, self.kind, where)
+
+    @local(in_any_loop=True, may_write=True)
+    async def remove(self, name: str, *, if_version: int | None = None) -> None:
+        """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
+        and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
+        name = self._name_to_write(name)
+        if if_version is None:
+            # An object seems expired while its renewal is committed, so only the leader can tell.
+            is_known = self._backend.peer_format >= core.objects.REMOVALS_FORMAT
+            handle = await self._get(name, False, **({"expired": True} if is_known else {}))
+            await handle.remove()
+            return
+        require_current_daemon(self._backend, "if_version")
+        handle = await self._get_at_version(name, if_version)
+        await register_finalizers(self._backend)
+        condition = self._version_option(if_version)
+        await self._requests._remove(handle.id, False, handle.generation, **condition)
+
+    def _version_option(self, version: int | None) -> dict[str, Any]:
+        """Return the keyword with which the leader checks a version, if the server knows it."""
+        is_known = self._backend.peer_format >= EXPIRY_FORMAT
+        return {"if_version": version} if version and is_known else {}
+
+    async def _get_at_version(self, name: str, version: int) -> ObjectHandle[S]:
+        """Return a handle for a conditional write. The leader checks the version again. Earlier
+        releases check only the generation, so there a controller's status can come between."""
+        if type(version) is not int or version < 1:
+            raise InvalidArgument(
+                f"if_version must be the version of an object, not {shown(version)}",
+                hint="use create() to write an object only if it does not exist",
+            )
+        handle = await self.get(name)
+        if handle.version != version:
+            raise OutOfSequence(
+                f"{handle.kind} {shown_name(handle.name)} has version {handle.version}, "
+                f"not {version}",
+                hint="another writer has changed it; read the object again",
+                details={"version": handle.version},
+            )
+        return handle
+
+    @overload
+    async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]: ...
+    @overload
+    async def get(self, name: str, *, stale: bool = False, default: D) -> ObjectHandle[S] | D: ...
+    @takes_default
+    @local(in_any_loop=True)
+    async def get(self, name: str, *, stale: bool = False, default: object = REQUIRED) -> object:
+        """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
+        return await self._get(name, stale)
+
+    async def _get(self, name: str, stale: bool, **options: bool) -> ObjectHandle[S]:
+        checked = checked_name(name, self._case_sensitive)
+        resource = await self._requests._find(self.kind, checked, stale, **self._rule, **options)
+        if resource is None or (
+            resource.pending_delete and 0 < resource.deadline <= self._backend.cluster_time()
+        ):
+            raise NotFound(f"{self.kind} {shown_name(name)} not found")
+        return self._wrap(resource)
+
+    @local(in_any_loop=True)
+    async def list(
+        self,
+        *,
+        prefix: str = "",
+        label: LabelFilter = (),
+        limit: int | None = None,
+        after: str | None = None,
+        stale: bool = False,
+    ) -> builtins.list[ObjectHandle[S]]:
+        """Return the objects whose names begin with ``prefix``, in order of creation. ``label`` is
+        ``key``, ``key=value``, a Kubernetes selector such as ``"team in (shop,mail),stage!=test"``,
+        a list of such alternatives, or a mapping of labels that must all be present.
+
+        With ``limit`` or ``after``, the result is a page in order of names: at most ``limit``
+        objects that follow the name ``after``, which need not exist. Only the last page is shorter.
+        Each page is a separate read, so use :meth:`cache` for a consistent view.
+        """
+        where = self._filter(label, prefix=prefix, limit=limit, after=after)
+        return Handles(map(self._wrap, await self._requests._select(self.kind, where, stale)))
+
+    @local_stream
+    def watch(
+        self, *, name: str | None = None, prefix: str = "", label: LabelFilter = ()
+    ) -> Stream[ObjectChange[S]]:
+        """Return a stream with a ``create`` for each existing object, followed by every change.
+
+        The objects are listed at the start of an ``async with`` block, or else at the first read.
+        The stream continues across elections, log compaction and restarts of a daemon, and never
+        repeats a change. If changes are no longer available, it resynchronizes and sets
+        ``after_gap``.
+
+        ``name``, ``prefix`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An
+        object that begins to match is reported as a ``create``, and an object that no longer
+        matches as a ``remove``.
+        """
+        name = None if name is None else checked_name(name, self._case_sensitive)
+        changes = _ChangeSource(self, self._filter(label, name=name, prefix=prefix))
+        stream = Stream(self._backend.loop, changes, opens_on_entry=True)
+        stream._reads_ahead = True
+        return stream
+
+    def cache(
+        self,
+        *,
+        prefix: str = "",
+        label: LabelFilter = (),
+        timeout: float | str | timedelta | None = None,
+        stale: bool = False,
+    ) -> Startable[ObjectCache[S]]:
+        """Keep the specs in this process during the block, as a mapping that a watch keeps current.
+
+        Reading it needs no ``await`` and no quorum. ``prefix`` and ``label`` (as in :meth:`list`)
+        limit it to the matching objects. Entering waits for a leader and fills the cache, or raises
+        ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
+
+        With ``stale``, entering waits at most a second for a leader. It then begins with the node's
+        own copy, sets ``stale_since``, and catches up by itself. A node that has no copy yet still
+        waits.
+        """
+        if stale:
+            require_current_daemon(self._backend, "a stale cache")
+        require_current_daemon(self._backend, "cache()", core.objects.RELEASES_FORMAT)
+        block = self._cache(self._filter(label, prefix=prefix), timeout, stale)
+        return limited_block(self._backend, "Cache", block)
+
+    @asynccontextmanager
+    async def _cache(
+        self, where: ObjectFilter, timeout: float | str | timedelta | None, stale: bool
+    ) -> AsyncIterator[ObjectCache[S]]:
+        cache = ObjectCache(self._backend, self.kind, self._codec, where)
+        async with cache._running(timeout, stale):
+            yield cache
+
+    def __repr__(self) -> str:
+        return f"<Objects {self.kind}>"
+
+
+APPLY_ATTEMPTS = 1000
+"""The limit is high because many writers may have to read and merge the same object at once, and
+only one of them succeeds in each round."""
+
+
+class _ChangeSource(Generic[S]):
+    """The source of :meth:`Objects.watch`."""
+
+    def __init__(self, objects: Objects[S], where: ObjectFilter) -> None:
+        self._objects = objects
+        self._where = where
+        self._updates = ObjectUpdates(objects._backend, objects.kind, where=where)
+        self._mirror = core.ObjectMirror()
+        self._changes: list[ObjectChange[S]] = []
+        self._has_listed = self._is_resyncing = self._has_unreported_gap = False
+
+    async def open(self) -> None:
+        """List the existing objects."""
+        await self._receive()
+
+    async def take(self) -> list[ObjectChange[S]] | None:
+        while not self._changes:
+            if not await self._receive():
+                return None
+        changes, self._changes = self._changes, []
+        return changes
+
+    async def _receive(self) -> bool:
+        """Turn the next updates into changes; return False at the end."""
+        updates = await self._updates.take()
+        backend, kind = self._objects._backend, self._objects.kind
+        for update in updates or ():
+            if update[0] == "at":
+                self._has_listed, self._is_resyncing = True, False
+            elif update[0] == "list" and self._has_listed:
+                self._is_resyncing = self._has_unreported_gap = True
+                log_event(backend.log_name, "watch.resynchronized", "warning", {"kind": kind})
+            is_excluded = update[0] == "put" and not self._where.matches(update[1])
+            for action, resource in self._mirror.apply(
+                ("remove", update[1]) if is_excluded else update
+            ):
+                change = ObjectChange(backend, self._objects._codec, resource)
+                after_gap = self._is_resyncing or self._has_unreported_gap
+                vars(change).update(action=action, after_gap=after_gap)
+                self._has_unreported_gap = False
+                self._changes.append(change)
+        return updates is not None
+
+    def close(self) -> None:
+        self._updates.close()

@@ -1,0 +1,242 @@
+"""Waits for services to converge; :mod:`pyswarm._core.node.queries.convergence` decides whether
+they have."""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from datetime import timedelta
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Literal,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    cast,
+    overload,
+)
+
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend
+from pyswarm._api.sdk.deadlines import run_limited
+from pyswarm._base.arguments import check_type
+from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.waiter import checked_timeout
+from pyswarm.errors import NotConverged, SwarmError
+from pyswarm.model import Task, TaskState
+from pyswarm.model.strings import printable_lines
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Store
+
+
+Outcomes = tuple["core.Outcome", ...]
+A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+MIN_UPTIME_S = 1.0
+"""Seconds that a task must have run before a deployment or a rotation trusts it. Misconfigured
+programs usually exit right after they start."""
+
+CONTAINER_UPTIME_S = 5.0
+"""The same for a container, as in ``docker service create``. Docker reports an exit only after it
+has cleaned up, which takes a second or more on a busy host."""
+
+
+def min_uptime(outcome: core.Converged) -> float:
+    """Return how long the tasks must run. Only a container has an ID of 64 digits."""
+    has_containers = any(len(task.container_id) == 64 for task in outcome.tasks)
+    return CONTAINER_UPTIME_S if has_containers else MIN_UPTIME_S
+
+
+def describe_problems(problems: Sequence[core.Failed | core.Blocked]) -> str:
+    """Return the reason of each service, with the errors and the last output of its tasks."""
+    lines = []
+    for problem in problems:
+        errors = dict.fromkeys(task.err for task in problem.tasks if task.err not in problem.reason)
+        state = type(problem).__name__.lower()
+        lines.append(f"{problem.service.spec.name} {state}: {'; '.join([problem.reason, *errors])}")
+        if isinstance(problem, core.Failed):
+            lines += [f"  | {line}" for line in problem.last_lines]
+        else:
+            for explanation in problem.explanations:
+                lines += core.show_rejections(explanation.rejections)
+    return printable_lines(lines)
+
+
+def takes_check(method: A, /) -> A:
+    """Implement the keyword ``check`` of a ``wait_converged``. It stays in the caller's process, so
+    that it works with every server, and the error can hold the outcome."""
+
+    @functools.wraps(method)
+    async def with_check(*args: Any, check: bool = False, **kwargs: Any) -> Any:
+        check_type("check", check, bool, "True or False")
+        outcome = await method(*args, **kwargs)
+        outcomes = getattr(outcome, "outcomes", [outcome]) if check else ()
+        if problems := [one for one in outcomes if not isinstance(one, core.Converged)]:
+            error = NotConverged(describe_problems(problems))
+            error.outcome, error.reason = outcome, getattr(outcome, "reason", error.message)
+            raise error
+        return outcome
+
+    return cast("A", with_check)
+
+
+async def wait_stable(
+    backend: StoreBackend,
+    check: Callable[[Store], Outcomes | None],
+    monitor_time_left: Callable[[Outcomes], float],
+    *,
+    timeout: float | None,
+    timeout_error: Callable[[], SwarmError],
+) -> Outcomes:
+    """Wait until ``check`` returns outcomes whose tasks have run long enough.
+
+    ``monitor_time_left`` returns how many more seconds they must run; the ``timeout`` cuts this
+    period short. If a task ends meanwhile, the wait begins again. Raises ``timeout_error()`` if
+    there is no outcome in time.
+    """
+    deadline = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
+    while True:
+        outcomes = await backend.wait_until(check, timeout=timeout, late=timeout_error)
+        if (remaining := monitor_time_left(outcomes)) <= 0:
+            return outcomes
+        running = _running(outcomes)
+        with trio.move_on_at(min(trio.current_time() + remaining, deadline)) as period:
+            await backend.wait_until(functools.partial(_has_changed, check, running))
+        if period.cancelled_caught:
+            latest = await backend.wait_until(lambda view: check(view) or ())
+            if latest and _running(latest) <= running:
+                return latest
+        if trio.current_time() >= deadline:
+            raise timeout_error()
+        timeout = None if timeout is None else max(deadline - trio.current_time(), 0.0)
+
+
+def _has_changed(
+    check: Callable[[Store], Outcomes | None], running: set[str], view: Store
+) -> bool | None:
+    """Return True if the ids of the running tasks differ from ``running``, and otherwise None."""
+    return _running(check(view) or ()) != running or None
+
+
+def _running(outcomes: Outcomes) -> set[str]:
+    return {
+        task.id
+        for outcome in outcomes
+        if isinstance(outcome, core.Converged)
+        for task in outcome.tasks
+    }
+
+
+async def wait_tasks_gone(
+    backend: StoreBackend,
+    service_ids: Sequence[str],
+    timeout: float | None,
+    timeout_error: Callable[[], SwarmError],
+) -> None:
+    """Wait until the tasks of removed services are gone, except those on nodes that are down."""
+
+    def are_gone(view: Store) -> bool | None:
+        tasks = (task for id in service_ids for task in view.tasks_of_service(id))
+        return all(_is_gone(view, task) for task in tasks) or None
+
+    await backend.wait_until(are_gone, timeout=timeout, late=timeout_error)
+
+
+def _is_gone(view: Store, task: Task) -> bool:
+    """Return whether a task of a removed service need not be waited for. Docker never removes the
+    ended tasks of a job."""
+    is_kept = task.state > TaskState.RUNNING and task.desired_state is not TaskState.REMOVE
+    return is_kept or core.task.is_on_down_node(view, task)
+
+
+class Converging(Protocol):
+    """The part of a service that :class:`Chained` needs."""
+
+    _backend: Backend
+
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome: ...
+
+
+P = ParamSpec("P")
+S = TypeVar("S", bound=Converging)
+
+
+@exported_by("pyswarm")
+class Chained(Coroutine[object, object, None]):
+    """A method call of a service that is not awaited yet. It is a coroutine, and can also wait for
+    its effect in one expression: ``await web.scale(9).wait_converged(timeout=60)``."""
+
+    def __init__(self, service: Converging, method: Coroutine[Any, Any, None]) -> None:
+        self._service = service
+        self._call = method
+
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: Literal[True],
+    ) -> core.Converged: ...
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome: ...
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome:
+        """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
+
+        async def call_and_wait() -> core.Outcome:
+            await self._call
+            return await self._service.wait_converged(
+                timeout=timeout, monitored=monitored, check=check
+            )
+
+        backend, failure = self._service._backend, "the change did not converge"
+        return await run_limited(backend, failure, call_and_wait, timeout, is_write=True)
+
+    def __await__(self) -> Generator[object, object, None]:
+        return self._call.__await__()
+
+    def send(self, value: object, /) -> object:
+        return self._call.send(value)
+
+    def throw(self, *problem: object) -> object:
+        throw: Callable[..., object] = self._call.throw  # it has several signatures
+        return throw(*problem)
+
+    def close(self) -> None:
+        self._call.close()
+
+
+def chained(
+    method: Callable[Concatenate[S, P], Coroutine[Any, Any, None]],
+) -> Callable[Concatenate[S, P], Chained]:
+    """Let ``.wait_converged(…)`` follow a call of the decorated method."""
+
+    @functools.wraps(method)
+    def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Chained:
+        return Chained(self, method(self, *args, **kwargs))
+
+    return call

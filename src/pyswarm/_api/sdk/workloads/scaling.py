@@ -1,0 +1,316 @@
+"""Scales a service by a rule, for the duration of a block.
+
+The rule is a function of the program, and runs in the program's own loop. Its decision is sent as
+the same request as ``service.scale``, with the reason. :mod:`pyswarm._core.orchestrator.autoscale`
+applies the bounds and the cooldown.
+
+The autoscalers of a service form a singleton, and the swarm stores when the service was last
+scaled. A Docker swarm has neither, so each autoscaler there starts its cooldown when it sees that
+the number of replicas has changed.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING
+
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import supports
+from pyswarm._api.sdk.leases.locks import Lease
+from pyswarm._api.sdk.leases.singletons import Singleton
+from pyswarm._api.sdk.object_requests import has_format
+from pyswarm._api.sdk.operations import ApiObject, local, writes
+from pyswarm._api.sdk.workloads.services import ServiceHandle
+from pyswarm._base.arguments import check_function
+from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.repeated_errors import RepeatedErrors
+from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
+from pyswarm.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+    Unimplemented,
+    exception_text,
+)
+from pyswarm.model import Replicated
+from pyswarm.model.limits import truncated
+from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import UpdateService
+from pyswarm.model.work import WORK_FORMAT
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
+
+FINISH_S = 5.0  # how long the end of the block waits for a change that has been sent
+
+TTL_S = 15.0  # how long the autoscaler of a dead process keeps the others waiting
+
+RETRY_MAX_S = 60.0
+"""The longest interval after a failure or a handover. Failures that lie far apart would not count
+as a series in the swarm's health."""
+
+
+class ScalingRequests(ApiObject, target="scaling"):
+    """The requests of an autoscaler, in the node or in a daemon."""
+
+    @writes
+    async def _mark_autoscaled(self, service_id: str) -> None:
+        if has_format(self._store_backend, AUTOSCALING_FORMAT):
+            await self._store_backend.request(UpdateService(service_id, 0, autoscale=True))
+
+
+class _Candidate(Singleton):
+    """An autoscaler's claim to decide. The autoscaler paces and logs its attempts by itself."""
+
+    def _next_pause(self, ran_s: float) -> float:
+        return 0.0
+
+    def _log(self, event: str, level: str, **fields: object) -> None:
+        if event != "singleton.started":  # it would be repeated after every failure
+            super()._log(event, level, **fields)
+
+    def _note_failure(self, error: Exception, lease: Lease, **fields: object) -> str:
+        lease._release_error = truncated(exception_text(error), core.locks.ERROR_CHARACTERS_MAX)
+        return lease._release_error
+
+
+@exported_by("pyswarm")
+class Autoscaler(ApiObject):
+    """A service that is scaled by a rule. ``last`` describes the latest decision or error in this
+    process."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        service: ServiceHandle,
+        rule: core.Rule | None,
+        limits: core.ScalingLimits,
+        cooldown: float | None,
+        every: float,
+    ) -> None:
+        self._backend = service._backend
+        self._cluster = cluster
+        self.service: ServiceHandle = service
+        self.last: str = "nothing has changed yet"
+        self._rule = rule or core.by_cpu()
+        self._needs_usage = rule is None
+        self._policy = core.ScalingPolicy(self._rule, limits, cooldown, every)
+        self._every = every
+        self._due_at = trio.current_time() + every
+        self._changed_at = -inf
+        self._replicas: int | None = None  # as last seen or set
+        self._scaling = trio.Lock()  # held while a change is in flight
+        self._cpu: dict[str, tuple[float, float]] = {}
+        """For each task, the time of its last measurement, and its CPU seconds then."""
+        self._has_no_usage = False
+        self._wait_reason = ""
+        self._repeated = RepeatedErrors()
+
+    @local(may_write=True)
+    async def run(self) -> None:
+        """Apply the rule periodically, until the service is removed."""
+        service = self.service
+        async with self._taking_part():
+            while True:
+                await trio.sleep(self._every)
+                try:
+                    await service.refresh()
+                except NotFound:
+                    return
+                except Exception as error:
+                    self._record_error(error)
+
+    @asynccontextmanager
+    async def _taking_part(self) -> AsyncIterator[None]:
+        """Apply the rule during this block, whenever no other autoscaler does."""
+        cluster = self._cluster
+        has_locks = supports(cluster._backend, "locks")
+        is_recent = has_locks and cluster._backend.peer_format >= WORK_FORMAT
+        if is_recent and (await cluster.status()).format >= WORK_FORMAT:
+            name = core.AUTOSCALE_LOCK_PREFIX + self.service.name.lower()
+            serve = _Candidate(cluster, name, self._decide, TTL_S)._serve
+        else:
+            serve = partial(self._decide, None)
+        async with run_alongside(serve):
+            yield
+            # Wait for a change in flight. If it were cancelled, it could still be applied without
+            # being reported in `last`.
+            with trio.move_on_after(FINISH_S):
+                async with self._scaling:
+                    pass
+
+    async def _decide(self, lease: Lease | None) -> None:
+        """Apply the rule periodically. Under a ``lease``, a failure is raised, so that the swarm
+        records it and another process can try."""
+        # After standing by, the first measurement only gives a baseline for the CPU usage.
+        is_baseline = trio.current_time() > self._due_at
+        while True:
+            await trio.sleep_until(self._due_at)
+            pause = min(self._every, RETRY_MAX_S)
+            try:
+                load = await self._measure_if_available()
+                if load is None or is_baseline:
+                    self._policy.forget_samples()
+                else:
+                    await self._apply_rule(load, lease)
+                    pause = self._every
+                is_baseline = False
+            except Exception as error:
+                self._record_error(error)
+                if lease is not None:
+                    raise
+            finally:
+                self._due_at = trio.current_time() + pause
+
+    async def _measure_if_available(self) -> core.Load | None:
+        """Return the load, or None while the service is missing or the swarm does not answer."""
+        try:
+            try:
+                return await self.measure()
+            except NotFound:
+                await self._follow_name()
+        except (Unavailable, DeadlineExceeded) as error:
+            self._record_error(error)
+        return None
+
+    async def _follow_name(self) -> None:
+        """Switch to the service that has replaced the removed one, if there is one."""
+        name = self.service.name
+        for service in await self._cluster.services.list(name=name):
+            if service.name.lower() == name.lower():
+                self.service, self._changed_at, self._replicas = service, -inf, None
+                await self.measure()
+                await self._mark_service()
+                return
+        self._record_wait(f"service {name} not found; scaling resumes when it is created again")
+
+    async def _mark_service(self) -> None:
+        """Record in the swarm that deployments should leave the number of replicas alone."""
+        if not self.service.value.is_autoscaled and self._backend.peer_format >= AUTOSCALING_FORMAT:
+            await ScalingRequests(self._backend)._mark_autoscaled(self.service.id)
+
+    async def _apply_rule(self, load: core.Load, lease: Lease | None) -> None:
+        await self._mark_service()
+        if lease is None and self._replicas not in (None, load.replicas):
+            self._changed_at = trio.current_time()  # another autoscaler may have changed it
+        self._replicas = load.replicas
+        name = f"the scaling rule of {self.service.name}"
+        call = SupervisedCall(self._backend.log_name, name, slow=SLOW_S)
+        answer = await call.run(self._rule, load)
+        if chosen := self._policy.choose(load, answer, self._seconds_since_change(load)):
+            await self._scale(load, *chosen, lease)
+        elif self._has_no_usage and isinstance(self._rule, core.CpuRule):
+            self._record_wait("no task reports its CPU usage; if that lasts, use your own rule")
+            return
+        self._wait_reason = ""
+
+    def _seconds_since_change(self, load: core.Load) -> float:
+        seconds = trio.current_time() - self._changed_at
+        if load.service.scaled_at:
+            seconds = min(seconds, self._backend.cluster_time() - load.service.scaled_at)
+        return max(seconds, 0.0)
+
+    async def _scale(self, load: core.Load, count: int, reason: str, lease: Lease | None) -> None:
+        async with self._scaling:
+            service = self.service
+            if lease is not None:  # the swarm refuses the late change of a former holder
+                service = await lease._cluster_for(None, self._backend).services.get(service.id)
+            await service.scale(count, because=reason)
+            self.service.value = service.value
+            self._changed_at, self._replicas = trio.current_time(), count
+            self.last = f"scaled from {load.replicas} to {count} replicas: {reason}"
+            self._log("autoscale.scaled", "info", before=load.replicas, after=count, reason=reason)
+
+    def _record_error(self, error: Exception) -> None:
+        self.last = exception_text(error)
+        if more := self._repeated.fields(error, trio.current_time()):
+            self._log("autoscale.failed", "warning", error=self.last, **more)
+
+    def _record_wait(self, reason: str) -> None:
+        if reason != self._wait_reason:
+            self._log("autoscale.waiting", "warning", reason=reason)
+        self.last = self._wait_reason = reason
+
+    def _log(self, event: str, level: str, **fields: object) -> None:
+        log_event(self._backend.log_name, event, level, {"service": self.service.name, **fields})
+
+    @local
+    async def measure(self) -> core.Load:
+        """Measure the load for the rule. CPU usage is available from the second measurement on."""
+        service = await self.service.refresh()
+        if not isinstance(service.spec.mode, Replicated):
+            raise InvalidArgument(
+                f"{self.service.name} has no replica count to scale",
+                hint="its mode is not replicated",
+            )
+        started = {task.id: task.value.running_at for task in await self.service.running()}
+        try:
+            usages = await self.service.usage()
+        except Unimplemented:
+            if self._needs_usage:
+                raise
+            usages = []
+        # An executor that cannot measure a task, such as a function, reports zeros.
+        usages = [
+            usage
+            for usage in usages
+            if usage.task_id in started and (usage.cpu_seconds or usage.memory_bytes)
+        ]
+        self._has_no_usage = bool(started) and not usages
+        now, before = trio.current_time(), self._cpu
+        warm_up = self._policy.warm_up
+        self._cpu = {
+            usage.task_id: (now, usage.cpu_seconds)
+            for usage in usages
+            if not warm_up or self._backend.cluster_time() - started[usage.task_id] >= warm_up
+        }
+        cpu = {
+            usage.task_id: max(usage.cpu_seconds - before[usage.task_id][1], 0.0) / elapsed
+            for usage in usages
+            if usage.task_id in before and (elapsed := now - before[usage.task_id][0]) > 0
+        }
+        memory = {usage.task_id: usage.memory_bytes for usage in usages}
+        return core.load_of(service, cpu, memory, len(started))
+
+
+@asynccontextmanager
+async def autoscale(
+    cluster: Cluster,
+    service: str | ServiceHandle,
+    rule: core.Rule | None,
+    least: int,
+    most: int,
+    cooldown: float | str | timedelta | None,
+    every: float | str | timedelta,
+) -> AsyncIterator[Autoscaler]:
+    """Scale a service (a handle or a name) during this block. Raises ``InvalidArgument``, and an
+    error of the first measurement."""
+    handle = await cluster.services.get(service) if isinstance(service, str) else service
+    if rule is not None:
+        check_function("a scaling rule", rule, "load")
+    limits = core.ScalingLimits(least, most)
+    cooldown_s = None if cooldown is None else parse_duration(cooldown)
+    hint = "without a running task there is no CPU usage that could trigger scaling up"
+    if rule is None and not least:
+        raise InvalidArgument("min must be at least 1 for the rule by CPU use", hint=hint)
+    if isinstance(rule, core.CpuRule) and not least:  # the program may start the service again
+        warnings.warn(f"with min=0, {handle.name} can stay at 0 replicas: {hint}", stacklevel=1)
+    if (seconds := parse_duration(every)) <= 0:
+        raise InvalidArgument(f"every must be longer than 0 s, not {every!r}")
+    scaler = Autoscaler(cluster, handle, rule, limits, cooldown_s, seconds)
+    scaler._replicas = (await scaler.measure()).replicas
+    await scaler._mark_service()
+    async with scaler._taking_part():
+        yield scaler

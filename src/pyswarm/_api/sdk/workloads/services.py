@@ -1,0 +1,619 @@
+"""Services: create, update, and wait until they converge."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Iterable, Mapping, Sequence, Set
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, overload
+
+import attrs
+
+import pyswarm
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import StoreBackend, require, require_node
+from pyswarm._api.sdk.handles import Collection, Handle, retry_on_conflict
+from pyswarm._api.sdk.operations import reads, streams, writes
+from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
+from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
+from pyswarm._api.sdk.sources import resolve_arguments, resolved_in_caller
+from pyswarm._api.sdk.streams import Stream
+from pyswarm._api.sdk.workloads.code import with_uploaded_code
+from pyswarm._api.sdk.workloads.convergence import (
+    chained,
+    takes_check,
+    wait_stable,
+    wait_tasks_gone,
+)
+from pyswarm._api.sdk.workloads.last_lines import (
+    all_with_last_lines,
+    outcomes_with_last_lines,
+    timeout_with_last_lines,
+)
+from pyswarm._api.sdk.workloads.logs import LogOptions, TaskLine, read_logs
+from pyswarm._api.sdk.workloads.mistakes import log_mistakes
+from pyswarm._api.sdk.workloads.pinning import pin_image
+from pyswarm._api.sdk.workloads.tasks import TaskHandle, Tasks
+from pyswarm._api.sdk.workloads.update_status import UpdateSource, UpdateStep
+from pyswarm._base.arguments import check_type
+from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.clock import loop_entropy
+from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+)
+from pyswarm.model import (
+    Endpoint,
+    JobStatus,
+    Replicated,
+    ReplicatedJob,
+    Service,
+    ServiceSpec,
+    Task,
+    UpdateStatus,
+)
+from pyswarm.model.build import ServiceOptions, service_spec
+from pyswarm.model.change import REFERENCE_REMOVALS, ServiceChanges, changed, edited_networks
+from pyswarm.model.images import HOST_IMAGE
+from pyswarm.model.keyword_rules import named_tasks
+from pyswarm.model.limits import check_keywords
+from pyswarm.model.mistakes import Mistake
+from pyswarm.model.references import (
+    Reference,
+    reference_parts,
+    references,
+    with_id_and_name,
+    with_networks,
+    with_references,
+)
+from pyswarm.model.strings import trimmed
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Reader, Store
+
+
+async def _prepare_scale(service: object, arguments: dict[str, Any]) -> None:
+    """Replace a set of tasks by their ids, since handles cannot be sent in a set."""
+    if isinstance(arguments.get("remove"), Set):
+        arguments["remove"] = named_tasks(arguments["remove"])
+
+
+async def _prepare_keywords(target: Any, arguments: dict[str, Any]) -> None:
+    """Resolve paths and upload code in the client, since a daemon cannot see its files."""
+    current = target.value.spec if isinstance(target, ServiceHandle) else None
+    resolve_arguments(arguments, current)
+    for name in arguments.keys() & {"options", "changes"}:
+        arguments[name] = await with_uploaded_code(target._backend, arguments[name])
+
+
+@exported_by("pyswarm")
+class ServiceHandle(Handle[Service], target="service"):
+    """A service as it was last read, with methods to scale, update, inspect and remove it."""
+
+    kind = "service"
+    value: Service
+    warnings: tuple[str, ...] = ()
+    """Warnings of the last request that set the spec, as in Docker's ``Warnings``."""
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: ServiceSpec
+    version: int
+    created_at: float
+    updated_at: float
+    spec_version: int
+    previous_spec: ServiceSpec | None
+    previous_spec_version: int
+    endpoint: Endpoint | None
+    update_status: UpdateStatus | None
+    job_status: JobStatus | None
+    pending_delete: bool
+    owner: str
+
+    def _cells(self) -> dict[str, object]:
+        container, mode = self.value.spec.task.container, self.value.spec.mode
+        update = self.value.update_status
+        return {
+            "service": self.name,
+            "tasks": mode.replicas if isinstance(mode, Replicated) else type(mode).__name__,
+            "image": container.image if container is not None else "",
+            "update": "" if update is None else update.state,
+        }
+
+    @chained
+    @writes(prepare=_prepare_scale, in_any_loop=True)
+    async def scale(
+        self,
+        replicas: int,
+        *,
+        because: str = "",
+        remove: Sequence[TaskHandle | Task | str] | Set[TaskHandle | Task | str] = (),
+    ) -> None:
+        """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
+        service is global (one task on each node).
+
+        Programs that autoscale a service should pass their reason as ``because``, which the events
+        report. Such a change does not affect a running or paused update, and a rollback does not
+        undo it.
+
+        ``remove`` names the tasks whose replicas go, in the same kind of change. A task that has
+        ended stands for its replacement. Raises ``FailedPrecondition`` if any other replica would
+        have to go too, and ``NotFound`` for a task that was already removed.
+        """
+        Replicated(replicas)  # the constructor validates the count before anything is sent
+        named = named_tasks(remove)
+
+        def change(current: Service) -> core.requests.UpdateService:
+            mode = current.spec.mode
+            if not isinstance(mode, (Replicated, ReplicatedJob)):
+                raise InvalidArgument(f"scale can only be used with replicated mode ({self.name})")
+            spec = changed(current.spec, {"replicas": replicas})
+            return attrs.evolve(_update(current, spec), reason=trimmed(because), remove=named)
+
+        await self._change(change)
+
+    @chained
+    @writes(prepare=_prepare_keywords, in_any_loop=True)
+    async def update(
+        self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]
+    ) -> None:
+        """Give the service a new spec, or change keywords of its current spec.
+
+        ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
+        it. :class:`pyswarm.model.ServiceChanges` lists the keywords, which include Docker's options
+        to add and remove items, such as ``env_add`` and ``label_rm``. A whole ``spec`` replaces
+        what this handle last saw, and raises ``OutOfSequence`` if another client has set a spec
+        meanwhile. In that case, call ``await service.refresh()`` and retry.
+        """
+        if spec is not None:
+            check_type("spec", spec, ServiceSpec, "a ServiceSpec (pass single changes as keywords)")
+            if changes:
+                raise InvalidArgument("give a spec, or keywords to change, not both")
+            await self._replace(resolved_in_caller(spec))
+            return
+        changes = await with_uploaded_code(
+            self._backend, resolved_in_caller(changes, self.value.spec)
+        )
+
+        async def change(current: Service) -> core.requests.UpdateService:
+            ids = await network_ids(self._store_backend, changes)
+            wanted = changed(
+                current.spec,
+                await _with_current_removals(self._store_backend, changes, current.spec),
+                network_id=lambda name: ids.get(name, name),
+                endpoint=current.endpoint,
+            )
+            wanted = await resolve_references(self._store_backend, wanted)
+            wanted, self.warnings = await pin_image(
+                self._store_backend,
+                wanted,
+                current=current.spec,
+                force_resolve="image" in changes,
+                inherits_platforms="platforms" not in changes,
+            )
+            return _update(current, wanted)
+
+        await self._change(change)
+
+    async def _replace(self, spec: ServiceSpec) -> None:
+        seen = (self.value.spec_version, self.value.spec_written)
+        spec = await resolve_references(
+            self._store_backend, core.stacks.with_force_count(spec, self.value.spec)
+        )
+        spec, self.warnings = await pin_image(
+            self._store_backend, spec, current=self.value.spec, inherits_platforms=True
+        )
+
+        async def attempt() -> None:
+            current = await self._store_backend.read(self._current)
+            if (current.spec_version, current.spec_written) != seen:
+                raise OutOfSequence(
+                    "update out of sequence",
+                    hint="the service was changed concurrently: call refresh() on the handle and "
+                    "retry",
+                )
+            self.value = await self._store_backend.request(_update(current, spec))
+
+        await retry_on_conflict(attempt)
+
+    @chained
+    @writes(in_any_loop=True)
+    async def rollback(self) -> None:
+        """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
+        await self._change(
+            lambda current: core.requests.UpdateService(current.id, current.version, rollback=True)
+        )
+
+    @chained
+    @writes(in_any_loop=True)
+    async def resume(self) -> None:
+        """Let a paused update or rollback continue, whether it paused by its settings
+        (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
+        """
+        await self._change(
+            lambda current: core.requests.UpdateService(current.id, current.version, resume=True)
+        )
+
+    @chained
+    @writes(in_any_loop=True)
+    async def force_update(self) -> None:
+        """Start a rolling update that replaces every task, although the spec is the same."""
+
+        def change(current: Service) -> core.requests.UpdateService:
+            number = current.spec.task.force_update + 1
+            return _update(current, changed(current.spec, {"force_update": number}))
+
+        await self._change(change)
+
+    @writes(in_any_loop=True)
+    async def remove(
+        self, *, wait: bool = False, timeout: float | str | timedelta | None = None
+    ) -> None:
+        """Remove the service; its tasks are shut down.
+
+        ``wait`` waits until they have ended, except those on nodes that are down. It raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and you can then call it again. Without
+        ``wait``, it raises ``NotFound`` if the service was already removed.
+        """
+        backend, timeout = self._store_backend, optional_timeout(timeout)
+        if timeout is not None and not wait:
+            raise InvalidArgument("remove: timeout requires wait=True")
+        try:
+            await backend.request(core.requests.RemoveService(self.id))
+        except NotFound:
+            if not wait:
+                raise
+            await backend.read(lambda store: None)  # a barrier, so that no task is overlooked
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"the tasks of service {self.name} did not end within {timeout:g} s",
+                hint="the service was removed, and they are being stopped",
+            )
+
+        if wait:
+            await backend.loop.run(wait_tasks_gone, backend, [self.id], timeout, timeout_error)
+
+    @reads(in_any_loop=True)
+    async def tasks(
+        self, *, stale: bool = False, **filters: Unpack[TaskFilters]
+    ) -> list[TaskHandle]:
+        """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
+        if "service" in filters:
+            raise InvalidArgument("the tasks of a service cannot be filtered by service")
+        return await Tasks(self._store_backend)._list({**filters, "service": self.id}, stale)
+
+    @reads(in_any_loop=True)
+    async def running(self) -> list[TaskHandle]:
+        """Return the service's tasks that are running and are not being shut down."""
+        return [task for task in await self.tasks() if task.is_running]
+
+    @reads
+    async def usage(self) -> list[core.TaskUsage]:
+        """Measure the service's running tasks. A task whose node does not answer is left out."""
+        backend = require_node(self._backend, "usage")
+        return await backend.usage_broker.usage_of([task.value for task in await self.running()])
+
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: Literal[True],
+    ) -> core.Converged: ...
+    @overload
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome: ...
+    @takes_check
+    @reads
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> core.Outcome:
+        """Wait until every slot runs a task of the current spec, or until that cannot happen.
+
+        Returns ``Converged``, ``Failed``, or ``Blocked`` if the service cannot converge until it or
+        the swarm is changed. With ``monitored``, every task must also have run for 5 s or the
+        service's ``update_monitor``, and three failures in one slot result in ``Failed``. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
+        """
+        timeout = optional_timeout(timeout)
+        backend = self._store_backend
+        backend.check_manager()
+        watcher = backend.convergence_watcher(self.value, monitored=monitored)
+        await self._refresh_first(timeout)
+        try:
+            (outcome,) = await wait_stable(
+                backend,
+                lambda view: None if (outcome := watcher.check(view)) is None else (outcome,),
+                lambda outcomes: (
+                    core.convergence.monitor_time_left(outcomes[0], backend.cluster_time())
+                    if monitored
+                    else 0.0
+                ),
+                timeout=timeout,
+                timeout_error=lambda: watcher.timeout_error(timeout or 0.0),
+            )
+        except DeadlineExceeded as error:
+            raise await timeout_with_last_lines(backend, self.id, error) from None
+        self.value = outcome.service
+        return (await outcomes_with_last_lines(backend, (outcome,)))[0]
+
+    @reads(in_any_loop=True)
+    async def progress(self) -> core.Progress:
+        """Return the service's progress: how many slots are wanted and done, and what the remaining
+        slots are waiting for."""
+
+        def read_progress(store: Reader) -> core.Progress:
+            watcher = core.ConvergenceWatcher(self.value, self._store_backend.make_scheduler)
+            watcher.check(store)
+            return watcher.progress
+
+        return await self._store_backend.read(read_progress)
+
+    @streams
+    def update_progress(self) -> Stream[UpdateStep]:
+        """Yield the steps of the update (or rollback, or scaling) that is in progress, as they
+        come: ``async for step in service.update_progress(): print(step)``.
+
+        The stream ends after the last monitor period, or when the update has failed or is blocked.
+        The last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
+        """
+        return Stream(self._store_backend.loop, UpdateSource(self._store_backend, self.value))
+
+    @reads
+    async def explain(self) -> tuple[core.Explanation, ...]:
+        """Explain why each task that should run was placed on its node, or is pending. Pending
+        tasks come first."""
+        make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
+        explanations = await self._store_backend.read(
+            lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
+        )
+        return await all_with_last_lines(self._store_backend, explanations)
+
+    @streams
+    def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
+        """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
+        ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
+
+        With ``follow`` the stream includes tasks that start later, and ends when the service is
+        removed. Raises ``InvalidArgument``.
+        """
+
+        def select_tasks(store: Store) -> Iterable[Task]:
+            if store.service(self.id) is None:
+                raise NotFound(f"service {self.id} not found")
+            return store.tasks_of_service(self.id)
+
+        return read_logs(self._store_backend, select_tasks, options)
+
+
+async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
+    """Refuse lists that are too long before they are sent to a daemon."""
+    check_keywords(arguments.get("options", {}))
+    if arguments.get("spec") is None and not arguments.get("name"):
+        arguments["name"] = _random_name()  # in the client, so that a repeated call has the same
+    await _prepare_apply(services, arguments)
+
+
+def _random_name() -> str:
+    from pyswarm._core.docker_api.names import random_name  # few programs need Docker's API
+
+    return random_name(loop_entropy)
+
+
+async def _prepare_apply(services: object, arguments: dict[str, Any]) -> None:
+    await prepare_owner(services, arguments)
+    await _prepare_keywords(services, arguments)
+
+
+@exported_by("pyswarm")
+class Services(Collection[ServiceHandle], target="services"):
+    """The swarm's services, available as ``cluster.services``."""
+
+    handle: ClassVar[type[ServiceHandle]] = ServiceHandle
+
+    @reads(in_any_loop=True)
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[ServiceFilters]
+    ) -> builtins.list[ServiceHandle]:
+        """Return the services that match every filter (see :class:`ServiceFilters`)."""
+        return await self._list(filters, stale)
+
+    @writes(prepare=_prepare_create, in_any_loop=True)
+    async def create(
+        self,
+        spec: ServiceSpec | str | None = None,
+        *,
+        name: str = "",
+        owner: pyswarm.Lease | pyswarm.ObjectHandle[S] | None = None,
+        **options: Unpack[ServiceOptions],
+    ) -> ServiceHandle:
+        """Create a service from a spec, or from a name and keywords (see
+        :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit. Without a
+        name, it gets a random one.
+
+        The swarm removes the service when its ``owner`` ends: when that lease is released or
+        expires, or that object is removed.
+
+        Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
+        ``AlreadyExists``, ``NotFound`` (a network, or the owner), ``FailedPrecondition``.
+        """
+        check_keywords(options)
+        if owner_id := id_of_owner(owner):
+            require(self._backend, "owners")
+        options = await with_uploaded_code(self._backend, options)
+        if spec is None and not name:
+            name = await self._backend.loop.evaluate(_random_name)
+        return await self._create(spec_from_arguments(spec, name, options), owner_id)
+
+    async def _create(self, spec: ServiceSpec, owner: str) -> ServiceHandle:
+        backend = self._store_backend
+        wanted, warnings = await pin_image(backend, await resolve_references(backend, spec))
+        created = await with_owner(backend, owner).request(core.requests.CreateService(wanted))
+        return self._wrap_with_warnings(created, warnings)
+
+    def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
+        handle = self._wrap(value)
+        handle.warnings = warnings
+        return handle
+
+    def resolve_images(self, resolver: core.ImageResolver | None) -> None:
+        """Make this manager pin images to the digests that ``resolver`` returns.
+
+        From now on a service's image is pinned when the service is created and when its image is
+        set. Other changes keep the digest. If the resolver does not know a digest, the handle's
+        ``warnings`` say why and the tag stays. ``None`` ends the pinning.
+        """
+        require(self._backend, "image_resolver")
+        if resolver is not None and not hasattr(resolver, "resolve"):
+            raise InvalidArgument(
+                f"resolver must be an object with a method resolve, not {type(resolver).__name__}",
+                hint="pass a RegistryClient, or None to stop pinning images",
+            )
+        self._store_backend.images = resolver
+
+    @writes(prepare=_prepare_apply, in_any_loop=True)
+    async def apply(
+        self,
+        spec: ServiceSpec | str | None = None,
+        *,
+        name: str = "",
+        owner: pyswarm.Lease | pyswarm.ObjectHandle[S] | None = None,
+        **options: Unpack[ServiceOptions],
+    ) -> ServiceHandle:
+        """Create the service, or update the one of that name to exactly this spec.
+
+        There are two exceptions. An autoscaled service keeps its number of replicas, unless you
+        pass ``replicas`` or a whole spec. The name of a secret or config that was rotated stands
+        for its current version.
+
+        A service keeps the owner with which it was created. Raises ``FailedPrecondition`` if it
+        exists and does not belong to the given ``owner``.
+        """
+        if owner_id := id_of_owner(owner):
+            require(self._backend, "owners")
+        options = await with_uploaded_code(self._backend, options)
+        wanted = spec_from_arguments(spec, name, options)
+        has_word_as_mode = isinstance(options.get("mode", ""), str)
+        has_count = isinstance(spec, ServiceSpec) or "replicas" in options or not has_word_as_mode
+        errors = (AlreadyExists, NotFound, OutOfSequence)  # the service was changed concurrently
+        return await retry_on_conflict(lambda: self._apply(wanted, has_count, owner_id), errors)
+
+    async def _apply(self, requested: ServiceSpec, has_count: bool, owner: str) -> ServiceHandle:
+        def read(store: Reader) -> tuple[Service | None, ServiceSpec]:
+            service = store.by_name("service", requested.name)
+            if owner and service is not None and service.owner != owner:
+                if not service.owner or core.owner_exists(store, service.owner):
+                    raise FailedPrecondition(
+                        f"service {requested.name} exists, and does not belong to this owner",
+                        hint="remove it first, or choose another name",
+                    )
+                service = None  # the leader is about to remove it
+            stored = service and service.spec
+            return service, core.rotations.with_current_versions(store, requested, stored)
+
+        current, spec = await self._store_backend.read(read)
+        if current is None:
+            return await self._create(spec, owner)
+        if not has_count:
+            spec = core.stacks.with_autoscaled_replicas(spec, current)
+        wanted = await resolve_references(
+            self._store_backend, core.stacks.with_force_count(spec, current.spec)
+        )
+        wanted, warnings = await pin_image(self._store_backend, wanted, current=current.spec)
+        if _names_program(current.spec) and not _names_program(wanted):
+            warnings += (
+                f"service {wanted.name} {Mistake.LOST_PROGRAM}, because apply() resets what "
+                "it is not given; rollback() undoes this, and update() changes single settings",
+            )
+        if not self._store_backend.is_unchanged(wanted, current.spec):
+            current = await self._store_backend.request(_update(current, wanted))
+        log_mistakes(warnings)
+        return self._wrap_with_warnings(current, warnings)
+
+
+def _names_program(spec: ServiceSpec) -> bool:
+    container = spec.task.container
+    return (
+        container is None
+        or container.image != HOST_IMAGE
+        or bool(container.command or container.args)
+    )
+
+
+def _update(current: Service, spec: ServiceSpec) -> core.requests.UpdateService:
+    return core.requests.UpdateService(current.id, current.version, spec)
+
+
+async def _with_current_removals(
+    backend: StoreBackend, changes: Mapping[str, Any], spec: ServiceSpec
+) -> Mapping[str, Any]:
+    if changes.keys().isdisjoint(REFERENCE_REMOVALS):
+        return changes
+    return await backend.read(
+        lambda store: core.rotations.with_current_removals(store, changes, spec)
+    )
+
+
+def spec_from_arguments(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
+    """Return the spec that the arguments of ``create`` describe."""
+    if name and spec is not None:
+        raise InvalidArgument(
+            "give the name once: as the first argument, or as name=",
+            hint="the first argument is the service's name; pass an image as image=",
+        )
+    if isinstance(spec, ServiceSpec):
+        if options:
+            raise InvalidArgument("give a spec, or a name and keywords, not both")
+        return attrs.evolve(resolved_in_caller(spec), name=trimmed(spec.name))
+    return service_spec(spec or name, **resolved_in_caller(options))
+
+
+async def resolve_references(backend: StoreBackend, spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with ids for the networks, secrets and configs that it names.
+
+    Raises ``NotFound`` for one that does not exist.
+    """
+    if not spec.task.networks and not references(spec.task):
+        return spec
+
+    def look_up(store: Reader) -> ServiceSpec:
+        def with_id(reference: Reference) -> Any:
+            kind, id, name, _ = reference_parts(reference)
+            if id:
+                return reference
+            existing = core.lookup.find(store, kind, name)
+            return with_id_and_name(reference, existing.id, existing.spec.name)
+
+        linked = with_networks(spec, lambda name: str(core.lookup.find(store, "network", name).id))
+        return attrs.evolve(linked, task=with_references(linked.task, with_id))
+
+    return await backend.read(look_up)
+
+
+async def network_ids(backend: StoreBackend, changes: Mapping[str, Any]) -> dict[str, str]:
+    """Return the ids of the networks that ``network_add`` and ``network_rm`` name.
+
+    Raises ``NotFound`` for one that does not exist.
+    """
+    names = edited_networks(changes)
+    if not names:
+        return {}
+    return await backend.read(
+        lambda store: {name: core.lookup.find(store, "network", name).id for name in names}
+    )

@@ -1,0 +1,597 @@
+"""Stacks: the objects of compose files, deployed in one request and watched together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack, overload
+
+import attrs
+
+from pyswarm import compose
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import StoreBackend, supports
+from pyswarm._api.sdk.handles import CHANGE_ATTEMPTS, Collection, Handle, retry_on_conflict
+from pyswarm._api.sdk.operations import REQUIRED, reads, takes_default, writes
+from pyswarm._api.sdk.options import ListFilters
+from pyswarm._api.sdk.workloads.convergence import (
+    describe_problems,
+    min_uptime,
+    takes_check,
+    wait_stable,
+    wait_tasks_gone,
+)
+from pyswarm._api.sdk.workloads.deployment import (
+    Files,
+    ResolveImage,
+    StackDraft,
+    compare_secrets,
+    draft_deployment,
+    read_stack,
+    unknown_secrets,
+    with_auth,
+    with_credentials,
+)
+from pyswarm._api.sdk.workloads.last_lines import outcomes_with_last_lines
+from pyswarm._api.sdk.workloads.scaling import AUTOSCALING_FORMAT
+from pyswarm._api.sdk.workloads.services import ServiceHandle
+from pyswarm._api.sdk.workloads.tasks import TaskHandle
+from pyswarm._base.arguments import check_type
+from pyswarm._base.env import Rng
+from pyswarm._base.exports import exported_by
+from pyswarm._core.node.handlers.stack_undo import remaining_network_removals, rollback_request
+from pyswarm._core.node.handlers.stacks import deployed_stack, deployed_stacks
+from pyswarm._io.ioutil.clock import loop_entropy
+from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.compose import Dialect, ExportedStack, Stack
+from pyswarm.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    SwarmError,
+)
+from pyswarm.model import Config, Network, Secret, Service
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    CreateService,
+    RemoveConfig,
+    RemoveNetwork,
+    RemoveSecret,
+    RemoveService,
+    Step,
+    Together,
+    UpdateService,
+)
+from pyswarm.model.serializable import Serializable
+from pyswarm.model.strings import quantity, trimmed
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Reader, Store
+
+
+SHOWN_MAX = 5  # the most services that a timeout's message names; its ``details`` name all
+
+CRASH_PATIENCE_S = 60.0
+"""How long a wait without a timeout tolerates crashing tasks, once no other service is making
+progress. They may be waiting for a database that runs, but is not ready yet."""
+
+CONFLICT_ERRORS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
+"""The errors which may mean that the stack was changed concurrently, after it was read."""
+
+D = TypeVar("D")
+
+
+@exported_by("pyswarm")
+@attrs.frozen
+class StackOutcome(Serializable):
+    """The result of waiting for a stack."""
+
+    stack: str
+    """The stack's name."""
+    outcomes: tuple[core.Outcome, ...]
+    """The outcome of each service, in order of creation."""
+
+    @property
+    def is_converged(self) -> bool:
+        """Whether all services have converged."""
+        return not self.problems
+
+    @property
+    def problems(self) -> tuple[core.Failed | core.Blocked, ...]:
+        """The outcomes that are not ``Converged``: each has its ``service`` and ``reason``."""
+        return tuple(
+            outcome for outcome in self.outcomes if not isinstance(outcome, core.Converged)
+        )
+
+    def __str__(self) -> str:
+        if self.is_converged:
+            return f"{self.stack}: {quantity(len(self.outcomes), 'service')} converged"
+        return describe_problems(self.problems)
+
+
+@exported_by("pyswarm")
+class StackHandle(Handle[core.DeployedStack], target="stack"):
+    """One stack: all objects that have its label."""
+
+    kind = "stack"
+    value: core.DeployedStack
+    warnings: tuple[str, ...] = ()
+    """Warnings from the last deployment, about settings that swarm mode does not support and images
+    that could not be pinned."""
+
+    # The attributes of ``value``, which the handle forwards.
+    networks: tuple[Network, ...]
+    secrets: tuple[Secret, ...]
+    configs: tuple[Config, ...]
+
+    @property
+    def name(self) -> str:
+        """The stack's name."""
+        return self.value.name
+
+    def _cells(self) -> dict[str, object]:
+        return {"stack": self.name, "services": len(self.value.services)}
+
+    def _current(self, store: Any) -> core.DeployedStack:
+        return deployed_stack(store, self.id)
+
+    @reads(in_any_loop=True)
+    async def services(self) -> list[ServiceHandle]:
+        """Return the stack's services, in order of creation."""
+        stack = await self.refresh()
+        return [ServiceHandle(self._store_backend, service) for service in stack.services]
+
+    @reads(in_any_loop=True)
+    async def tasks(self) -> list[TaskHandle]:
+        """Return the tasks of the stack's services, ended ones included."""
+
+        def read_tasks(store: Store) -> list[Any]:
+            services = self._current(store).services
+            return [task for service in services for task in store.tasks_of_service(service.id)]
+
+        return [
+            TaskHandle(self._store_backend, task)
+            for task in await self._store_backend.read(read_tasks)
+        ]
+
+    @takes_check
+    @reads
+    async def wait_converged(
+        self,
+        *,
+        timeout: float | str | timedelta | None = None,
+        monitored: bool = False,
+        check: bool = False,
+    ) -> StackOutcome:
+        """Wait until each of its services has converged, or cannot.
+
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, and a
+        container for five, since misconfigured programs often exit immediately; with ``monitored``,
+        it must have run for the monitor period of its service's updates. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
+        ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
+        crash a minute after the others have settled. With ``check``, an outcome with problems
+        raises ``NotConverged``.
+        """
+        timeout = optional_timeout(timeout)
+        self._store_backend.check_manager()
+        seen = {service.id: service for service in self.value.services}
+        stack = await self._refresh_first(timeout)
+        # An automatic rollback leaves no previous spec, and may be over before this call.
+        services = tuple(
+            one if one.previous_spec else seen.get(one.id, one) for one in stack.services
+        )
+        stack_watcher = _StackWatcher(
+            services, self._store_backend, monitored=monitored, gives_up=timeout is None
+        )
+        outcomes = await wait_stable(
+            self._store_backend,
+            stack_watcher.check,
+            stack_watcher.monitor_time_left,
+            timeout=timeout,
+            timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
+        )
+        return StackOutcome(
+            self.name, await outcomes_with_last_lines(self._store_backend, outcomes)
+        )
+
+    @writes(in_any_loop=True)
+    async def rollback(self) -> None:
+        """Restore the stack to its state before the last deployment, in one request. Services that
+        the deployment created are removed, services that it removed are recreated, and all other
+        services get their previous specs. If a service was changed by other means since then, only
+        that change is undone. A second rollback undoes the first.
+
+        Raises ``FailedPrecondition`` if there is nothing to go back to.
+        """
+        build_request = partial(
+            rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
+        )
+
+        async def attempt() -> Together:
+            request = await self._store_backend.read(build_request)
+            await self._store_backend.request(request)
+            return request
+
+        await remove_unused_networks(self._store_backend, await retry_on_conflict(attempt))
+        self.value = await self._store_backend.read(partial(_find_deployed, self.name))
+
+    @writes
+    async def remove(self, *, timeout: float | str | timedelta | None = None) -> None:
+        """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
+        Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
+        not waited for.
+
+        Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
+        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds. After
+        a timeout, call ``remove`` again to remove the rest.
+        """
+        backend, timeout = self._store_backend, optional_timeout(timeout)
+        stack = await backend.read(self._current)
+        services = [RemoveService(service.id) for service in stack.services]
+        secrets = [RemoveSecret(secret.id) for secret in stack.secrets]
+        configs = [RemoveConfig(config.id) for config in stack.configs]
+        if services or secrets or configs:
+            await backend.request(Together((*services, *secrets, *configs)))
+
+        def timeout_error() -> SwarmError:
+            return DeadlineExceeded(
+                f"tasks of stack {self.name} did not end within {timeout:g} s",
+                hint="they are being stopped; remove the stack again for its networks",
+            )
+
+        service_ids = [service.id for service in stack.services]
+        await wait_tasks_gone(backend, service_ids, timeout, timeout_error)
+        if networks := tuple(RemoveNetwork(network.id) for network in stack.networks):
+            await backend.request(Together(networks))
+
+
+class _StackWatcher:
+    """Checks several services after each commit."""
+
+    def __init__(
+        self,
+        services: tuple[Service, ...],
+        backend: StoreBackend,
+        *,
+        monitored: bool,
+        gives_up: bool,
+    ) -> None:
+        self._watchers = {
+            service.spec.name: backend.convergence_watcher(service, monitored=monitored)
+            for service in services
+        }
+        self._backend = backend
+        self._monitored = monitored
+        self._gives_up = gives_up
+        self._progressed_at = backend.cluster_time()
+        self._is_progressing = False
+        self._crashed: set[str] = set()
+        self._outcomes: dict[str, core.Outcome | None] = {}
+
+    def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
+        """Return the outcomes, once all are decided."""
+        by_service = {name: watcher.check(view) for name, watcher in self._watchers.items()}
+        services = [view.by_name("service", name) for name in by_service]
+        awaited = {id for service in services for id, _, _ in service.ordered_after}
+        for service in services:
+            is_strict = self._monitored or service.id in awaited
+            if by_service[service.spec.name] is None:
+                by_service[service.spec.name] = core.convergence.repeated_failure(
+                    view, service, only_rejected=not is_strict
+                )
+        if self._gives_up:
+            undecided = [one for one in services if by_service[one.spec.name] is None]
+            by_service |= self._lasting_crashes(view, undecided)
+        if any(isinstance(result, core.Failed | core.Blocked) for result in by_service.values()):
+            # One pass is enough, because a service is created after its dependencies.
+            for name, outcome in by_service.items():
+                by_service[name] = _check_crash_loop(view, outcome) or _blocked_by_dependency(
+                    view, name, by_service
+                )
+        self._outcomes = by_service
+        outcomes = tuple(result for result in by_service.values() if result is not None)
+        return outcomes if len(outcomes) == len(by_service) else None
+
+    def _lasting_crashes(self, view: Store, undecided: list[Service]) -> dict[str, core.Failed]:
+        """Return the services that crash, if nothing else has happened for too long."""
+        crashes = {
+            service.spec.name: core.convergence.recent_crash(view, service)
+            for service in undecided
+            if not (service.after or service.ordered_after)
+        }
+        # The task of a job runs for a while between two crashes, which is no progress.
+        self._crashed |= {name for name, crash in crashes.items() if crash}
+        was_progressing = self._is_progressing
+        self._is_progressing = not self._crashed.issuperset(crashes)
+        if was_progressing or self._is_progressing:
+            self._progressed_at = view.stamp
+        is_over = view.stamp - self._progressed_at >= CRASH_PATIENCE_S
+        return {name: crash for name, crash in crashes.items() if crash and is_over}
+
+    def monitor_time_left(self, outcomes: tuple[core.Outcome, ...]) -> float:
+        """Return the seconds until all tasks have run long enough. If a service has failed, the
+        other services are still watched briefly, so that their early failures are reported too."""
+        converged = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
+        now = self._backend.cluster_time()
+        monitored = self._monitored and len(converged) == len(outcomes)
+        times_left = (
+            core.convergence.monitor_time_left(
+                outcome, now, None if monitored else min_uptime(outcome)
+            )
+            for outcome in converged
+        )
+        return max(times_left, default=0.0)
+
+    def timeout_error(self, stack: str, timeout: float) -> DeadlineExceeded:
+        """Return the error for a timeout."""
+        in_progress = [name for name, outcome in self._outcomes.items() if outcome is None]
+        parts = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
+        decided = StackOutcome(
+            stack, tuple(outcome for outcome in self._outcomes.values() if outcome is not None)
+        )
+        parts += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
+        if (more := len(parts) - SHOWN_MAX) > 0:
+            parts[SHOWN_MAX:] = [f"and {more} more"]
+        return DeadlineExceeded(
+            f"stack {stack} did not converge within {timeout:g} s: {'; '.join(parts)}",
+            details={"services": in_progress},
+        )
+
+
+def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
+    """Return the outcome, or ``Failed`` if the service only appears to run because its repeatedly
+    failing tasks have just been restarted."""
+    if not isinstance(outcome, core.Converged):
+        return outcome
+    uptime = min_uptime(outcome)
+    if all(task.running_at < view.stamp - uptime for task in outcome.tasks):
+        return outcome
+    return core.convergence.repeated_failure(view, outcome.service, even_running=True) or outcome
+
+
+def _blocked_by_dependency(
+    view: Reader, name: str, outcomes: Mapping[str, core.Outcome | None]
+) -> core.Blocked | None:
+    """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
+    service: Service = view.by_name("service", name)
+    dependency_ids = core.awaited_services(view, service)
+    stuck = [
+        outcome.service
+        for outcome in outcomes.values()
+        if isinstance(outcome, core.Failed | core.Blocked)
+    ]
+    return core.convergence.blocked_by_dependencies(
+        service, [service for service in stuck if service.id in dependency_ids]
+    )
+
+
+async def remove_unused_networks(backend: StoreBackend, request: Together) -> None:
+    """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
+    changes are ignored."""
+    if any(isinstance(step, RemoveService) for step in request.steps):
+        removals = await backend.read(lambda store: remaining_network_removals(store, request))
+        if removals.steps:
+            with suppress(*CONFLICT_ERRORS):
+                await backend.request(removals)
+
+
+async def _read_files(stacks: Stacks, arguments: dict[str, Any]) -> None:
+    """Read the stack in the client's process, which has its files, variables and credentials."""
+    read_options = {
+        key: arguments.pop(key) for key in ("env", "dialect", "profiles") if key in arguments
+    }
+    stack = await read_stack(arguments["name"], arguments["files"], **read_options)
+    if stacks._backend.peer_format < AUTOSCALING_FORMAT:  # an older daemon refuses the field
+        stack = attrs.evolve(stack, default_replicas=())
+    has_auth = arguments.pop("with_registry_auth", False)
+    arguments["files"] = await with_credentials(stack) if has_auth else stack
+
+
+@exported_by("pyswarm")
+class Stacks(Collection[StackHandle], target="stacks"):
+    """The swarm's stacks, available as ``cluster.stacks``."""
+
+    handle: ClassVar[type[StackHandle]] = StackHandle
+
+    @writes(prepare=_read_files)
+    async def deploy(
+        self,
+        name: str,
+        files: Files,
+        *,
+        env: Mapping[str, str] | None = None,
+        prune: bool = False,
+        with_registry_auth: bool = False,
+        resolve_image: ResolveImage = "changed",
+        dialect: Dialect = "stack",
+        profiles: Sequence[str] | None = None,
+        ordered: bool = False,
+    ) -> StackHandle:
+        """Deploy the stack's compose files atomically, in one request.
+
+        Objects that are unchanged are left alone. A changed secret or config becomes a new version
+        (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that
+        the files use, by default this process's environment. ``prune`` removes the stack's objects
+        that are no longer in the files. ``with_registry_auth`` gives the services the credentials
+        that the docker CLI keeps for this user; without it, they keep their current credentials.
+        ``resolve_image`` says when to ask registries for the current digests: ``always``, for a
+        ``changed`` image, or ``never``. ``dialect="compose"`` reads env files, ``.env`` and
+        variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
+        from ``COMPOSE_PROFILES``.
+
+        With ``ordered``, ``depends_on`` also holds for updates: a service keeps its old tasks until
+        its dependencies meet their conditions with their new specs. The swarm keeps this order,
+        even if the caller ends.
+
+        Raises ``InvalidArgument`` with file and line, ``NotFound`` for an external network, secret
+        or config that does not exist, and the errors of creating or updating the stack's objects.
+        """
+        stack = await read_stack(trimmed(name), files, env, dialect, profiles)
+        if with_registry_auth:
+            stack = await with_credentials(stack)
+        check_type("ordered", ordered, bool, "True or False")
+        await compare_secrets(self._store_backend, stack)
+        with _locating_errors(stack):
+            draft = await _write_stack(self._store_backend, stack, prune, resolve_image, ordered)
+        await remove_unused_networks(self._store_backend, draft.request)
+        handle = self._wrap(await self._store_backend.read(partial(_find_deployed, stack.name)))
+        handle.warnings = draft.warnings
+        return handle
+
+    @reads(prepare=_read_files)
+    async def diff(
+        self,
+        name: str,
+        files: Files,
+        *,
+        env: Mapping[str, str] | None = None,
+        prune: bool = False,
+        with_registry_auth: bool = False,
+        resolve_image: ResolveImage = "changed",
+        dialect: Dialect = "stack",
+        profiles: Sequence[str] | None = None,
+    ) -> core.StackDiff:
+        """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
+        that changes, and which tasks would stop and start, and where. The result is false if
+        nothing would change. It never includes the contents of secrets or configs.
+        """
+        stack = await read_stack(trimmed(name), files, env, dialect, profiles)
+        if with_registry_auth:
+            stack = await with_credentials(stack)
+        backend = self._store_backend
+        with _locating_errors(stack):
+            draft = await draft_deployment(
+                backend, stack, prune=prune, resolve_image=resolve_image, is_preview=True
+            )
+            rng = Rng(int.from_bytes(loop_entropy(8), "big"))
+            now, make_scheduler = backend.cluster_time(), backend.make_scheduler
+            is_own, admission = supports(backend, "own_store"), backend.admission
+            changes = await backend.read(
+                lambda store: core.changes_of(
+                    store, draft.steps, now, rng, make_scheduler, is_own=is_own, admission=admission
+                )
+            )
+        unknown = await unknown_secrets(backend, stack)
+        return core.StackDiff(stack.name, changes, (*draft.warnings, *unknown))
+
+    @reads(in_any_loop=True)
+    async def export(self, name: str, *, everything: bool = False) -> ExportedStack:
+        """Return the compose file of a stack, and a list of what must be added by hand.
+
+        The contents of secrets cannot be read, and some settings have no key in compose files. With
+        ``everything``, all services of the swarm are exported as the stack ``name``. Raises
+        ``NotFound``.
+        """
+        name = trimmed(name)
+
+        def read_objects(store: Store) -> tuple[list[Any], ...]:
+            services = [*store.services()]
+            if not everything:
+                services = [*deployed_stack(store, name).services]
+            kinds = ("network", "config", "node")
+            return services, *([*store.all(kind)] for kind in kinds)
+
+        services, networks, configs, nodes = await self._store_backend.read(read_objects)
+        used = {
+            config.config_id
+            for service in services
+            if service.spec.task.container is not None
+            for config in service.spec.task.container.configs
+        }
+        contents = {
+            config.spec.name: await self._store_backend.open_sealed(config.payload)
+            for config in configs
+            if config.id in used and config.payload is not None
+        }
+        return compose.export_stack(
+            name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
+        )
+
+    @overload
+    async def get(self, reference: str, *, stale: bool = False) -> StackHandle: ...
+    @overload
+    async def get(self, reference: str, *, stale: bool = False, default: D) -> StackHandle | D: ...
+    @takes_default
+    @reads(in_any_loop=True)
+    async def get(
+        self, reference: str, *, stale: bool = False, default: object = REQUIRED
+    ) -> object:
+        """Return the stack of that name, or else ``default``. Without one, raises ``NotFound``."""
+        name = trimmed(str(getattr(reference, "name", reference)))
+        return self._wrap(
+            await self._store_backend.read(lambda store: deployed_stack(store, name), stale=stale)
+        )
+
+    @reads(in_any_loop=True)
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[ListFilters]
+    ) -> list[StackHandle]:
+        """Return all stacks, sorted by name, including those that the docker CLI deployed."""
+        if filters:
+            raise InvalidArgument("stacks have no filters")
+        stacks = await self._store_backend.read(deployed_stacks, stale=stale)
+        return [self._wrap(value) for value in stacks]
+
+
+def _find_deployed(name: str, store: Store) -> core.DeployedStack:
+    """Return the deployed stack, or an empty one if the files define no objects."""
+    try:
+        return deployed_stack(store, name)
+    except NotFound:
+        return core.DeployedStack(name)
+
+
+async def _write_stack(
+    backend: StoreBackend, stack: Stack, prune: bool, resolve_image: ResolveImage, ordered: bool
+) -> StackDraft:
+    """Deploy a stack, again after a concurrent change, and return the draft that was applied."""
+    make_draft = partial(
+        draft_deployment, backend, stack, prune=prune, resolve_image=resolve_image, ordered=ordered
+    )
+    for tries_left in reversed(range(CHANGE_ATTEMPTS)):
+        draft = await make_draft()
+        try:
+            if draft.steps:
+                await backend.request(draft.request)
+            break
+        except CONFLICT_ERRORS:
+            # If a new draft is identical, the error was not caused by a concurrent change.
+            if not tries_left or _comparable_steps(await make_draft()) == _comparable_steps(draft):
+                raise
+    return draft
+
+
+def _comparable_steps(draft: StackDraft) -> tuple[Any, ...]:
+    """Return the steps of a draft without payloads and credentials, which are sealed differently
+    each time."""
+
+    def without_sealed_data(step: Step) -> Any:
+        if isinstance(step, CreateSecret | CreateConfig):
+            return attrs.evolve(step, payload=None)
+        if isinstance(step, CreateService | UpdateService) and step.spec is not None:
+            return attrs.evolve(step, spec=with_auth(step.spec, ""))
+        return step
+
+    return tuple(map(without_sealed_data, draft.steps))
+
+
+@contextmanager
+def _locating_errors(stack: Stack) -> Iterator[None]:
+    """Add to an error the file and line that it is about."""
+    try:
+        yield
+    except SwarmError as error:
+        key: Any = (error.details.get("kind"), error.details.get("name"))
+        if (location := stack.places.get(key)) is not None:
+            located = location.refuse(error.message)
+            error.message = located.message
+            error.args = (located.message,)
+            error.details |= located.details
+        raise error from None

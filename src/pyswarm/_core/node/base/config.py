@@ -1,0 +1,69 @@
+"""The configuration of a node.
+
+The runtime generates all secrets and other values that need real randomness (keys, root
+certificate, tokens, ids), and passes them here or in a request. The node itself uses only seeded
+random numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from pyswarm._core.agent import SavedTask
+from pyswarm._core.node.base.admission import AdmissionFunction
+from pyswarm.model import Identity, NodeDescription, Swarm
+from pyswarm.model.session import ManagerAddress
+from pyswarm.model.states import Availability
+from pyswarm.raft import Entry, HardState, RaftConfig, Snapshot
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.policy import MakeScheduler
+
+TICK_S = 0.05
+"""Seconds between two Raft ticks; :class:`~pyswarm.raft.RaftConfig` has the timeouts in ticks."""
+
+FORWARD_TIMEOUT_S = 5.0  # how long a follower waits for the leader's answer to a forwarded request
+
+FORWARDED_MAX = 10_000
+"""The maximum number of forwarded requests that a follower waits for. The leader's queue has the
+same limit."""
+
+
+@attrs.frozen
+class RecoveredLog:
+    """The contents of a manager's disk. ``member_id`` is 0 if this node was never a manager."""
+
+    member_id: int
+    hard_state: HardState = HardState()
+    snapshot: Snapshot | None = None
+    entries: tuple[Entry, ...] = ()
+
+
+@attrs.frozen(kw_only=True)
+class NodeConfig:
+    """The configuration of one node.
+
+    ``bootstrap`` is the Swarm object of a new swarm, given only to its first node. ``managers`` are
+    the last known managers, and ``saved_tasks`` are the tasks that the agent had saved.
+    """
+
+    identity: Identity
+    addr: str
+    description: NodeDescription
+    seed: int
+    incarnation: int = 0
+    bootstrap: Swarm | None = attrs.field(default=None, repr=False)
+    availability: Availability = Availability.ACTIVE
+    managers: tuple[ManagerAddress, ...] = ()
+    log: RecoveredLog | None = None
+    saved_tasks: Mapping[str, SavedTask] = attrs.field(factory=dict, repr=False)
+    tick_s: float = TICK_S
+    raft: RaftConfig | None = None
+    """The Raft timings to use. The ``id`` field is replaced by the id of this member."""
+    make_scheduler: MakeScheduler = Scheduler
+    """Creates the scheduler that places tasks while this node leads, and that explains
+    placements."""
+    admission: tuple[AdmissionFunction, ...] = ()
+    plugins: tuple[str, ...] = ()
+    """The names of all of this node's plug-ins; see :mod:`pyswarm._core.node.base.plugins`."""

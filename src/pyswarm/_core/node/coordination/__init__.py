@@ -1,0 +1,1 @@
+"""Internal: the rules of what applications share: objects, locks, partitions and credentials."""

@@ -1,0 +1,103 @@
+"""Rebalancing: any manager computes which tasks should move, and a request starts the moves.
+
+The request only marks the tasks; ``orchestrator.moves`` moves them. Tasks that have changed since
+the computation are skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.handlers.lookup import find
+from pyswarm._core.orchestrator.moves import is_updating, successors
+from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.task import is_replicated
+from pyswarm._core.store import Reader, Transaction
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import Availability, NodeState, Service, Task, TaskState, replace
+from pyswarm.model.requests import MoveTasks
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.scheduler.rebalance import Move, rebalance
+
+MOVES_MAX = 1000  # the maximum number of moves in one request; each is one change in its turn
+
+
+def plan_moves(
+    view: Reader,
+    services: Sequence[str] = (),
+    max_moves: int | None = None,
+    now: float = 0.0,
+    make_scheduler: MakeScheduler = Scheduler,
+) -> tuple[Move, ...]:
+    """Return the moves that would balance these replicated services (by default, all of them).
+
+    Services that are being updated stay as they are. Raises ``NotFound``, ``InvalidArgument``.
+    """
+    if max_moves is not None and max_moves < 1:
+        raise InvalidArgument(f"max_moves must be at least 1, not {max_moves}")
+    chosen = _replicated_services(view, services)
+    # Leave out waiting tasks: they would take the resources that the moves free.
+    placed = (task for task in view.tasks() if task.state is not TaskState.PENDING)
+    scheduler = load_scheduler(make_scheduler(), view, placed)
+    tasks = [
+        task
+        for service in chosen
+        if not is_updating(service)
+        for task in view.tasks_of_service(service.id)
+        if _can_move(view, task)
+    ]
+    return rebalance(scheduler, tasks, now, min(max_moves or MOVES_MAX, MOVES_MAX))
+
+
+def skipped_services(view: Reader, services: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return the names of the services that :func:`plan_moves` leaves out for their update."""
+    chosen = _replicated_services(view, services)
+    return tuple(sorted({service.spec.name: None for service in chosen if is_updating(service)}))
+
+
+def _replicated_services(view: Reader, names: Sequence[str]) -> list[Service]:
+    """Return the named services, or else all replicated services."""
+    named = [find(view, "service", name) for name in names]
+    for service in named:
+        if not is_replicated(service):
+            raise InvalidArgument(
+                f"service {service.spec.name} is not replicated: its tasks cannot move"
+            )
+    return named or list(filter(is_replicated, view.services()))
+
+
+def _can_move(view: Reader, task: Task) -> bool:
+    """Return whether the task runs, and no other change is about to replace it."""
+    node = view.node(task.node_id)
+    siblings = view.tasks_of_slot(task.service_id, task.slot)
+    return (
+        task.state is TaskState.RUNNING
+        and task.desired_state is TaskState.RUNNING
+        and not task.move_to
+        and node is not None
+        and node.spec.availability is not Availability.DRAIN
+        and node.state is not NodeState.DOWN
+        and sum(other.desired_state <= TaskState.RUNNING for other in siblings) == 1
+    )
+
+
+def move_tasks(tx: Transaction, request: MoveTasks, context: Context) -> None:
+    """Mark the tasks that can still move, each with its new node."""
+    if len(request.moves) > MOVES_MAX:
+        raise InvalidArgument(
+            f"{len(request.moves)} moves in one request exceed the limit of {MOVES_MAX}"
+        )
+    for task_id, node_id in request.moves:
+        task, node = tx.task(task_id), tx.node(node_id)
+        if task is None or node is None or node_id == task.node_id or not _can_move(tx, task):
+            continue
+        service = tx.service(task.service_id)
+        if service is None or not is_replicated(service):
+            continue
+        because = Reason("rebalance", (node.hostname,))
+        for failed in successors(tx, task):  # successors left over from an earlier request
+            tx.update(replace(failed, takes_over=""), because)
+        tx.update(replace(task, move_to=node_id), because)

@@ -1,0 +1,453 @@
+"""The request handlers for services: create, update, roll back, remove.
+
+Each function checks the request, writes the service and returns it. Later in the same turn, the
+reconcilers create its tasks, assign addresses and choose nodes.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import attrs
+
+from pyswarm._base.machine import Caller, Reason
+from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.coordination.credentials import grants_to_store
+from pyswarm._core.node.handlers.batch import resolve_references
+from pyswarm._core.node.handlers.deployment_order import resolve_conditions, with_order
+from pyswarm._core.node.handlers.lookup import find
+from pyswarm._core.node.handlers.rotations import without_reverted_rotations
+from pyswarm._core.node.handlers.stack_record import delete_unused_undo_plan
+from pyswarm._core.node.handlers.update_order import check_rollback_order, check_update_order
+from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
+from pyswarm._core.orchestrator.conditions import awaits_approval, is_update_deferred
+from pyswarm._core.orchestrator.depends_on import with_update_begun
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.replicated import remove_replicas
+from pyswarm._core.orchestrator.retired import restore_versions
+from pyswarm._core.orchestrator.rollbacks import check_not_rolled_back, rollback_record
+from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.indexes import uses_ingress
+from pyswarm._core.store.reader import free_id
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    SwarmError,
+    Unimplemented,
+)
+from pyswarm.model import (
+    GlobalJob,
+    JobStatus,
+    Network,
+    Replicated,
+    ReplicatedJob,
+    Service,
+    ServiceSpec,
+    UpdateState,
+    UpdateStatus,
+    replace,
+)
+from pyswarm.model.formats import check_within
+from pyswarm.model.label_settings import fields_from_labels, pause_after, schedule_of
+from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.limits import check_spec
+from pyswarm.model.references import names_in, with_names, with_networks
+from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
+from pyswarm.model.validate import check_name_servers, validate_service_spec
+from pyswarm.scheduler import Constraint
+from pyswarm.scheduler.policy import check_policy
+from pyswarm.secretstore import check_references
+from pyswarm.templating import check_container
+
+
+def create_service(tx: Transaction, request: CreateService, context: Context) -> Service:
+    """Create a service; the reconcilers create its tasks in the same turn."""
+    spec = _run_admission(tx, _validate_spec(tx, request.spec, context), None, context)
+    context.check_ports(tx, spec, "")
+    if tx.by_name("service", spec.name) is not None:
+        raise AlreadyExists(
+            f"name conflicts with an existing object: service {spec.name} already exists",
+            hint="choose another name, or update the existing service",
+        )
+    status = None
+    if schedule_of(spec) is not None:
+        status = JobStatus(scheduled_until=context.wall(tx.now))
+    elif isinstance(spec.mode, ReplicatedJob | GlobalJob):
+        status = JobStatus(0, tx.now)
+    conditions = resolve_conditions(tx, request.after)
+    service = Service(
+        id=free_id(tx, "service", context.rng),
+        spec=spec,
+        spec_version=tx.version,
+        spec_written=tx.version,
+        job_status=status,
+        after=tuple([condition[:2] for condition in conditions]),
+        ordered_after=conditions if request.is_ordered else (),
+        placement_format=placement_format(spec),
+    )
+    return tx.create(service, Reason("create-service", (spec.name,)))
+
+
+def update_service(tx: Transaction, request: UpdateService, context: Context) -> Service:
+    """Give a service a new spec, roll it back to its previous spec, or resume its paused update."""
+    service: Service = tx.need("service", request.service_id)
+    if request.autoscale:
+        return tx.update(replace(service, is_autoscaled=True), Reason("autoscale-service"))
+    if request.resume:
+        return _resume_update(tx, service, request.version)
+    if request.rollback or request.spec is None:
+        return _roll_back(tx, service, request.version, context)
+    if request.reason or request.remove:
+        scaled = _rescale(tx, service, request.spec, request, context)
+        if request.remove:
+            remove_replicas(tx, scaled, [find(tx, "task", task) for task in request.remove])
+        return scaled
+    stored_specs = (service.spec, service.previous_spec)
+    requested = _validate_spec(tx, _with_current_names(tx, request.spec, *stored_specs), context)
+    spec = requested
+    if context.scope is not None and context.scope.owner:
+        spec = without_reverted_rotations(tx, spec, service.spec)
+    spec = _run_admission(tx, spec, service.spec, context)
+    if spec != requested and spec == service.spec:
+        # `apply` and stacks cannot tell that admission will restore the stored spec. Writing the
+        # spec again would rerun a job, and lose the previous spec.
+        return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
+    # A controller or singleton would otherwise reapply a rolled-back spec forever.
+    if context.scope is not None:
+        check_not_rolled_back(tx, service, spec)
+    return _write_update(tx, service, spec, request, context)
+
+
+def _write_update(
+    tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
+) -> Service:
+    """Write a spec that was checked and admitted."""
+    _check_same_mode(spec, service.spec)
+    # Reuse the stored parts if they are equal. The new parts may order their sets differently, and
+    # the log would not record that difference.
+    if spec.task == service.spec.task:
+        spec = replace(spec, task=service.spec.task)
+    if spec.endpoint == service.spec.endpoint:
+        spec = replace(spec, endpoint=service.spec.endpoint)
+    else:
+        context.check_ports(tx, spec, service.id)
+    if spec.name != service.spec.name:
+        raise Unimplemented("renaming services is not supported")
+    check_update_order(tx, service, spec)
+    reason = Reason("update-service", (spec.name,))
+    status = None
+    if (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint):
+        has_new_order = request.after is not None and is_update_deferred(service)
+        if awaits_approval(service) and not has_new_order:
+            return _write_without_rollout(tx, service, spec, reason, request.version)
+    elif pause_after(spec):
+        status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
+    changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
+    changed = replace(changed, spec_version=tx.version, update_status=status)
+    changed = with_order(tx, changed, request.after)
+    return tx.update(changed, reason, expect=_expected_version(service, request.version))
+
+
+def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
+    if type(spec.mode) is not type(current.mode):
+        hint = "remove the service first, or give the one with the new mode another name"
+        raise Unimplemented("service mode change is not allowed", hint=hint)
+
+
+def _last_approved(service: Service) -> Service:
+    """Return the service with the spec to which the next update can be rolled back. That is never a
+    spec that still awaits approval."""
+    previous = service.previous_spec
+    if previous is None or not awaits_approval(service):
+        return service
+    return replace(service, spec=previous, spec_version=service.previous_spec_version)
+
+
+def _write_without_rollout(
+    tx: Transaction, service: Service, spec: ServiceSpec, reason: Reason, seen_version: int
+) -> Service:
+    """Write a spec that replaces no task (such as a new replica count or new labels), without
+    affecting the rolling update. An update that awaits approval continues if ``pause-after`` was
+    removed."""
+    status, previous = service.update_status, service.previous_spec
+    is_approved = not pause_after(spec) and not is_update_deferred(service)
+    if status is not None and awaits_approval(service) and is_approved:
+        status = _resumed_status(status, tx.now)
+    changed = replace(
+        service,
+        spec=spec,
+        spec_written=tx.version,
+        previous_spec=previous and attrs.evolve(previous, mode=spec.mode),
+        update_status=status,
+    )
+    return tx.update(changed, reason, expect=_expected_version(service, seen_version))
+
+
+def _rescale(
+    tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
+) -> Service:
+    """Change the replica count, and record the reason that the caller gave."""
+    before, after = service.spec.mode, spec.mode
+    if not isinstance(before, Replicated) or not isinstance(after, Replicated):
+        how = "by naming tasks" if request.remove else "with a reason"
+        raise InvalidArgument(f"only replicated services can be scaled {how}")
+    if attrs.evolve(spec, mode=before) != service.spec:
+        if request.version < service.spec_written:
+            raise OutOfSequence("update out of sequence")
+        raise InvalidArgument("a reason can only be given for a change of the number of replicas")
+    if len(request.reason) > REASON_MAX:
+        raise InvalidArgument(f"a reason has at most {REASON_MAX} characters")
+    spec = _run_admission(tx, spec, service.spec, context)
+    if request.reason and spec.mode != before and tx.format >= SCALED_AT_FORMAT:
+        service = replace(service, scaled_at=tx.now)
+    if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
+        return _write_update(tx, service, spec, request, context)
+    text = request.reason or "the caller named the replicas to remove"
+    reason = because("scaled", before.replicas, spec.mode.replicas, text)
+    return _write_without_rollout(tx, service, spec, reason, request.version)
+
+
+def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Service:
+    """Let a paused update or rollback continue."""
+    status = service.update_status
+    if status is None or status.state not in _RESUMED_STATES:
+        state = "none" if status is None else f"one that is {status.state}"
+        raise FailedPrecondition(
+            f"service {service.spec.name} has no paused update, but {state}",
+            hint="only a paused update can be resumed",
+        )
+    changed = replace(service, update_status=_resumed_status(status, tx.now))
+    if is_update_deferred(service):
+        changed = with_update_begun(service, tx.now)
+    reason = Reason("resume-service", (service.spec.name,))
+    return tx.update(changed, reason, expect=_expected_version(service, seen_version))
+
+
+_RESUMED_STATES = {
+    UpdateState.PAUSED: (UpdateState.UPDATING, "update in progress"),
+    UpdateState.ROLLBACK_PAUSED: (UpdateState.ROLLBACK_STARTED, "rollback in progress"),
+}
+
+
+def _resumed_status(status: UpdateStatus, now: float) -> UpdateStatus:
+    state, message = _RESUMED_STATES.get(status.state, (status.state, status.message))
+    return attrs.evolve(status, state=state, message=message, resumed_at=now)
+
+
+def _with_spec(
+    tx: Transaction, service: Service, spec: ServiceSpec, context: Context, *, is_rollback: bool
+) -> Service:
+    """Return the service with ``spec``, and with its current spec as the previous spec."""
+    return replace(
+        service,
+        spec=spec,
+        spec_written=tx.version,
+        previous_spec=service.spec,
+        previous_spec_version=service.spec_version,
+        job_status=_job_status(tx, service, spec, context, is_rollback=is_rollback),
+        placement_format=placement_format(spec, service.spec),
+    )
+
+
+def _job_status(
+    tx: Transaction, service: Service, spec: ServiceSpec, context: Context, *, is_rollback: bool
+) -> JobStatus | None:
+    """Return a job's status after an update to ``spec``: every update runs a job again. A scheduled
+    job waits for its next scheduled run, unless the update is forced. A rollback restores the
+    former ``force_update`` count, which does not ask for a run."""
+    status, schedule = service.job_status, schedule_of(spec)
+    if status is None:
+        return None
+    if schedule is None:
+        return JobStatus(status.iteration + 1, tx.now)
+    if schedule != schedule_of(service.spec):
+        status = attrs.evolve(status, scheduled_until=context.wall(tx.now), missed=0)
+    if not is_rollback and spec.task.force_update != service.spec.task.force_update:
+        status = attrs.evolve(status, iteration=status.iteration + 1, last_execution=tx.now)
+    return status
+
+
+def _expected_version(service: Service, seen_version: int) -> int:
+    """Return the version to expect from a caller that has read version ``seen_version``. That is
+    the current version if only the orchestrator has written the service since then (for example, an
+    update's progress or an address). In that case the orchestrator's writes are kept, and no other
+    caller's spec is lost."""
+    knows_spec = 0 < service.spec_written <= seen_version <= service.version
+    return service.version if knows_spec else seen_version
+
+
+def _roll_back(tx: Transaction, service: Service, version: int, context: Context) -> Service:
+    previous = service.previous_spec
+    if previous is None:
+        raise FailedPrecondition(f"service {service.id} does not have a previous spec")
+    restore_versions(tx, previous.task)
+    previous = _with_current_names(tx, previous, previous)
+    check_references(previous.task, tx.get)  # secrets and configs may have been removed
+    spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
+    _check_same_mode(spec, service.spec)
+    if spec.endpoint != service.spec.endpoint:
+        context.check_ports(tx, spec, service.id)  # another service may use the ports now
+    check_rollback_order(tx, service, spec)
+    status = None
+    if service.job_status is None:  # a job has no rolling update
+        status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
+        service = replace(service, rolled_back=rollback_record(tx, service, status.message))
+    reason = Reason("roll-back-service", (service.spec.name,))
+    spec_version = service.previous_spec_version if spec == previous else tx.version
+    changed = _with_spec(tx, service, spec, context, is_rollback=True)
+    changed = replace(changed, spec_version=spec_version, update_status=status, ordered_after=())
+    return tx.update(changed, reason, expect=_expected_version(service, version))
+
+
+def admit_automatic_rollback(tx: Transaction, service: Service, context: Context) -> Service:
+    """Run admission on the previous spec, which a failed update is about to restore. Return the
+    service with the result as its previous spec.
+
+    This runs inside a reconciler, where an unexpected exception would set the service aside. It
+    therefore raises nothing but a ``SwarmError``, whatever an admission function returns.
+    """
+    previous = service.previous_spec
+    assert previous is not None
+    admission = attrs.evolve(context.admission, caller=Caller(via="swarm"))
+    context = attrs.evolve(context, admission=admission)
+    try:
+        spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
+        if spec == previous:
+            return service
+        _check_same_mode(spec, service.spec)
+        if spec.endpoint != previous.endpoint:
+            context.check_ports(tx, spec, service.id)
+    except SwarmError:
+        raise
+    except Exception as error:
+        raise FailedPrecondition(f"the changed spec is malformed: {error!r}") from error
+    return replace(
+        service,
+        previous_spec=spec,
+        previous_spec_version=tx.version,
+        placement_format=placement_format(spec),
+    )
+
+
+def _with_current_names(
+    tx: Transaction, spec: ServiceSpec, *earlier: ServiceSpec | None
+) -> ServiceSpec:
+    """Return ``spec`` with the current names of the secrets and configs that an ``earlier`` spec
+    has too, because their versions may have swapped names."""
+    referenced = names_in(spec.task)
+    known = [names_in(old.task).items() for old in earlier if old is not None]
+
+    def name_of(kind: str, id: str) -> str:
+        name = referenced[kind, id]
+        obj = tx.get(kind, id) if any(((kind, id), name) in names for names in known) else None
+        return obj.spec.name if obj is not None else ""
+
+    task = with_names(spec.task, name_of)
+    return spec if task is spec.task else attrs.evolve(spec, task=task)
+
+
+def remove_service(tx: Transaction, request: RemoveService, context: Context) -> None:
+    """Delete a service at once; its tasks are shut down and then deleted."""
+    service: Service = tx.need("service", request.service_id)
+    tx.delete("service", request.service_id, Reason("remove-service"))
+    stack = service.spec.labels.get(NAMESPACE)
+    if stack and context.deferred_port_checks is None:  # a batch does this after its last step
+        delete_unused_undo_plan(tx, stack, context.rng)
+
+
+def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
+    """Delete one task, in any state. Raises ``NotFound``."""
+    tx.delete("task", request.task_id, Reason("remove-task"))
+
+
+def _validate_spec(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
+    """Return ``spec`` as it will be stored, or raise the first validation error."""
+    if (converted := fields_from_labels(spec)) is not spec:
+        check_within(spec := converted, tx.swarm.format)
+    validate_service_spec(
+        spec, check_constraints=lambda _: check_constraints(tx, spec), expand=check_container
+    )
+    stored = tx.by_name("service", spec.name)
+    check_name_servers(spec, stored.spec if stored is not None else None)
+    spec = with_networks(spec, partial(_network_id, tx))  # specs are stored with ids
+    if uses_ingress(spec.endpoint) and not context.leases.ingress(tx):
+        raise FailedPrecondition("service needs ingress network, but no ingress network is present")
+    check_references(spec.task, tx.get)
+    return spec
+
+
+def _run_admission(
+    tx: Transaction,
+    spec: ServiceSpec,
+    old: ServiceSpec | None,
+    context: Context,
+    *,
+    is_rollback: bool = False,
+) -> ServiceSpec:
+    """Run the admission functions on a valid spec, and validate and return their result."""
+    if spec.task.grants is not None:
+        grants = grants_to_store(tx, spec.task.grants, old.task.grants if old else None)
+        if grants != spec.task.grants:
+            spec = replace(spec, task=replace(spec.task, grants=grants))
+    admitted = context.admission.admit(tx, spec, old, is_rollback=is_rollback)
+    if admitted is spec:
+        return spec
+    check_spec(admitted, old)
+    check_within(CreateService(admitted), tx.swarm.format)
+    step: Any = resolve_references(tx, CreateService(admitted))
+    return _validate_spec(tx, step.spec, context)
+
+
+def _network_id(reader: Reader, target: str) -> str:
+    """Return the id of a network that a service may use, given by its id or name."""
+    network: Network | None = reader.network(target) or reader.by_name("network", target)
+    if network is None:
+        raise NotFound(f"network {target} not found")
+    if network.spec.ingress:
+        raise InvalidArgument(
+            f'Service cannot be explicitly attached to the ingress network "{network.spec.name}"'
+        )
+    return network.id
+
+
+# The format that introduced the constraint forms that Docker Swarm lacks.
+CONSTRAINT_FORMS_FORMAT = 2
+
+
+def check_constraints(view: Reader, spec: ServiceSpec) -> None:
+    """Refuse malformed constraints, and constraints that some managers do not know yet.
+
+    A manager of format 1 would ignore a form of constraint that it does not know, and run the tasks
+    anywhere. Such a service is therefore refused until all managers know the form. It is then
+    stored with its ``placement_format``, a field that format 1 cannot read at all.
+    """
+    if spec.labels:
+        check_policy(spec)
+    for text in spec.task.placement.constraints:
+        constraint = Constraint.parse(text)
+        if constraint.is_swarms:
+            continue
+        if view.has_swarm and view.swarm.format < CONSTRAINT_FORMS_FORMAT:
+            raise FailedPrecondition(
+                f"constraint {text!r} is not known to all managers of this swarm yet",
+                hint="upgrade the managers that run an older version of pyswarm, or demote them",
+                details={"constraint": text, "format": view.swarm.format},
+            )
+        if constraint.names_neighbours and constraint.value == spec.name:
+            raise InvalidArgument(
+                f"constraint {text!r} is on the service itself",
+                hint="max_replicas_per_node=1 keeps its tasks apart",
+            )
+
+
+def placement_format(*specs: ServiceSpec | None) -> int:
+    """Return the format that managers must know to place the tasks of these specs."""
+    for spec in specs:
+        for text in spec.task.placement.constraints if spec is not None else ():
+            if not Constraint.parse(text).is_swarms:
+                return CONSTRAINT_FORMS_FORMAT
+    return 1

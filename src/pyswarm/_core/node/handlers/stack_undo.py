@@ -1,0 +1,295 @@
+"""The rollback of a stack to its state before the last deployment.
+
+Services that the deployment created are removed. Services that it removed are created again, with
+their networks, secrets and configs. Services that it changed get back their earlier specs. A
+deployment leaves a record of these steps (:mod:`pyswarm._core.node.handlers.stack_record`). In
+those steps, objects to remove are identified by name, since they had no id when the record was
+made.
+
+A service keeps only one previous spec. So if it was updated after the deployment, the rollback
+undoes only that later update. Scaling does not count as an update here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any
+
+import attrs
+
+from pyswarm._core.node.handlers.rotations import Payload
+from pyswarm._core.node.handlers.stack_record import UndoPlan, undo_plan
+from pyswarm._core.node.handlers.stacks import (
+    id_or_name,
+    ids_in_use,
+    is_equivalent_spec,
+    is_superseded_by,
+    stack_name,
+    with_autoscaled_replicas,
+)
+from pyswarm._core.store import Reader
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model import Replicated, Service, ServiceSpec
+from pyswarm.model.label_settings import schedule_of
+from pyswarm.model.references import (
+    Reference,
+    reference_parts,
+    references,
+    with_id_and_name,
+    with_networks,
+    with_references,
+)
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateNetwork,
+    CreateSecret,
+    CreateService,
+    RemoveConfig,
+    RemoveNetwork,
+    RemoveSecret,
+    RemoveService,
+    Step,
+    Together,
+    UpdateService,
+)
+
+KINDS: dict[type, str] = {RemoveNetwork: "network", RemoveSecret: "secret", RemoveConfig: "config"}
+REMOVALS: dict[type, Any] = {
+    CreateNetwork: RemoveNetwork,
+    CreateSecret: RemoveSecret,
+    CreateConfig: RemoveConfig,
+}
+
+
+# -- recording the steps
+
+
+def inverse_steps(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
+    """Return the steps that undo ``steps``, which have not been applied to ``view`` yet. Changes of
+    labels are not undone, and removed old versions of secrets and configs are not restored."""
+    steps = tuple(steps)
+    removed_ids = {step.id for step in steps if isinstance(step, RemoveSecret | RemoveConfig)}
+    undone = (step for step in steps if not _removes_old_version(view, step, removed_ids))
+    return tuple(inverse for step in undone for inverse in _inverse_step(view, step))
+
+
+def _removes_old_version(view: Reader, step: Step, removed_ids: set[str]) -> bool:
+    """Return whether a step removes a secret or config of which another version stays."""
+    if not isinstance(step, RemoveSecret | RemoveConfig):
+        return False
+    kind = KINDS[step.__class__]
+    old = view.get(kind, step.id)
+    return old is not None and any(
+        obj.id not in removed_ids
+        and stack_name(obj) == stack_name(old)
+        and is_superseded_by(view, kind, old, obj)
+        for obj in view.all(kind)
+    )
+
+
+def _inverse_step(view: Reader, step: Step) -> Iterator[Step]:
+    if isinstance(step, CreateService):
+        yield RemoveService(step.spec.name)
+    elif isinstance(step, UpdateService | RemoveService):
+        if (service := view.service(step.service_id)) is not None:
+            # Networks are recorded by name, because a recreated network has another id.
+            spec = with_networks(service.spec, lambda id: view.name_of("network", id) or id)
+            is_update = isinstance(step, UpdateService)
+            yield UpdateService(service.id, 0, spec) if is_update else CreateService(spec)
+    elif isinstance(step, RemoveNetwork):
+        if (network := view.network(step.id)) is not None:
+            yield CreateNetwork(network.spec)
+    elif isinstance(step, RemoveSecret):
+        if (secret := view.secret(step.id)) is not None:
+            yield CreateSecret(secret.spec, secret.payload, version_of=_origin(secret))
+    elif isinstance(step, RemoveConfig):
+        if (config := view.config(step.id)) is not None:
+            yield CreateConfig(config.spec, config.payload, version_of=_origin(config))
+    elif step.__class__ in REMOVALS:
+        creation: Any = step
+        yield REMOVALS[step.__class__](creation.spec.name)
+
+
+def _origin(version: Payload) -> str:
+    """Return the name of which a restored secret or config is to remain a version, or ""."""
+    return version.predecessors.first_name if version.predecessors else version.version_of
+
+
+# -- rolling back
+
+
+def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Together:
+    """Return the request that undoes the last change of a stack. A second rollback redoes the
+    change. Raises ``FailedPrecondition`` if there is nothing to undo.
+
+    In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
+    one by one, so only a record shows which services were deployed together."""
+    services = [service for service in view.services() if stack_name(service) == stack]
+    plan = undo_plan(view, stack)
+    changed = _changed_since(services, plan)
+    if len(changed) > 1 and not is_own:
+        names = ", ".join(service.spec.name for service in changed)
+        raise FailedPrecondition(
+            f"which services of stack {stack} were deployed together is not known here: {names}",
+            hint="roll these services back one by one",
+        )
+    last_written = max((service.spec_written for service in changed), default=0)
+    steps: tuple[Step, ...] = tuple(
+        UpdateService(service.id, service.version, rollback=True)
+        for service in changed
+        if service.spec_written == last_written
+    )
+    if steps or plan is None:
+        request = Together(steps)
+    else:
+        steps = _without_lost_payloads(stack, rollback_steps(view, plan), is_own=is_own)
+        request = Together(steps, stack, inverse_steps(view, steps))
+    if plan is not None and not steps:
+        raise FailedPrecondition(f"stack {stack} has already been rolled back")
+    removed = [step for step in steps if isinstance(step, RemoveService)]
+    removes_all = len(removed) == len(services)
+    if not steps or (removes_all and not any(isinstance(step, CreateService) for step in steps)):
+        raise FailedPrecondition(
+            f"stack {stack} has nothing to go back to",
+            hint="its services were created by the last deployment: deploy other files, or remove",
+        )
+    return request
+
+
+def _without_lost_payloads(
+    stack: str, steps: tuple[Step, ...], *, is_own: bool
+) -> tuple[Step, ...]:
+    """Leave out the secrets and configs whose payloads were too large for the record. Raises
+    ``FailedPrecondition`` if a restored service needs one."""
+    lost: dict[tuple[str, str], Step] = {}
+    needed: dict[tuple[str, str], None] = {}
+    for step in steps:
+        if isinstance(step, CreateConfig) and step.payload is None:
+            lost["config", step.spec.name] = step
+        elif isinstance(step, CreateSecret) and step.payload is None:
+            if is_own and step.spec.driver is None:  # other secrets never have a payload here
+                lost["secret", step.spec.name] = step
+        elif isinstance(step, CreateService | UpdateService) and step.spec is not None:
+            for parts in map(reference_parts, references(step.spec.task)):
+                needed[parts.kind, parts.name] = None
+    if missing := [f"{kind} {name}" for kind, name in lost if (kind, name) in needed]:
+        raise FailedPrecondition(
+            f"stack {stack} cannot be rolled back, because its last deployment was too large to "
+            f"keep what it removed: {', '.join(missing)}",
+            hint="deploy the earlier files, or create these again and repeat the rollback",
+        )
+    return tuple(step for step in steps if step not in lost.values())
+
+
+def remaining_network_removals(view: Reader, request: Together) -> Together:
+    """Return the request that removes the networks which ``request`` could not remove, because
+    tasks of the removed services still used them."""
+    specs = [step.spec for step in request.back if isinstance(step, CreateService)]
+    used = ids_in_use(view, ())
+    networks = {
+        config.target: view.by_name("network", config.target)
+        for spec in specs
+        for config in spec.task.networks
+    }
+    steps = tuple(
+        RemoveNetwork(network.id)
+        for network in networks.values()
+        if network and stack_name(network) == request.stack and network.id not in used
+    )
+    return Together(steps, request.stack, (*inverse_steps(view, steps), *request.back))
+
+
+def _changed_since(services: Iterable[Service], plan: UndoPlan | None) -> list[Service]:
+    """Return the services that were changed after the recorded deployment. The docker CLI writes
+    every service of its file, changed or not."""
+    since = plan.version if plan is not None else 0
+    before = {
+        step.service_id: step.spec
+        for step in (plan.steps if plan is not None else ())
+        if isinstance(step, UpdateService)
+    }
+    return [
+        service
+        for service in services
+        if service.spec_written > since
+        and _is_changed(service)
+        and not _was_rolled_back(service, before.get(service.id))
+    ]
+
+
+def _is_changed(service: Service) -> bool:
+    """Return whether the last write changed more than the number of replicas."""
+    old, new = service.previous_spec, service.spec
+    if old is None:
+        return False
+    if isinstance(old.mode, Replicated) and isinstance(new.mode, Replicated):
+        old = attrs.evolve(old, mode=new.mode)
+    return old != new
+
+
+def _was_rolled_back(service: Service, before: ServiceSpec | None) -> bool:
+    """Return whether the service has its spec from before the deployment again, after an automatic
+    rollback."""
+    if before is None:
+        return False
+    # The record has names instead of ids.
+    task = attrs.evolve(before.task, networks=service.spec.task.networks)
+    return service.spec == with_autoscaled_replicas(attrs.evolve(before, task=task), service)
+
+
+def rollback_steps(view: Reader, plan: UndoPlan) -> tuple[Step, ...]:
+    """Return the steps of a rollback in a valid order, without the steps that would change
+    nothing."""
+    creations = [
+        step for step in plan.steps if step.__class__ in REMOVALS and not _exists(view, step)
+    ]
+    services = [change for step in plan.steps for change in _service_step(view, step)]
+    steps: list[Step] = [*creations, *services]
+    used = ids_in_use(view, steps)
+    for step in plan.steps:
+        if isinstance(step, RemoveNetwork | RemoveSecret | RemoveConfig):
+            obj = view.by_name(KINDS[step.__class__], step.id)
+            if obj is not None and obj.id not in used:
+                steps.append(attrs.evolve(step, id=obj.id))
+    return tuple(steps)
+
+
+def _exists(view: Reader, step: Any) -> bool:
+    return view.by_name(KINDS[REMOVALS[step.__class__]], step.spec.name) is not None
+
+
+def _service_step(view: Reader, step: Step) -> Iterator[Step]:
+    if isinstance(step, RemoveService):
+        service: Service | None = view.by_name("service", step.service_id)
+        if service is not None:
+            yield RemoveService(service.id)
+    elif isinstance(step, CreateService | UpdateService) and step.spec is not None:
+        spec = _with_current_ids(view, step.spec)
+        service = view.by_name("service", spec.name)
+        if service is None:
+            yield CreateService(spec)
+            return
+        spec = with_autoscaled_replicas(spec, service)
+        if is_equivalent_spec(spec, service.spec):
+            return
+        if service.previous_spec is not None and is_equivalent_spec(spec, service.previous_spec):
+            yield UpdateService(service.id, service.version, rollback=True)
+        else:
+            if schedule_of(spec) is not None:  # an update to another count would start a run
+                task = attrs.evolve(spec.task, force_update=service.spec.task.force_update)
+                spec = attrs.evolve(spec, task=task)
+            yield UpdateService(service.id, service.version, spec)
+
+
+def _with_current_ids(view: Reader, spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with the ids of networks, and without the ids of deleted secrets and configs:
+    the same request creates those secrets and configs again, under their names."""
+
+    def change(reference: Reference) -> Any:
+        kind, id, name, _ = reference_parts(reference)
+        current_name = view.name_of(kind, id)
+        return with_id_and_name(reference, id if current_name else "", current_name or name)
+
+    spec = with_networks(spec, partial(id_or_name, view))
+    return attrs.evolve(spec, task=with_references(spec.task, change))

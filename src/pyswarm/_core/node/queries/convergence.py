@@ -1,0 +1,477 @@
+"""Decides whether a service has converged, can still converge, or cannot.
+
+*Converged*: every slot has a running task of the current spec; or a job has all its completions.
+*Failed*: an update was paused or rolled back, or the restart policy does not replace tasks that
+ended. *Blocked*: nothing will happen until somebody changes something, because tasks find no node
+or address, an update waits for approval or for a paused node, or the service starts after another
+service that cannot start. In every other case the service is still making progress.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pyswarm._core.node.queries.convergence_results import (
+    Blocked,
+    Converged,
+    Failed,
+    Outcome,
+    Progress,
+)
+from pyswarm._core.node.queries.waiting import is_waiting_for_placement, lasting_obstacles
+from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
+from pyswarm._core.orchestrator.conditions import (
+    has_never_run,
+    is_paused_for_approval,
+    is_update_deferred,
+)
+from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
+from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
+from pyswarm._core.orchestrator.moves import is_updating
+from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
+from pyswarm._core.orchestrator.task import (
+    Outdated,
+    has_ended,
+    has_stopped,
+    is_global,
+    is_job,
+    is_live,
+    is_starting,
+    is_wanted,
+    should_restart,
+    slot_key,
+    updatable,
+)
+from pyswarm._core.store import Reader
+from pyswarm.errors import DeadlineExceeded
+from pyswarm.model import (
+    Availability,
+    NodeState,
+    Replicated,
+    ReplicatedJob,
+    Service,
+    Task,
+    TaskOrigin,
+    TaskState,
+    UpdateOrder,
+)
+from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.draining import is_graceful
+from pyswarm.model.specs import total_completions
+from pyswarm.model.step_notes import split_note
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.explain import Explanation
+from pyswarm.scheduler.policy import MakeScheduler
+
+FAILURES_MAX = 3
+"""The number of tasks of one slot that must fail before a wait gives up on the service. By default,
+a slot's history keeps five tasks."""
+
+MONITOR_S = 5.0
+"""How long new tasks are monitored if their service sets no period; this is the docker CLI's
+default."""
+
+START_FIRST_HINT = (
+    "a start-first update needs room beside the old tasks: add capacity, or use stop-first"
+)
+
+
+class ConvergenceWatcher:
+    """Watches one service. Call :meth:`check` after each commit until it returns the outcome.
+
+    With ``monitored``, the outcome is reported only when an update's last monitor period is over,
+    and a service whose tasks keep failing is ``Failed``. The watcher has no clock, so after it
+    reports ``Converged`` the caller must wait for the time that :func:`monitor_time_left` returns.
+    """
+
+    def __init__(
+        self, seen: Service, make_scheduler: MakeScheduler = Scheduler, *, monitored: bool = False
+    ) -> None:
+        self._make_scheduler = make_scheduler
+        self._id = seen.id
+        self._monitored = monitored
+        self._rollback: Failed | None = None
+        self._newest_spec_version = seen.spec_version
+        self._progress = Progress(0, 0)
+        self._progress_source: tuple[Reader, Service] | None = None
+        """The view and the service of the last check, until ``progress`` is computed from them."""
+
+    @property
+    def progress(self) -> Progress:
+        """The progress as of the last check. It is computed on demand."""
+        if self._progress_source is not None:
+            self._check_slots(*self._progress_source)
+        return self._progress
+
+    def check(self, view: Reader) -> Outcome | None:
+        """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""
+        service: Service = view.need("service", self._id)
+        if service.set_aside:
+            reason = f"the service is set aside, because reconciling it failed: {service.set_aside}"
+            return Failed(service, reason)
+        if is_job(service):
+            return self._check_job(view, service)
+        self._progress_source = view, service
+        status = service.update_status
+        if is_update_deferred(service):
+            self._newest_spec_version = service.spec_version
+            return self._check_dependencies(view, service)
+        if status is not None:
+            if status.state.is_paused:
+                reason = status.message or f"the update is {status.state}"
+                if is_paused_for_approval(status):
+                    return Blocked(service, reason, (), ())
+                return _failed_update(view, service, reason, service.spec_version)
+            if service.spec_version < self._newest_spec_version:  # only a rollback lowers it
+                reason = f"the update was undone: {status.message}"
+                self._rollback = self._rollback or _failed_update(
+                    view, service, reason, self._newest_spec_version
+                )
+        self._newest_spec_version = max(self._newest_spec_version, service.spec_version)
+        outcome = None if _is_starting_a_task(view, service) else self._check_slots(view, service)
+        if outcome is None and self._monitored and not is_updating(service):
+            return repeated_failure(view, service)
+        if not isinstance(outcome, Converged):
+            return outcome
+        if self._monitored and is_updating(service):
+            return None
+        if self._rollback is not None:
+            return Failed(service, self._rollback.reason, self._rollback.tasks)
+        return outcome
+
+    def timeout_error(self, timeout: float) -> DeadlineExceeded:
+        """Return the error for a wait that has timed out."""
+        return DeadlineExceeded(
+            f"service did not converge within {timeout:g} s: {self.progress}",
+            details={"wanted": self.progress.wanted, "done": self.progress.done},
+        )
+
+    def _check_slots(self, view: Reader, service: Service) -> Outcome | None:
+        self._progress_source = None
+        if running := _all_running(view, service):
+            self._progress = Progress(len(running), len(running), _budget_reasons(view, service))
+            return Converged(service, running)
+        slots = by_slot(view.tasks_of_service(service.id))
+        if isinstance(service.spec.mode, Replicated):
+            keys = [key for key, tasks in slots.items() if updatable(tasks, service)]
+            count = service.spec.mode.replicas
+        else:
+            keys = _node_slots(view, service)
+            count = len(keys)
+            # The task on such a node stays until the drain is over, which may never happen.
+            slots = {key: slot for key, slot in slots.items() if not is_graceful(view.node(key[1]))}
+        outdated = Outdated(service)
+        up_to_date: list[Task] = []
+        unfinished: list[list[Task]] = []
+        for key in keys:
+            tasks = slots.get(key, [])
+            live = [task for task in tasks if is_wanted(task)]
+            if len(live) == 1 and _is_seen_running(view, live[0]) and not outdated(live[0], view):
+                up_to_date.append(live[0])
+            else:
+                unfinished.append(tasks)
+        reasons = (*_budget_reasons(view, service), *_waiting_reasons(unfinished))
+        self._progress = Progress(count, len(up_to_date), reasons)
+        if len(keys) < count:
+            return None
+        if (
+            len(slots) > count
+            and sum(any(map(is_wanted, slot_tasks)) for slot_tasks in slots.values()) > count
+        ):
+            return None
+        if not unfinished:
+            return Converged(service, tuple(up_to_date))
+        return self._stuck_outcome(view, service, unfinished)
+
+    def _check_job(self, view: Reader, service: Service) -> Outcome | None:
+        status, mode = service.job_status, service.spec.mode
+        iteration = status.iteration if status is not None else 0
+        tasks = [t for t in view.tasks_of_service(service.id) if t.job_iteration == iteration]
+        done = [task for task in tasks if task.state is TaskState.COMPLETE]
+        slots = by_slot(tasks)
+        if isinstance(mode, ReplicatedJob):
+            wanted = total_completions(mode)
+        else:
+            slots = {key: slots.get(key, []) for key in _node_slots(view, service)}
+            wanted = len(slots)
+        if has_never_run(service):
+            wanted, slots = 0, {}
+        unfinished = [
+            in_slot
+            for in_slot in slots.values()
+            if not any(task.state is TaskState.COMPLETE for task in in_slot)
+        ]
+        self._progress = Progress(wanted, len(done), _waiting_reasons(unfinished))
+        if len(done) >= wanted:
+            return Converged(service, tuple(done))
+        if isinstance(mode, ReplicatedJob) and not mode.max_concurrent:
+            return Blocked(service, "the job may run no task, since max_concurrent is 0", (), ())
+        return self._stuck_outcome(view, service, unfinished) if unfinished else None
+
+    def _stuck_outcome(
+        self, view: Reader, service: Service, slots: list[list[Task]]
+    ) -> Outcome | None:
+        """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
+        if blocked := self._check_dependencies(view, service):
+            return blocked
+        stuck = _StuckSlots(view, service)
+        if not all(map(stuck.add, slots)):
+            return None
+        reasons = list(stuck.paused)
+        rollout = Rollout(service, view) if stuck.queued and is_updating(service) else None
+        if stuck.queued and not (rollout and rollout.is_waiting_for_tasks):
+            tasks = view.tasks_of_service(service.id)
+            waits = budget_waits(service, tasks, view.node)
+            is_held = all(task.id in waits for task in stuck.queued) or (
+                rollout is not None and rollout.is_held_by_budget(view)
+            )
+            if any(map(may_free_budget, tasks)) or not is_held:
+                return None
+            reasons += dict.fromkeys(waits.values())
+        explanations: tuple[Explanation, ...] = ()
+        if stuck.unplaced:
+            explanations = lasting_obstacles(view, stuck.unplaced, self._make_scheduler)
+            if not explanations:
+                return None
+            reasons += dict.fromkeys(explanation.reason for explanation in explanations)
+            if _needs_spare_room(view, service, stuck.unplaced):
+                reasons.append(START_FIRST_HINT)
+        if stuck.ended:
+            return Failed(
+                service, "; ".join([describe_ended(stuck.ended), *reasons]), tuple(stuck.ended)
+            )
+        if not reasons:
+            return None
+        return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
+
+    def _check_dependencies(self, view: Reader, service: Service) -> Blocked | None:
+        """Return Blocked if an awaited service is stuck or has no eligible node."""
+        causes: list[tuple[Service, str]] = []
+        for other in [view.need("service", id) for id in awaited_services(view, service)]:
+            outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)
+            if other.id in rolled_back_dependencies(view, service):
+                outcome = Failed(other, "its update was rolled back")
+            elif outcome is None and service.ordered_after:
+                outcome = repeated_failure(view, other)
+            if isinstance(outcome, Failed | Blocked):
+                causes.append((other, outcome.reason))
+            elif outcome is not None and is_global(other) and not outcome.tasks:
+                causes.append((other, "no node can run it"))
+        if causes and service.ordered_after:
+            names = ", ".join(f"{other.spec.name} ({reason})" for other, reason in causes)
+            return Blocked(service, f"its new tasks start after {names}", (), ())
+        return blocked_by_dependencies(service, [other for other, _ in causes])
+
+
+class _StuckSlots:
+    """Sorts the unfinished slots of a service by what they wait for."""
+
+    def __init__(self, view: Reader, service: Service) -> None:
+        self._view = view
+        self._service = service
+        self._outdated = Outdated(service)
+        self.unplaced: list[Task] = []
+        self.ended: list[Task] = []  # the restart policy does not replace these tasks
+        self.paused: list[str] = []  # one reason for each paused node that an update must skip
+        self.queued: list[Task] = []  # a task of each slot that the update has not reached
+
+    def add(self, tasks: list[Task]) -> bool:
+        """Record what a slot waits for; return False if it is making progress."""
+        view, service = self._view, self._service
+        live = [task for task in tasks if is_live(task)]
+        starting = [task for task in live if not _is_seen_running(view, task)]
+        if starting:
+            self.unplaced += starting
+            return all(is_waiting_for_placement(view, task) for task in starting)
+        if live:
+            node = view.node(live[0].node_id)
+            if is_global(service) and node and node.spec.availability is Availability.PAUSE:
+                name = node.hostname or node.id
+                self.paused.append(f"node {name} is paused, so its task is not updated")
+            else:
+                self.queued.append(live[0])
+            return all(self._outdated(task, view) for task in live)
+        if not tasks or (is_global(service) and not occupants(tasks, service)):
+            return False
+        newest = max(reversed(tasks), key=lambda task: task.created_at)
+        if is_updating(service) and self._outdated(newest, view):
+            self.queued.append(newest)
+            return True
+        self.ended.append(newest)
+        return has_stopped(newest, view) and not should_restart(newest, tasks)
+
+
+def blocked_by_dependencies(service: Service, others: Iterable[Service]) -> Blocked | None:
+    """Return the outcome of a service that waits for ``others``, which will not start."""
+    names = ", ".join(other.spec.name for other in others)
+    return Blocked(service, f"it starts after {names}", (), ()) if names else None
+
+
+def repeated_failure(
+    view: Reader, service: Service, *, only_rejected: bool = False, even_running: bool = False
+) -> Failed | None:
+    """Return the outcome of a service in which a slot has failed ``FAILURES_MAX`` times.
+
+    Without this limit a wait would never end, because a swarm replaces failed tasks forever.
+    ``only_rejected`` ignores programs that ran and failed, since they may be waiting for a
+    database. Slots that currently have a running task count only with ``even_running``.
+    """
+    states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)
+    for tasks in by_slot(view.tasks_of_service(service.id)).values():
+        if not even_running and any(task.state is TaskState.RUNNING for task in tasks):
+            continue
+        current = [task for task in tasks if task.spec_version == service.spec_version]
+        failed = [task for task in current if task.state in states and ended_by_itself(task)]
+        if len(failed) >= FAILURES_MAX:
+            last = max(failed, key=lambda task: task.status_at)
+            return Failed(service, f"{last.err} (failed {len(failed)} times in a row)", (last,))
+    return None
+
+
+def recent_crash(view: Reader, service: Service) -> Failed | None:
+    """Return the outcome of a service with a task that follows a crash, and does not run yet.
+    Unlike :func:`repeated_failure`, this needs no history, and counts early exits with 0."""
+    tasks = [t for t in view.tasks_of_service(service.id) if t.spec_version == service.spec_version]
+    for task in tasks:
+        if task.crash_counts_until and is_live(task) and task.state < TaskState.RUNNING:
+            ended = [t for t in tasks if slot_key(t) == slot_key(task) and ended_by_itself(t)][-1:]
+            cause = "".join(f": {_error_message(t) or 'exit code 0'}" for t in ended)
+            return Failed(service, f"its tasks keep ending{cause}", tuple(ended))
+    return None
+
+
+def monitor_time_left(outcome: Outcome, now: float, period: float | None = None) -> float:
+    """Return the seconds until every task of a converged service has run for ``period``, which
+    defaults to the service's monitor period. ``now`` is the wall clock."""
+    if not isinstance(outcome, Converged):
+        return 0.0
+    if period is None:
+        update = outcome.service.spec.update
+        period = update.monitor if update and update.monitor else MONITOR_S
+    start_times = [task.running_at for task in outcome.tasks if task.state is TaskState.RUNNING]
+    return min(period, max(0.0, max(start_times, default=0.0) + period - now))
+
+
+def by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
+    """Group tasks by slot. Slot 0 of a replicated job is one slot, on whichever nodes it ran."""
+    slots: dict[Key, list[Task]] = {}
+    for task in tasks:
+        key = (task.slot, "" if task.has_slot_number else task.node_id)
+        slots.setdefault(key, []).append(task)
+    return slots
+
+
+def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
+    """Return the tasks of a replicated service if each slot has one current, running task;
+    otherwise an empty tuple. This is how every successful wait ends, so it has a fast path that
+    does not examine each slot."""
+    if not isinstance(service.spec.mode, Replicated):
+        return ()
+    tasks, running = view.tasks_of_service(service.id), TaskState.RUNNING
+    live = [task for task in tasks if task.desired_state <= running]
+    slots = dict.fromkeys([task.slot for task in tasks])
+    per_slot = {task.slot: task for task in live if task.state is running}
+    if not len(live) == len(per_slot) == len(slots) == service.spec.mode.replicas:
+        return ()
+    samples = {  # tasks that are equal in these fields have the same result
+        (
+            task.node_id,
+            id(task.spec),
+            id(task.endpoint),
+            task.spec_version == service.spec_version,
+        ): task
+        for task in live
+    }
+    outdated = Outdated(service)
+    if all(_is_seen_running(view, task) and not outdated(task, view) for task in samples.values()):
+        return tuple([per_slot[slot] for slot in slots])
+    return ()
+
+
+def _is_starting_a_task(view: Reader, service: Service) -> bool:
+    """Return whether a replicated service is obviously making progress. This is much cheaper than
+    examining every slot, which a wait would otherwise do after each commit."""
+    if service.after or not isinstance(service.spec.mode, Replicated):
+        return False
+    newest_first = reversed(view.tasks_of_service(service.id))
+    return any(is_starting(task) and not task.err for task in newest_first)
+
+
+def _failed_update(view: Reader, service: Service, reason: str, spec_version: int) -> Failed:
+    """Return the outcome of an abandoned update, with its tasks that have an error. Those that
+    failed by themselves come first, since they are the cause."""
+    tasks = [
+        t for t in view.tasks_of_service(service.id) if t.err and t.spec_version == spec_version
+    ]
+    tasks.sort(key=lambda task: not ended_by_itself(task))
+    cause = f": {_error_message(tasks[0])}" if tasks else ""
+    return Failed(service, reason + cause, tuple(tasks))
+
+
+def _is_seen_running(view: Reader, task: Task) -> bool:
+    """Return whether the task is known to run: an unresponsive node may have died with its
+    tasks."""
+    node = view.node(task.node_id)
+    return task.state is TaskState.RUNNING and node is not None and node.state is NodeState.READY
+
+
+def _node_slots(view: Reader, service: Service) -> list[Key]:
+    """Return the slots of a global service or job. A paused node gets no new task, so it only has a
+    slot while it keeps an existing task."""
+    keys = []
+    for node in view.nodes():
+        tasks = view.tasks_of_slot(service.id, 0, node.id)
+        has_slot = node.spec.availability is not Availability.PAUSE or any(map(is_live, tasks))
+        if has_slot and wants_task_on(view, service, node, tasks):
+            keys.append((0, node.id))
+    return keys
+
+
+def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> bool:
+    """Return whether a start-first update is waiting because a new task finds no node while its old
+    task still runs."""
+    return (
+        is_updating(service)
+        and settings(service).order is UpdateOrder.START_FIRST
+        and any(
+            other.state is TaskState.RUNNING
+            for task in unplaced
+            if task.origin is TaskOrigin.UPDATED
+            for other in view.tasks_of_slot(service.id, *slot_key(task))
+        )
+    )
+
+
+def describe_ended(tasks: Iterable[Task]) -> str:
+    """Explain in one sentence why tasks ended and are not restarted."""
+    reasons = dict.fromkeys(
+        _error_message(task)
+        or (f"the task is {task.state}" if has_ended(task) else "its node is down")
+        for task in tasks
+    )
+    return f"{'; '.join(reasons)}; the restart policy does not replace it"
+
+
+def _error_message(task: Task) -> str:
+    """Return a task's error in Docker's wording, with the output of its health check."""
+    note = split_note(task.message)[1]
+    return f"{task.err} ({note})" if task.err and note else task.err
+
+
+def _budget_reasons(view: Reader, service: Service) -> tuple[str, ...]:
+    """Return which operations wait for the service's budget."""
+    waits = budget_waits(service, view.tasks_of_service(service.id), view.node)
+    return tuple(dict.fromkeys(waits.values()))
+
+
+def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
+    """Return why the unfinished slots wait, each reason once."""
+    reasons: dict[str, None] = {}
+    for tasks in filter(None, slots):
+        # A new task has no error yet, but its predecessor may have one.
+        failed = [task for task in tasks if task.err]
+        last = max(failed or tasks, key=lambda task: (is_live(task), task.status_at))
+        note = split_note(last.message)[1] if last.state is TaskState.STARTING else ""
+        progress = f"{last.name} is {last.state}{f': {note}' if note else ''}"
+        reasons[_error_message(last) or progress] = None
+    return tuple(reasons)[:5]

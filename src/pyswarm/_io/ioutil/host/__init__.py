@@ -1,0 +1,1 @@
+"""Internal: the host's processes, files, signals and kernel interfaces."""

@@ -1,0 +1,53 @@
+"""Queries the system about processes: their descendants, their resource usage, and where they
+listen.
+
+On Linux this reads ``/proc``, which lists a process's children. On other systems it uses psutil,
+which finds them among all processes of the host, as :func:`kill_rest` does everywhere.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterable
+
+from pyswarm._core.agent.executor import Usage
+
+if sys.platform == "linux":
+    from pyswarm._io.ioutil.host import procfs as _table
+else:
+    from pyswarm._io.ioutil.host import psutil_table as _table
+
+descendants: Callable[[int], list[int]] = _table.descendants
+is_alive: Callable[[int], bool] = _table.is_alive
+listening: Callable[..., list[tuple[str, int]]] = _table.listening
+usage_below: Callable[[int], Usage] = _table.usage_below
+host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
+task_processes: Callable[[int, str], list[int]] = _table.task_processes
+
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
+
+
+def signal_each(pids: Iterable[int], number: int) -> list[int]:
+    """Send a signal to these processes. Return those for which that is not permitted, such as the
+    programs that ``sudo`` has started."""
+    refused = []
+    for pid in pids:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            pass
+        except PermissionError:
+            refused.append(pid)
+    return refused
+
+
+def kill_rest(session: int, mark: str) -> None:
+    """Kill every process of a session except its leader, and every process with ``mark``
+    (``NAME=value``) in its environment, until only those are left that refuse signals."""
+    while pids := task_processes(session, mark):
+        if signal_each(pids, signal.SIGKILL) == pids:
+            logger.warning("the processes %s of a task belong to another user and run on", pids)
+            return

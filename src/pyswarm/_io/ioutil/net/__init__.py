@@ -1,0 +1,1 @@
+"""Internal: addresses, name resolution, sockets, TLS and HTTP."""

@@ -1,0 +1,1 @@
+"""Internal: the clocks, processes and threads of an application that runs in virtual time."""

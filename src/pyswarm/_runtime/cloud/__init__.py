@@ -1,0 +1,1 @@
+"""Internal: the clients of S3, GCS and Azure, with their settings and credentials."""

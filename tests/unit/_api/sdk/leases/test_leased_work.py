@@ -1,0 +1,364 @@
+"""When the function of a singleton or a partition starts, stops and is tried again."""
+
+from contextlib import asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from pyswarm._api.sdk.backends.local.member import Member as Backend
+from pyswarm._api.sdk.leases import callbacks, partitions, singletons
+from pyswarm._api.sdk.leases.locks import Locks
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    PermissionDenied,
+    Unavailable,
+)
+from pyswarm.model import Lock
+from pyswarm.model.work import WHOLE
+from support.held_objects import expire, hang, intercept, one_node, pauses
+
+
+class Work:
+    """Each call does the next step of a script, and otherwise returns."""
+
+    def __init__(self, *script):
+        self.script, self.calls, self.leases = iter(script), [], []
+
+    async def __call__(self, *arguments):
+        self.calls.append((trio.current_time(), *arguments[:-1]))
+        self.leases.append(lease := arguments[-1])
+        if step := next(self.script, None):
+            await step(lease)
+
+
+async def fail(lease, after=0):
+    await trio.sleep(after)
+    raise KeyError("bug")
+
+
+async def linger(lease, seconds=1, then=None):
+    try:
+        await trio.sleep_forever()
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.sleep(seconds)
+        if then:
+            raise then
+
+
+@asynccontextmanager
+async def running(work, count=0, ttl=10):
+    async with one_node() as (_, cluster, _):
+        start = (
+            partial(cluster.partitions, "job", count)
+            if count
+            else partial(cluster.singleton, "job")
+        )
+        async with start(work, ttl=ttl) as owner:
+            assert (owner.is_active, owner.failures, owner.last_error) == (False, 0, None)
+            await trio.sleep(0.05)
+            yield cluster, owner
+
+
+async def revoke(cluster, owner):
+    lease = owner._lease
+    await cluster.locks.release("job")
+    if not isinstance(owner, partitions.Partitions):  # it would notice at its next renewal
+        lease._announce_loss()
+    await trio.sleep(0.05)
+
+
+both = pytest.mark.parametrize("count", [0, 1], ids=["singleton", "partition"])
+
+
+@both
+async def test_failures_back_off_until_a_call_has_lasted(count, monkeypatch, caplog):
+    for module in singletons, partitions:
+        monkeypatch.setattr(module, "BACKOFF_MAX_S", 1)
+    async with running(work := Work(fail, fail, fail, partial(fail, after=1.1)), count) as (
+        cluster,
+        owner,
+    ):
+        [record] = await cluster.locks._records("job", False)
+        assert "bug" in repr(record) and not owner.is_active
+        await trio.sleep(3)
+        assert (pauses(work.calls), owner.failures, owner.is_active) == (
+            [0.1, 0.2, 0.4, 1.2],
+            4,
+            True,
+        )
+    assert (
+        next(one.levelname for one in caplog.records if "singleton.failed" in one.message)
+        == "ERROR"
+    )
+
+
+@both
+async def test_a_released_lease_ends_its_call_and_what_it_has_started(count):
+    async with running(work := Work(hang), count) as (_, owner):
+        inner = await (first := work.leases[0]).cluster.lock("inner").start()
+        await first.release()
+        assert not owner.is_active
+        await trio.sleep(0.3)
+        assert [lease.is_held for lease in (inner, *work.leases)] == [False, False, True]
+        assert first._fence.token == 0 if count else pauses(work.calls)[0] >= 0.15
+        await inner.release()
+
+
+@both
+async def test_no_call_starts_beside_that_of_a_lost_lease(count):
+    async with running(work := Work(partial(linger, then=KeyError("late"))), count) as (
+        cluster,
+        owner,
+    ):
+        inner = await work.leases[0].cluster.lock("inner").start()
+        await revoke(cluster, owner)
+        assert work.leases[0]._ended.is_set and await cluster.locks.list("job")
+        with pytest.raises(LeaseLost):
+            await inner.release()
+        await trio.sleep(1.2)
+        assert (pauses(work.calls), owner.failures, owner.is_active) == ([1.1], 1, True)
+
+
+@both
+async def test_an_overdue_call_is_reported_and_still_excludes_the_next(count):
+    async with running(work := Work(partial(linger, seconds=3)), count, ttl=2) as (cluster, owner):
+        await revoke(cluster, owner)
+        assert owner._running.overdue() == ()
+        await trio.sleep(2.8)
+        assert (owner._running.overdue(), len(work.calls)) == ((0 if count else WHOLE,), 1)
+        assert count or isinstance(owner.last_error, FailedPrecondition)
+
+
+@both
+async def test_a_failure_after_the_expiry_is_counted_once_and_causes_no_pause(count):
+    async def fail_late(lease):
+        expire(getattr(lease, "_parent", lease))
+        raise KeyError("late")
+
+    async with running(Work(fail_late), count) as (_, owner):
+        assert (owner.failures, owner._retries, owner.is_active) == (1, 0, False)
+
+
+@pytest.mark.parametrize(
+    ("lock", "failures", "level"), [("job", 0, "WARNING"), ("other", 1, "ERROR")]
+)
+async def test_a_refused_write_under_its_own_lease_is_no_failure(lock, failures, level, caplog):
+    async with running(Work(AsyncMock(side_effect=LeaseLost("no", details={"lock": lock})))) as (
+        _,
+        owner,
+    ):
+        assert (owner.failures, caplog.records[-1].levelname) == (failures, level)
+
+
+@pytest.mark.parametrize(("step", "errors"), [(fail, [True, False]), (hang, [False])])
+async def test_a_process_that_leaves_after_a_failure_signs_off(step, errors, monkeypatch):
+    releases = intercept(monkeypatch, Locks, "_release")
+    async with running(Work(step)):
+        pass
+    assert [bool(error) for _, _, error in releases] == errors
+
+
+async def test_a_singleton_stands_by_and_logs_each_reason_once(monkeypatch, caplog):
+    caplog.set_level("INFO", "pyswarm")
+    errors = [FailedPrecondition("worker")] * 2 + [
+        FailedPrecondition("old", details={"format": 1}),
+        NotFound("other"),
+    ]
+    calls = intercept(monkeypatch, Locks, "_acquire", *errors)
+    async with running(Work()):
+        await trio.sleep(4.2)
+    assert pauses(calls) == [1] * 4 and "singleton.started" in caplog.text
+    assert [one.levelname for one in caplog.records if "standby" in one.message] == [
+        "INFO",
+        "WARNING",
+        "WARNING",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [("_acquire", PermissionDenied), ("_acquire", KeyError), ("_check_grant", PermissionDenied)],
+)
+async def test_an_error_that_no_retry_can_end_fails_the_block(method, error, monkeypatch):
+    monkeypatch.setattr(Backend, "is_limited", method == "_check_grant")
+    intercept(monkeypatch, Locks, method, error("final"))
+    with pytest.raises(error, match="final"):
+        async with running(Work()):
+            pass
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("is_closed", [False, True])
+async def test_a_singleton_of_a_stopped_cluster_does_not_try_again(is_closed):
+    cluster = Mock(_closed=Mock(is_set=lambda: is_closed), _backend=Mock(has_stopped=not is_closed))
+    with pytest.raises(trio.TooSlowError), trio.fail_after(9):
+        await singletons.Singleton(cluster, "job", None, 9)._stand_by(Unavailable("stopped"))
+
+
+def test_arguments_are_checked_before_the_block():
+    for arguments, text in (
+        ((hang, ["true"]), "not both"),
+        ((None, None), "needs a"),
+        ((lambda: 0, None), "lease"),
+    ):
+        with pytest.raises(InvalidArgument, match=text):
+            singletons.work_of(*arguments)
+    with pytest.raises(InvalidArgument):
+        partitions.Partitions(None, "job", 0, hang, 9)
+
+
+async def test_no_second_command_starts_before_the_first_has_ended(monkeypatch, caplog):
+    async def run(lease):
+        await work(lease)
+        return int(len(work.calls) == 2)
+
+    work = Work(linger)
+    monkeypatch.setattr(
+        singletons, "LeasedCommand", lambda lease, _: SimpleNamespace(run=partial(run, lease))
+    )
+    async with (
+        one_node() as (_, cluster, _),
+        cluster.singleton("job", command=["true", "password"]) as owner,
+    ):
+        await trio.sleep(0.1)
+        assert not work.calls and "singleton.simulated" in caplog.text
+        monkeypatch.setattr(singletons, "virtual_clock", lambda: None)
+        await revoke(cluster, owner)
+        await revoke(cluster, owner)
+        await trio.sleep(2)
+        assert pauses(work.calls)[0] >= 1 and (len(work.calls), owner.last_error.cmd) == (3, "true")
+
+
+async def test_a_partition_moves_only_when_its_abandoned_thread_has_ended(monkeypatch):
+    abandoned = []
+
+    class Abandoning(callbacks.Callback):
+        """Like a thread after its grace period, the first call outlasts its cancellation."""
+
+        async def run(self, function, partition, lease):
+            if partition == 1 and not abandoned:
+                abandoned.append(self)
+                await hang()
+            return await super().run(function, partition, lease)
+
+    monkeypatch.setattr(partitions, "Callback", Abandoning)
+    async with (
+        running(Work(), 2) as (cluster, first),
+        cluster.partitions("job", 2, Work()) as second,
+    ):
+        await trio.sleep(1)
+        assert (first.held, second.held) == ({0}, set())
+        abandoned[0]._end()
+        await trio.sleep(0.1)
+        assert (first.held, second.held) == ({0}, {1})
+
+
+async def test_a_slow_clean_up_delays_only_its_own_partition(monkeypatch):
+    slow = Work(*[lambda lease: linger(lease, 1 if lease._partition == 0 else 0.05)] * 4)
+    async with one_node() as (_, cluster, _):
+        async with cluster.partitions("job", 4, slow):
+            await trio.sleep(0.1)
+            await cluster.partitions("job", 4, work := Work()).start()
+            await trio.sleep(0.5)
+            left_at, releases = (
+                trio.current_time(),
+                intercept(monkeypatch, Locks, "_release_partitions"),
+            )
+        await trio.sleep(0.1)
+        assert [(round(at - left_at, 1), number) for at, number in work.calls[2:]] == [
+            (0.1, 1),
+            (1, 0),
+        ]
+        assert len(releases) == 1
+
+
+async def test_lost_requests_about_partitions_are_repeated(monkeypatch, caplog):
+    caplog.set_level("INFO", "pyswarm")
+    waits = intercept(monkeypatch, Locks, "_wait_share", Unavailable("down"))
+    releases = intercept(monkeypatch, Locks, "_release_partitions", None, Unavailable("down"), hang)
+    async with running(Work(fail), 1, ttl=2) as (_, owner):
+        await trio.sleep(2)
+        assert owner.held == {0} and (pauses(waits)[0], pauses(releases)) == (0.1, [0.1, 0.1, 1.1])
+        assert releases[0][3:] == ((0,), "KeyError: 'bug'", ((0, "KeyError: 'bug'"),))
+        assert owner._lease._renews_in_step
+    assert caplog.text.count("held=0") == 1 and "standby" not in caplog.text
+
+
+async def test_a_call_runs_only_under_the_grant_that_the_swarm_has_now(monkeypatch):
+    send, receive = trio.open_memory_channel(9)
+
+    async def grant(owned, surplus=()):
+        send.send_nowait(
+            (Lock("id", "job", 9.0, partitions=4, owned=tuple(owned.items()), surplus=surplus), 4)
+        )
+        await trio.sleep(0.1)
+        return [(lease._partition, lease.token, lease.is_held) for lease in work.leases]
+
+    monkeypatch.setattr(partitions, "STARTS_MAX", 1)
+    monkeypatch.setattr(Locks, "_wait_share", lambda *_: receive.receive())
+    monkeypatch.setattr(Locks, "_release_partitions", release := AsyncMock())
+    async with running(work := Work(partial(linger, seconds=0.15)), 4) as (_, owner):
+        assert await grant({0: 1, 1: 1}, surplus=(1,)) == [(0, 1, True)]
+        assert release.call_args.args[1] == ((1, 1),)
+        release.reset_mock()
+        assert len(await grant({0: 2})) == 1
+        assert await grant({0: 2}) == [(0, 1, False), (0, 2, True)]
+        await grant({0: 2, 1: 3, 2: 3, 3: 3})
+        assert owner.held == {0, 1, 2, 3} and not release.called
+        expire(owner._lease)
+        assert not owner.held
+
+
+async def test_a_cancelled_call_does_not_begin_and_an_overdue_one_tells_its_block():
+    calls, stop, function = callbacks.RunningCallbacks(), Mock(), Mock()
+    callback = callbacks.Callback(calls, Mock(), "job", key="name", stop=stop, on_late_error=Mock())
+    callback.run = function
+    with trio.move_on_after(0):
+        await callback.call(hang)
+    await callback.wait_ended()
+    assert not function.called and callback.late_error is None
+    calls.calls[callback], callback.is_overdue, calls.on_overdue = None, True, Mock()
+    callback.on_overdue()
+    callback.on_cancel_thread()
+    callback.on_late_error(error := KeyError())
+    assert calls.on_overdue.called and stop.set.called
+    assert (calls.overdue(), callback.late_error) == ((WHOLE,), error)
+
+
+async def test_only_a_plain_function_is_timed_and_only_until_it_has_blocked(monkeypatch, caplog):
+    monkeypatch.setattr(callbacks, "threading", SimpleNamespace(Timer=(timer := Mock())))
+    check = callbacks.BlockingCheck("node", "job")
+    assert check.around(hang) is hang and callbacks.arguments_for(abs, [1]) == ([1],)
+    assert [check.around(partial(abs))(-1) for _ in range(2)] == [1, 1]
+    assert timer.return_value.start.call_count == timer.return_value.cancel.call_count == 2
+    _, warn, arguments = timer.call_args.args
+    warn(*arguments)
+    assert (check.around(abs)(-1), timer.call_count) == (1, 2) and "callback=abs" in caplog.text
+    wrapped = callbacks.BlockingCheck("node", "job").around(lambda: Work()(None))
+    assert (await wrapped(), await wrapped(), timer.call_count) == (None, None, 3)
+    for name, value in ("user_loop", None), ("simulated_clock", object()):
+        with monkeypatch.context() as patch:
+            patch.setattr(callbacks, name, Mock(return_value=value))
+            assert check.around(abs) is abs
+
+
+@pytest.mark.parametrize("has_loop", [False, True])
+async def test_only_a_plain_function_of_blocking_code_gets_blocking_objects(has_loop, monkeypatch):
+    monkeypatch.setattr(callbacks, "user_loop", lambda: has_loop or None)
+    monkeypatch.setattr(callbacks, "to_blocking", lambda loop, argument: "blocking")
+    assert callbacks.arguments_for(hang, "async") == ("async",)
+    assert callbacks.arguments_for(print, "async") == ("async" if has_loop else "blocking",)
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_a_clean_up_may_take_its_time_only_under_a_valid_lease(has_expired):
+    lease = Mock(_has_expired=lambda: has_expired)
+    callback = callbacks.Callback(None, lease, "job", stop=None, on_late_error=None)
+    assert callback.is_protected() != has_expired
