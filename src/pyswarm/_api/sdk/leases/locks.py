@@ -50,7 +50,6 @@ from pyswarm.model.work import WORK_FORMAT, WorkRecord
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
-    from pyswarm._api.sdk.objects import HeldObject
     from pyswarm._core.store import Store
 
 RETRY_S = 0.1
@@ -472,7 +471,7 @@ class Lease(ApiObject):
         return f"<Lease {self._name} token={self._token} {'held' if self.is_held else 'ended'}>"
 
 
-def _log_inner_end(node: str, outer: str, inner: Lease | HeldObject[Any]) -> None:
+def _log_inner_end(node: str, outer: str, inner: Any) -> None:
     hint = "close it first, or start it through the cluster itself if it must outlive that lease"
     fields = {"lock" if isinstance(inner, Lease) else "object": inner.name, "outer": outer}
     log_event(node, "lock.outer-ended", "warning", fields | {"hint": hint})
