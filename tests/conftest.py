@@ -144,8 +144,8 @@ def leaves_no_thread() -> Iterator[None]:
     before = threading.enumerate()
     yield
     for thread in threading.enumerate():
-        if thread.name == "pyswarm reaper" and thread not in before:
-            thread.join(5)  # it reports its program's end before it has collected the reaper
+        if thread.name in ("pyswarm reaper", "pyswarm upkeep") and thread not in before:
+            thread.join(5)  # nobody waits for the last step of these threads
     new = [one.name for one in threading.enumerate() if one not in before]
     assert [name for name in new if name.startswith("pyswarm")] == []
 

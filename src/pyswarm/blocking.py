@@ -34,7 +34,6 @@ __all__ = [  # noqa: F822 - __getattr__ creates most of these classes
     "Configs",
     "Controller",
     "Credentials",
-    "Volumes",
     "Daemon",
     "FunctionCaller",
     "Handle",

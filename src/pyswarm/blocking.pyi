@@ -152,7 +152,6 @@ __all__ = [
     "Configs",
     "Controller",
     "Credentials",
-    "Volumes",
     "Daemon",
     "FunctionCaller",
     "Handle",

@@ -131,7 +131,7 @@ HINTS: dict[str, dict[str, str]] = {
         "timeout_seconds": "Use `timeout`",
     },
     "Services.create": {
-        "timeout": "Use `time_limit` for a job, or `pyswarm.Cluster.with_timeout()` for this call"
+        "timeout": "Use time_limit= for a job, or `pyswarm.Cluster.with_timeout()` for this call"
     },
     "Cluster.init": {"timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call"},
     "Cluster.connect": {"timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call"},

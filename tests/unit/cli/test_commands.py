@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -35,9 +36,8 @@ def run(*arguments: str, text: str | None = None) -> tuple[int, str, str]:
 
 def test_the_commands_that_exist_are_listed() -> None:
     code, out, _ = run("--help")
-    listed = out.partition("Commands:")[2].partition("\n\n")[0].split("\n")
     assert code == 0
-    assert [line.split()[0] for line in listed if line.strip()] == [
+    assert sorted(re.findall(r"^  ([a-z]+)  +[A-Z]", out, re.MULTILINE)) == [
         *("backup", "backups", "check", "completion", "config", "credential", "daemon", "demo"),
         *("events", "exec"),
         *(
@@ -53,7 +53,7 @@ def test_the_commands_that_exist_are_listed() -> None:
             "object",
         ),
         *("objects", "plan", "ps", "rebalance", "restore", "run", "secret", "service", "simulate"),
-        *("stack", "status", "swarm", "version", "volume", "whatif"),
+        *("stack", "stats", "status", "swarm", "version", "volume", "whatif"),
     ]
     assert "shell completion" in out
 

@@ -40,6 +40,7 @@ def test_every_keyword_has_a_flag_with_help() -> None:
     without = {
         "dir",
         "force_update",
+        "plugin",
         "privileges",
         "registry_auth",
         "restart",

@@ -92,7 +92,7 @@ def test_valid_strings_are_parsed(parse: Callable[[Any], Any], text: Any, wanted
         (parse_cpus, ["", "much", None, True, float("inf")]),
         (parse_ports, ["", "x", "80:", ":80", "80/ip", "80@mesh", "70000", "9" * 9, True]),
         (parse_ports, ["80-82:80-81", "81-80", "1:2:3"]),
-        (parse_mount, ["", "type=bind,source=/a,target=/b", "a:", "a:b:c", "a:b:ro:x", 5]),
+        (parse_mount, ["", "type=bind,source=/a", "a:", "a:b:c", "a:b:ro:x", 5]),
         (parse_preference, ["node.labels.zone", "pack=x", "spread="]),
     ],
 )

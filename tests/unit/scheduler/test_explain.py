@@ -23,7 +23,7 @@ def test_nodes_that_lack_the_same_are_named_together() -> None:
         "needs 2 GiB of memory, each of 2 nodes has 1 GiB free of 1 GiB (node-1, node-10)",
         "node-2 is down",
         f"{needs}, node-3 has 'node-3'",
-        "needs node.labels.disk==ssd, node-4 has none",
+        "needs node.labels.disk==ssd, node-4 lacks that label",
     ]
 
 

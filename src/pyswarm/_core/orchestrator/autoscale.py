@@ -123,10 +123,11 @@ def load_of(
 
 @attrs.frozen
 class ScalingLimits:
-    """The range of replica counts from which a rule may choose."""
+    """The range of replica counts from which a rule may choose, and the seconds between changes."""
 
     min: int
     max: int
+    cooldown: float | None = None
 
     def __attrs_post_init__(self) -> None:
         for name in ("min", "max"):
@@ -166,10 +167,9 @@ class ScalingPolicy:
     effect. The answers of an application's own rule are subject only to the limits and the
     cooldown."""
 
-    def __init__(
-        self, rule: Rule, limits: ScalingLimits, cooldown: float | None, every: float
-    ) -> None:
+    def __init__(self, rule: Rule, limits: ScalingLimits, every: float) -> None:
         self._limits = limits
+        cooldown = limits.cooldown
         self._shrink_cooldown = COOLDOWN_S if cooldown is None else cooldown
         self._growth_cooldown = self._shrink_cooldown
         self._samples = 1

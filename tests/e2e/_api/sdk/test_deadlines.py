@@ -127,6 +127,7 @@ READS = {
     "ServiceHandle.logs": lambda w: w.service.logs(follow=True),
     "Tasks.list": lambda w: w.cluster.tasks.list(),
     "Tasks.running": lambda w: w.cluster.tasks.running(),
+    "TaskHandle.run": lambda w, **t: w.task.run(["true"], **t),
     "TaskHandle.explain": lambda w: w.task.explain(),
     "TaskHandle.logs": lambda w: w.task.logs(),
     "Nodes.list": lambda w: w.cluster.nodes.list(),
@@ -173,7 +174,7 @@ WAITS = {name: call for name, call in CALLS.items() if "t" in inspect.signature(
 OTHERS = {
     *("Cluster.crash", "Cluster.web", "Cluster.singleton", "Cluster.partitions"),
     *("Cluster.controller", "Lease.wait_lost", "HeldObject.wait_lost"),
-    *("ObjectHandle.wait_cancelled", "Lease.release"),
+    *("ObjectHandle.wait_cancelled", "Lease.release", "Volumes.list", "Volumes.remove"),
 }
 
 

@@ -63,6 +63,7 @@ async def test_hints_are_given_for_missing_attributes_and_name_existing_ones() -
         web, flags = await cluster.services.create("web", image="app"), cluster.objects(Flag)
         flag, secret = await flags.create("a", Flag()), await cluster.secrets.create("s", "x")
         objects = [cluster, web, flags, flag, secret, lease, cluster.node, *await web.tasks()]
+        objects.append(cluster.services)
         places = {type(one).__name__: one for one in objects}
         places |= {"pyswarm": pyswarm, "Collection": cluster.services, "Handle": secret}
         for place in HINTS.keys() - {KEYWORD}:

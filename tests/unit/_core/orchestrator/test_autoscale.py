@@ -98,19 +98,19 @@ def test_unknown_usage_counts_against_a_change(situation):
     ],
 )
 def test_the_cpu_rule_shrinks_to_its_highest_recent_answer(every, answers, expected):
-    policy = ScalingPolicy(by_cpu(), ScalingLimits(1, 8), None, every)
+    policy = ScalingPolicy(by_cpu(), ScalingLimits(1, 8, None), every)
     *earlier, last = [policy.choose(load(None), answer, 999) for answer in answers]
     assert not any(earlier)
     assert (last and last[0]) == expected
 
 
 def test_a_service_above_its_maximum_shrinks_without_waiting_for_samples():
-    assert ScalingPolicy(by_cpu(), ScalingLimits(1, 3), None, 15).choose(load(0), 1, 999)[0] == 3
+    assert ScalingPolicy(by_cpu(), ScalingLimits(1, 3, None), 15).choose(load(0), 1, 999)[0] == 3
 
 
 @pytest.mark.parametrize(("cooldown", "grows"), [(None, True), (60, False)])
 def test_only_an_explicit_cooldown_delays_growth_by_cpu(cooldown, grows):
-    policy = ScalingPolicy(by_cpu(), ScalingLimits(1, 8), cooldown, 15)
+    policy = ScalingPolicy(by_cpu(), ScalingLimits(1, 8, cooldown), 15)
     assert bool(policy.choose(load(None), 6, 15)) == grows
 
 
@@ -135,7 +135,7 @@ def test_cpu_share_is_relative_to_the_task_allowance() -> None:
     ],
 )
 def test_rule_result_is_clamped_and_rate_limited(answer: object, expected: object) -> None:
-    policy = ScalingPolicy(lambda load: answer, ScalingLimits(2, 8), None, 15)
+    policy = ScalingPolicy(lambda load: answer, ScalingLimits(2, 8, None), 15)
     assert policy.choose(load(None), answer, 60.0) == expected
     assert policy.choose(load(None), answer, 59.0) is None
 

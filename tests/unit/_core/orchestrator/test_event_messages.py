@@ -105,7 +105,7 @@ def test_task_state_changes_are_described() -> None:
     status, lost = Reason("status"), Reason("node-lost", ("n1",))
     why = "its node (node-1) is down, drained or gone"
     for old, after, reason, text in (
-        (None, new, Reason("replica-missing", (2,)), "web.2 was given to node-1"),
+        (None, new, Reason("replica-missing", (2,)), "web.2 was assigned to node-1"),
         (None, new, Reason("restart", ("t0",)), "web.2 will start again on node-1"),
         (None, waiting, status, "web.2 waits for a node: no suitable node"),
         (new, starting, status, ""),

@@ -238,8 +238,9 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
     # A manager cannot tell whether its peers are down or only cut off, so it speaks for itself.
     text = "this manager has no leader, so nothing can change through it"
     if voters and 2 * answering <= len(voters):
-        reachable = f"this manager reaches only {answering} of {len(voters)} voters"
-        yield _problem("quorum-lost", "no quorum, and so no leader", reachable)
+        reachable = f"it reaches only {answering} of {len(voters)} voters"
+        cause = f"{reachable}, and the others may have a leader if they are only cut off"
+        yield _problem("quorum-lost", "this manager has no leader and no quorum", cause)
     elif "disk" in status.faults:
         advice = "a manager cannot vote or lead while its disk or storage fails"
         yield _problem("no-leader", text, status.faults["disk"], advice=advice)

@@ -27,7 +27,7 @@ from pyswarm._api.sdk.leases.locks import Lease
 from pyswarm._api.sdk.leases.singletons import Singleton
 from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.operations import ApiObject, local, writes
-from pyswarm._api.sdk.workloads.services import ServiceHandle
+from pyswarm._api.sdk.workloads.services import ServiceHandle, Services
 from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.errorgroups import run_alongside
@@ -93,12 +93,12 @@ class Autoscaler(ApiObject):
 
     def __init__(
         self,
-        cluster: Cluster,
         service: ServiceHandle,
         rule: core.Rule | None,
         limits: core.ScalingLimits,
-        cooldown: float | None,
         every: float,
+        *,
+        cluster: Cluster | None = None,
     ) -> None:
         self._backend = service._backend
         self._cluster = cluster
@@ -106,7 +106,7 @@ class Autoscaler(ApiObject):
         self.last: str = "nothing has changed yet"
         self._rule = rule or core.by_cpu()
         self._needs_usage = rule is None
-        self._policy = core.ScalingPolicy(self._rule, limits, cooldown, every)
+        self._policy = core.ScalingPolicy(self._rule, limits, every)
         self._every = every
         self._due_at = trio.current_time() + every
         self._changed_at = -inf
@@ -127,7 +127,8 @@ class Autoscaler(ApiObject):
                 await trio.sleep(self._every)
                 try:
                     await service.refresh()
-                except NotFound:
+                except NotFound as error:
+                    self.last = str(error)
                     return
                 except Exception as error:
                     self._record_error(error)
@@ -135,10 +136,9 @@ class Autoscaler(ApiObject):
     @asynccontextmanager
     async def _taking_part(self) -> AsyncIterator[None]:
         """Apply the rule during this block, whenever no other autoscaler does."""
-        cluster = self._cluster
-        has_locks = supports(cluster._backend, "locks")
-        is_recent = has_locks and cluster._backend.peer_format >= WORK_FORMAT
-        if is_recent and (await cluster.status()).format >= WORK_FORMAT:
+        cluster, backend = self._cluster, self._backend
+        is_recent = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
+        if cluster is not None and is_recent and (await cluster.status()).format >= WORK_FORMAT:
             name = core.AUTOSCALE_LOCK_PREFIX + self.service.name.lower()
             serve = _Candidate(cluster, name, self._decide, TTL_S)._serve
         else:
@@ -188,7 +188,7 @@ class Autoscaler(ApiObject):
     async def _follow_name(self) -> None:
         """Switch to the service that has replaced the removed one, if there is one."""
         name = self.service.name
-        for service in await self._cluster.services.list(name=name):
+        for service in await Services(self._backend).list(name=name):
             if service.name.lower() == name.lower():
                 self.service, self._changed_at, self._replicas = service, -inf, None
                 await self.measure()
@@ -300,8 +300,7 @@ async def autoscale(
     handle = await cluster.services.get(service) if isinstance(service, str) else service
     if rule is not None:
         check_function("a scaling rule", rule, "load")
-    limits = core.ScalingLimits(least, most)
-    cooldown_s = None if cooldown is None else parse_duration(cooldown)
+    limits = core.ScalingLimits(least, most, None if cooldown is None else parse_duration(cooldown))
     hint = "without a running task there is no CPU usage that could trigger scaling up"
     if rule is None and not least:
         raise InvalidArgument("min must be at least 1 for the rule by CPU use", hint=hint)
@@ -309,7 +308,7 @@ async def autoscale(
         warnings.warn(f"with min=0, {handle.name} can stay at 0 replicas: {hint}", stacklevel=1)
     if (seconds := parse_duration(every)) <= 0:
         raise InvalidArgument(f"every must be longer than 0 s, not {every!r}")
-    scaler = Autoscaler(cluster, handle, rule, limits, cooldown_s, seconds)
+    scaler = Autoscaler(handle, rule, limits, seconds, cluster=cluster)
     scaler._replicas = (await scaler.measure()).replicas
     await scaler._mark_service()
     async with scaler._taking_part():

@@ -45,7 +45,7 @@ async def test_an_isolated_manager_warns_that_the_others_may_have_a_leader() -> 
         swarm.network.isolate(isolated.addr)
         message = (await health_with(isolated, "quorum-lost")).problems[0].message
         assert message.startswith("this manager has no leader")
-        assert "may have a leader" in message and "never use `pyswarm swarm recover`" in message
+        assert "may have a leader" in message and "only if they are gone for good" in message
 
 
 @pytest.mark.virtual_time

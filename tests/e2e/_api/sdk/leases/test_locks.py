@@ -76,8 +76,8 @@ async def test_renewals_keep_the_lock_and_are_not_events() -> None:
             await trio.sleep(TTL * 1.2)
             assert lease.is_held and (await cluster.locks.list())[0].renewals >= 2
         assert [str(await anext(events)) for _ in range(2)] == [
-            "lock migrate create: the lock was granted",
-            "lock migrate remove: the holder released the lock",
+            "lock migrate was created: the lock was granted",
+            "lock migrate was removed: the holder released the lock",
         ]
 
 
@@ -214,7 +214,7 @@ async def test_a_singleton_is_restarted_after_an_error_but_not_after_it_returns(
     assert failure.reason == "the singleton's function raised ValueError: no database"
     assert began[1] - began[0] >= 0.1 and began[2] - began[1] >= 0.2
     assert isinstance(singleton.last_error, ValueError)
-    assert caplog.text.count("singleton.failed") == 2
+    assert caplog.text.count("singleton.failed") == 1, "the repetition is only counted"
 
 
 def test_a_blocking_singleton_keeps_its_lock_until_its_thread_has_stopped() -> None:
