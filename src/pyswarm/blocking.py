@@ -65,6 +65,7 @@ __all__ = [  # noqa: F822 - __getattr__ creates most of these classes
     "Stream",
     "TaskHandle",
     "Tasks",
+    "Volumes",
 ]
 
 Cluster = blocking_class(cluster.Cluster)

@@ -183,6 +183,7 @@ __all__ = [
     "Stream",
     "TaskHandle",
     "Tasks",
+    "Volumes",
 ]
 
 H = TypeVar('H', bound=Handle[Any])
