@@ -99,10 +99,10 @@ class Guard:
             self.refused = "a temporary object"
         elif action != sqlite3.SQLITE_READ and table == "raft":
             self.refused = "a change of the table raft"
+        elif table == "sqlite_sequence":  # INTEGER PRIMARY KEY alone also numbers the rows
+            self.refused = "AUTOINCREMENT, whose overflow looks like a full disk,"
         elif action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE):
             self.written.add(table)
-            if table == "sqlite_sequence" and second != "name":
-                self.refused = "a change of sqlite_sequence"
         return sqlite3.SQLITE_DENY if self.refused else sqlite3.SQLITE_OK
 
     def fixed_date(self, name: str, *arguments: Any) -> Any:

@@ -19,7 +19,7 @@ UNSAFE = [
     "INSERT INTO t SELECT file FROM pragma_database_list",
     "INSERT INTO t SELECT * FROM pragma_data_version",
     "INSERT INTO t (rowid) VALUES (9223372036854775807)",
-    "INSERT INTO sqlite_sequence VALUES ('defaults', 9223372036854775807)",
+    "CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT)",
     "WITH r AS (SELECT 1 UNION ALL SELECT 1 FROM r) INSERT INTO t SELECT * FROM r",
     *("PRAGMA wal_checkpoint", "PRAGMA foreign_keys=ON", "ATTACH ':memory:' AS other"),
     *("COMMIT", "ROLLBACK", "SAVEPOINT s", "CREATE TEMP TABLE u (x)", "CREATE TABLE temp.u (x)"),
@@ -37,9 +37,7 @@ def database(tmp_path):
 
 def test_an_unsafe_or_invalid_statement_is_refused_and_changes_nothing(database):
     defaults = b"time DEFAULT CURRENT_TIME, chance DEFAULT (random())"
-    database.apply(
-        b"CREATE TABLE defaults (id INTEGER PRIMARY KEY AUTOINCREMENT, %b)" % defaults, 2
-    )
+    database.apply(b"CREATE TABLE defaults (%b)" % defaults, 2)
     before = list(database.db.iterdump())
     for sql in UNSAFE:
         with pytest.raises(EXAMPLE["REFUSALS"], match="cannot be replicated"):
