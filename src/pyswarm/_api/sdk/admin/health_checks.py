@@ -116,18 +116,19 @@ class Contents:
     @cached_property
     def service_reports(self) -> list[ServiceReport]:
         """The state of each service."""
-        return list(self.examine_services())
-
-    def examine_services(self) -> Iterator[ServiceReport]:
-        """Yield the state of one service after another."""
         nodes = {node.id: node for node in self.nodes}
         tasks: dict[str, list[Task]] = {service.id: [] for service in self.services}
         for task in self.tasks:
             tasks.setdefault(task.service_id, []).append(task)
-        for service in self.services:
-            summary = summarize(service, tasks[service.id], self.now, nodes)
-            state = service_state(service, summary)
-            yield ServiceReport(service, tasks[service.id], summary, state)
+        return [examine_service(one, tasks[one.id], self.now, nodes) for one in self.services]
+
+
+def examine_service(
+    service: Service, tasks: Sequence[Task], now: float, nodes: Mapping[str, Node]
+) -> ServiceReport:
+    """Return the state of a service, given all its tasks and the swarm's nodes by id."""
+    summary = summarize(service, tasks, now, nodes)
+    return ServiceReport(service, tasks, summary, service_state(service, summary))
 
 
 async def stored_health(backend: StoreBackend) -> Health:
@@ -150,7 +151,9 @@ async def stored_health(backend: StoreBackend) -> Health:
     return assess(status, contents)
 
 
-def stored_contents(backend: StoreBackend, suspects: Suspects | None = None) -> Contents | None:
+def stored_contents(
+    backend: StoreBackend, suspects: Suspects | None = None, *, suspect_services: bool = True
+) -> Contents | None:
     """Return the contents of this process's store, or only the ``suspects``; None on a worker. Call
     it in the backend's loop."""
     if not backend.is_manager:
@@ -160,7 +163,8 @@ def stored_contents(backend: StoreBackend, suspects: Suspects | None = None) -> 
         services, tasks = list(store.services()), list(store.tasks())
         objects, locks = list(store.all("resource")), list(store.all("lock"))
     else:
-        services, objects, locks = suspects.services(), suspects.objects(), suspects.locks()
+        services = suspects.services() if suspect_services else []
+        objects, locks = suspects.objects(), suspects.locks()
         tasks = [task for one in services for task in store.select("task", "service", one.id)]
     work = work_problems(store, now, locks, objects)
     nodes = suspects.nodes() if suspects is not None else []

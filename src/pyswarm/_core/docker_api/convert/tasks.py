@@ -54,8 +54,6 @@ from pyswarm.model.step_notes import split_note
 from pyswarm.model.validate import is_ip_address
 from pyswarm.model.value import converted
 
-"""The type of a plugin's payload, which is its spec's JSON here."""
-
 _EMPTY_SPEC = TaskSpec()
 NO_RESOURCES = _EMPTY_SPEC.resources
 NO_PLACEMENT = _EMPTY_SPEC.placement

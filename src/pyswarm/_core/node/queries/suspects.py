@@ -63,12 +63,16 @@ class Suspects:
     def services(self) -> list[Service]:
         """Return the suspect services, oldest first. Examining their tasks takes long, so the
         caller does that outside the node's loop, and then calls :meth:`clear_services`."""
+        services = [self._store.get("service", id) for id in self.service_ids()]
+        return sorted(services, key=lambda service: (service.created_at, service.spec.name))
+
+    def service_ids(self) -> list[str]:
+        """Return the ids of the suspect services, for a caller that reads them in steps."""
         for node_id in self._ids["node"]:
             for task in self._store.select("task", "node", node_id):
                 self._suspect_service(task.service_id)
         self._ids["node"] = {}
-        services = [self._store.get("service", id) for id in self._ids["service"]]
-        return sorted(services, key=lambda service: (service.created_at, service.spec.name))
+        return list(self._ids["service"])
 
     def clear_services(self, ids: Iterable[str], version: int) -> None:
         """Clear services that were healthy at ``version``, unless they have changed since."""

@@ -128,7 +128,7 @@ async def test_checking_a_quiet_swarm_takes_the_same_work_at_any_size(caplog):
 
             def trace(frame, event, argument):
                 # Only managers run these. Each worker also checks itself.
-                names = ("managers_of", "stored_contents", "node_problem", "examine_services")
+                names = ("managers_of", "stored_contents", "node_problem", "examine_service")
                 if frame.f_code.co_name in names:
                     lines.append(event)
                     return trace
@@ -166,3 +166,19 @@ def test_a_warning_is_logged_again_when_it_becomes_an_error():
     warning, error = ([Problem("state-quota", level, level)] for level in ("warning", "error"))
     events = events_of(*[warning] * 4, error, warning, [], error)
     assert [fields["severity"] for _, _, fields in events] == ["warning", "error"]
+
+
+@pytest.mark.long
+async def test_a_busy_job_queue_is_one_incident(caplog):
+    async with logging_swarm(caplog) as (swarm, cluster):
+        for number in range(6):
+            await cluster.services.create(
+                f"job{number}", image="idle", mode="replicated-job", reserve_cpu=1000
+            )
+            await swarm.advance(3)
+        for job in await cluster.services.list():
+            await job.remove()
+            await swarm.advance(3)
+        await swarm.advance(10)
+    subject, reason = story(caplog, "service")
+    assert (subject, "job0: 0 of 1 tasks run" in reason) == ("the job queue", True)

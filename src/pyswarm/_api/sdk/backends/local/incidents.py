@@ -15,8 +15,16 @@ import attrs
 import trio
 
 from pyswarm._api.sdk.admin.health import Problem
-from pyswarm._api.sdk.admin.health_checks import assess, problems_of_service, stored_contents
+from pyswarm._api.sdk.admin.health_checks import (
+    ServiceReport,
+    assess,
+    examine_service,
+    problems_of_service,
+    stored_contents,
+)
+from pyswarm._core.orchestrator.conditions import is_job
 from pyswarm.errors import exception_text
+from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
@@ -24,6 +32,7 @@ if TYPE_CHECKING:
 
 CHECK_EVERY_S = 2.0
 TASKS_PER_SECOND = 2000  # checks that examine more tasks are spaced out accordingly
+TASKS_PER_STEP = 50  # the node's other work continues after the service that reaches this number
 
 STEADY_S = 4.0
 """How long a problem must be present to begin, and absent to end. An election or a restart causes
@@ -132,21 +141,48 @@ async def log_incidents(member: Member) -> None:
 
 
 async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
-    """Return the arguments of :meth:`Incidents.update`, and the number of examined tasks. The
-    node's other work continues between two services."""
+    """Return the arguments of :meth:`Incidents.update`, and the number of examined tasks."""
     status, suspects = member.current_status(counts_tasks=False), member.suspects
-    if suspects is None or (contents := stored_contents(member, suspects)) is None:
+    if suspects is None:
         return list(assess(status, None).problems), [], 0
-    problems = list(assess(status, attrs.evolve(contents, services=(), tasks=())).problems)
+    contents = stored_contents(member, suspects, suspect_services=False)
+    problems = list(assess(status, contents).problems)
+    if contents is None or not (ids := suspects.service_ids()):
+        return problems, [], 0
+    store = member.store
+    nodes = {node.id: node for node in store.nodes()}
+    hostnames = {id: node.hostname for id, node in nodes.items()}
     starting: list[Problem] = []
-    hostnames, settled = {node.id: node.hostname for node in contents.nodes}, []
-    for report in contents.examine_services():
+    queued: list[Problem] = []
+    settled: list[str] = []
+    examined, pause_at = 0, TASKS_PER_STEP
+    for id in ids:
+        if (service := store.get("service", id)) is None:
+            continue
+        report = examine_service(service, store.select("task", "service", id), contents.now, nodes)
         if report.is_settled:
-            settled.append(report.service.id)
+            settled.append(id)
         elif report.state == "incomplete":
             starting += problems_of_service(report, hostnames)
+        elif _is_queued(report):
+            queued = queued or list(problems_of_service(report, hostnames))
         else:
             problems += problems_of_service(report, hostnames)
-        await trio.lowlevel.checkpoint()
-    suspects.clear_services(settled, status.version)
-    return problems, starting, len(contents.tasks)
+        examined += len(report.tasks) or 1
+        if examined >= pause_at:
+            pause_at = examined + TASKS_PER_STEP
+            await trio.lowlevel.checkpoint()
+    if settled:
+        suspects.clear_services(settled, status.version)
+    for first in queued:
+        message = f"the job queue has jobs that wait for a node, such as {first.message}"
+        problems.append(attrs.evolve(first, message=message))
+    return problems, starting, examined
+
+
+def _is_queued(report: ServiceReport) -> bool:
+    """Return whether a job without a schedule waits for a node. Such jobs share one incident,
+    because a busy queue would otherwise log two lines for every job."""
+    service = report.service
+    is_waiting = bool(report.summary.pending_task)
+    return is_waiting and is_job(service) and SCHEDULE not in service.spec.labels
