@@ -4,6 +4,7 @@ Durations are differences between cluster time and a stored time. A correction w
 or prolong them, so every manager moves the recent times by the same amount as the clock when it
 applies the entry. Older times are records of the past, and change only if they would otherwise be
 later than the recent times. The order of all times is kept, and no object gets a new version.
+The exceptions are the starts of time limits and of cooldowns, which move at any age.
 """
 
 from __future__ import annotations
@@ -15,8 +16,11 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.objects import Resource, Service
+from pyswarm.model.formats import TIME_LIMIT_FORMAT
+from pyswarm.model.label_settings import TIME_LIMIT
+from pyswarm.model.objects import Resource, Service, Task
 from pyswarm.model.replace import replace
+from pyswarm.model.states import TaskState
 from pyswarm.model.wire import MALFORMED, packed, unpacked
 from pyswarm.model.work import WORK_KIND, WorkRecord
 
@@ -48,7 +52,15 @@ def step_times(rows: dict[str, Any], now: float, seconds: float, format: int) ->
                 new = replace(new, rolled_back=old.rolled_back)
         elif isinstance(old, Resource) and old.spec.kind == WORK_KIND:
             new = _moved_work_record(new, move)
+        elif isinstance(old, Service) and old.scaled_at:
+            new = replace(new, scaled_at=old.scaled_at + seconds)
+        elif isinstance(old, Task) and format >= TIME_LIMIT_FORMAT and _is_timed(old):
+            new = replace(new, running_at=old.running_at + seconds)
         rows[id] = new
+
+
+def _is_timed(task: Task) -> bool:
+    return task.state is TaskState.RUNNING and TIME_LIMIT in task.service_labels
 
 
 def _moved_work_record(resource: Resource, move: Callable[[float], float]) -> Resource:

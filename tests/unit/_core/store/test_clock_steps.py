@@ -1,11 +1,13 @@
-"""The times in records of rollbacks and of failing work move with a step of the clock."""
+"""The times of rollbacks, failing work, time limits and cooldowns move with a step of the clock."""
 
 import pytest
 
+from pyswarm import TaskState
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.coordination import work_records
 from pyswarm._core.store import Store
 from pyswarm.model import Lock, Resource, ResourceSpec, RolledBackSpec, Service, Swarm, service_spec
+from pyswarm.model.objects import Task
 from pyswarm.model.wire import packed
 from pyswarm.model.work import WHOLE, WorkRecord
 
@@ -50,3 +52,20 @@ def test_records_move_once_every_manager_moves_them(format, step, moved):
 )
 def test_other_payloads_stay_as_they_are(spec):
     assert stepped(8, 3600.0, Resource("a", spec)).get("resource", "a").spec == spec
+
+
+@pytest.mark.parametrize(
+    ("format", "step", "moved"), [(9, 3600.0, 3600), (9, -3600.0, -3600), (8, 3600.0, 0)]
+)
+def test_a_long_job_keeps_the_rest_of_its_time_limit(format, step, moved):
+    job, start = service_spec("dump", mode="replicated-job", time_limit="3h"), NOW - 9000
+    fields = {"service_id": "d", "spec": job.task, "state": TaskState.RUNNING, "running_at": start}
+    limited, other = Task(id="a", service_labels=job.labels, **fields), Task(id="b", **fields)
+    store = stepped(format, step, limited, other)
+    assert (store.task("a").running_at, store.task("b").running_at) == (start + moved, start)
+
+
+@pytest.mark.parametrize("step", [3600.0, -3600.0])
+def test_a_long_cooldown_keeps_its_length(step):
+    service = Service("web", service_spec("web", image="web"), scaled_at=NOW - 9000)
+    assert stepped(9, step, service).service("web").scaled_at == NOW - 9000 + step
