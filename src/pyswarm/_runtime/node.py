@@ -422,7 +422,8 @@ class RunningNode:
                         bridge.mesh = self.mesh
                         bridge.health.expected_address = self.mesh.expected_address
                     await self._hand_over_tasks(executor, is_lasting=self.disk.is_persistent)
-                    bridge.adopt()
+                    agent = self.machine.agent
+                    bridge.adopt(task for id, _ in agent.tasks() if (task := agent.task(id)))
                     for note in self.disk.notes:
                         self.observe("disk.repaired", "warning", {"what": note})
                     self.began.set()

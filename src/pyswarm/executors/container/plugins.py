@@ -10,7 +10,7 @@ without that record is used if it matches the spec, but is never changed or remo
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from hashlib import sha256
 from typing import Any
@@ -38,6 +38,12 @@ class PluginTasks:
         self._refresh = refresh
         self._users: dict[str, str] = {}  # the record of each task's plug-in, by task id
         self._changing = trio.Lock()
+
+    def resume(self, tasks: Iterable[Task]) -> None:
+        """Count the tasks from before a restart as users, since an ended one gets no operation."""
+        for task in tasks:
+            with suppress(TaskRejected):  # an invalid spec has installed nothing
+                self._users[task.id] = _Plugin(self._client, task).record
 
     async def perform(self, task: Task, operation: Operation) -> Started | None:
         """Carry out one operation. Every operation also works after a restart of the node."""
