@@ -217,3 +217,12 @@ def test_a_call_costs_what_it_has_to_read(store):
         METHODS["locks.list"].search_cost(ACCESS, store, {"name": one}) for one in (None, "my-lock")
     ]
     assert costs == [2 * SCAN_S, SCAN_S]
+
+
+@pytest.mark.parametrize(
+    "method", ["task_commands._check", "task_commands._output", "volumes._list", "volumes.remove"]
+)
+def test_no_grant_allows_commands_in_tasks_or_access_to_volumes(method):
+    for access in ACCESS, MONITOR:
+        with pytest.raises(PermissionDenied):
+            permissions.permission_for(access, *method.split("."))

@@ -10,7 +10,7 @@ from pyswarm import CallableExecutor, by_cpu
 from pyswarm.executors import Usage
 from pyswarm.testing import LocalSwarm
 
-pytestmark = [pytest.mark.computes, pytest.mark.long]
+pytestmark = pytest.mark.computes
 
 
 async def idle(task):
@@ -50,6 +50,7 @@ def doubles(load):
     return load.replicas * 2
 
 
+@pytest.mark.long
 async def test_one_of_several_autoscalers_decides_and_logs_its_decisions(caplog):
     caplog.set_level(logging.INFO, "pyswarm")
     async with swarm_with_web(3) as (swarm, _, web), AsyncExitStack() as stack:
@@ -85,6 +86,7 @@ async def test_a_former_holder_cannot_scale():
         assert await replicas(web) == 1
 
 
+@pytest.mark.long
 async def test_an_autoscaler_follows_a_service_that_is_created_again(caplog):
     async with swarm_with_web() as (swarm, cluster, web):
         other = await cluster.services.create("web2", image="web")
@@ -98,6 +100,7 @@ async def test_an_autoscaler_follows_a_service_that_is_created_again(caplog):
     assert caplog.text.count("autoscale.waiting") == 1
 
 
+@pytest.mark.long
 async def test_run_returns_when_the_service_is_removed():
     async with swarm_with_web() as (swarm, cluster, web):
         async with cluster.autoscale(web, doubles, max=9) as scaler:
@@ -110,6 +113,7 @@ async def test_run_returns_when_the_service_is_removed():
 
 
 @pytest.mark.parametrize("every", [15, 900])
+@pytest.mark.long
 async def test_a_rule_that_keeps_failing_is_a_health_problem(every, caplog):
     queue = {}
     async with swarm_with_web() as (swarm, cluster, web):
@@ -124,6 +128,7 @@ async def test_a_rule_that_keeps_failing_is_a_health_problem(every, caplog):
     assert caplog.text.count("Traceback") == 1
 
 
+@pytest.mark.long
 async def test_tasks_that_cannot_be_measured_are_not_taken_for_idle():
     async with swarm_with_web(replicas=3) as (swarm, cluster, web):
         async with cluster.autoscale(web, max=9) as scaler:
@@ -132,6 +137,7 @@ async def test_tasks_that_cannot_be_measured_are_not_taken_for_idle():
         assert "no task reports its CPU usage" in scaler.last
 
 
+@pytest.mark.long
 async def test_a_service_with_a_pending_task_shrinks_and_grows_again_at_once():
     executor = Metered(0.0)
     async with swarm_with_web(1, executor, replicas=3, max_replicas_per_node=2) as started:
@@ -147,6 +153,7 @@ async def test_a_service_with_a_pending_task_shrinks_and_grows_again_at_once():
 
 
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
+@pytest.mark.long
 async def test_an_update_with_busy_starts_does_not_change_the_replicas(order):
     keywords = {"replicas": 3, "update_order": order, "update_delay": 20}
     async with swarm_with_web(1, Metered(0.7, start_up=10), **keywords) as (swarm, cluster, web):
@@ -158,6 +165,7 @@ async def test_an_update_with_busy_starts_does_not_change_the_replicas(order):
         assert scaler.last == "nothing has changed yet"
 
 
+@pytest.mark.long
 async def test_scaling_by_cpu_to_zero_warns():
     async with swarm_with_web() as (_, cluster, web):
         with pytest.warns(UserWarning, match="can stay at 0 replicas"):

@@ -171,3 +171,18 @@ async def test_a_function_task_runs_no_commands():
         await web.wait_converged()
         with pytest.raises(Unimplemented, match="cannot run commands"):
             await (await web.running())[0].run("true")
+
+
+async def test_only_the_end_of_a_long_output_is_kept(monkeypatch):
+    chunks = iter([("stdout", b"one\ntwo\nthree\n"), ("stderr", b"0123456789")])
+
+    async def read(command):
+        command.exit_code = 0
+        return next(chunks, None)
+
+    monkeypatch.setattr(Sleep, "read", read)
+    monkeypatch.setattr("pyswarm._api.sdk.workloads.completed_runs.OUTPUT_BYTES_MAX", 8)
+    async with remote_task() as (_, task, _):
+        done = await task.run("sleep 0")
+    assert (done.stdout, done.stdout_truncated) == ("three\n", True)
+    assert (done.stderr, done.stderr_truncated) == ("23456789\n", True)

@@ -1,0 +1,44 @@
+"""Time limits and the start of a cooldown are stored only once all managers know them."""
+
+import pytest
+
+from pyswarm import FailedPrecondition, TaskState, service_spec
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.time_limits import TimeLimits
+from pyswarm.model import Task
+from pyswarm.model.formats import check_within
+from pyswarm.model.requests import CreateService, UpdateService
+from support.stored_state import State
+
+JOB = service_spec("dump", image="dump", mode="replicated-job", time_limit=10)
+
+
+def test_a_time_limit_is_refused_while_a_manager_would_ignore_it():
+    check_within(CreateService(JOB), 9)
+    with pytest.raises(FailedPrecondition, match="time-limit"):
+        check_within(CreateService(JOB), 8)
+
+
+@pytest.mark.parametrize("format", [8, 9])
+def test_a_task_is_marked_as_timed_out_from_format_9(format):
+    states = {"state": TaskState.RUNNING, "desired_state": TaskState.COMPLETE}
+    task = Task(
+        id="task",
+        service_id="dump",
+        spec=JOB.task,
+        service_labels=JOB.labels,
+        running_at=1.0,
+        **states,
+    )
+    tx = State(task, format=format).begin()
+    TimeLimits(tx, tx.now).reconcile(tx, (), tx.now, Rng("limits"))
+    assert tx.task("task").is_timed_out == (format == 9)
+
+
+@pytest.mark.parametrize("format", [8, 9])
+def test_the_time_of_scaling_is_stored_from_format_9(format):
+    state = State(format=format)
+    web = state.ask(CreateService(service_spec("web", image="web")))
+    larger = service_spec("web", image="web", replicas=2)
+    state.ask(UpdateService(web.id, web.version, larger, reason="the load has grown"))
+    assert state.store.service(web.id).scaled_at == (state.now if format == 9 else 0)
