@@ -52,7 +52,7 @@ from pyswarm.model.session import (
     ToAgent,
     Trust,
 )
-from pyswarm.model.stopping import STOPPED, grace_period_of, is_ending_tasks
+from pyswarm.model.stopping import STOPPED, is_ending_tasks, longest_stop_of
 
 Statuses = tuple[tuple[str, TaskStatus], ...]  # reported states, as (task id, status)
 
@@ -481,7 +481,7 @@ class Dispatcher:
         their successors would start beside them."""
         if is_ending_tasks(node) and (known := self._deadline_of.get(node.id)):
             tasks = (t for t in view.tasks_of_node(node.id) if t.state <= TaskState.RUNNING)
-            grace = max(map(grace_period_of, tasks), default=0.0)
+            grace = max(map(longest_stop_of, tasks), default=0.0)
             self._set_deadline(node.id, max(known[0], now + grace + self._period))
 
     def _notify(self, sessions: Iterable[Session]) -> None:

@@ -54,6 +54,13 @@ def test_a_stopping_node_is_not_down_while_its_tasks_may_run(grace, deadline, st
     assert harness.dispatcher.wake_at() == then
 
 
+def test_a_stopping_node_also_gets_the_time_to_withdraw_its_tasks_from_virtual_ips():
+    harness = DispatcherHarness("n")
+    harness.commit(replace(task("a", 60), networks=(NetworkAttachment("net"),)))
+    harness.commit(Node("n", state=NodeState.DISCONNECTED, message=STOPPING))
+    assert Dispatcher(harness.store, 100, Rng(1), period=1).wake_at() == 100 + 2 + 60 + 1
+
+
 def test_a_session_has_its_own_deadline_and_ends_with_a_stop():
     harness = DispatcherHarness("down", state=NodeState.DOWN)
     harness.commit(Node("down", state=NodeState.DOWN, addr="a"))

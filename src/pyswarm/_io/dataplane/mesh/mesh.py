@@ -49,6 +49,7 @@ from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
 from pyswarm.model.session import Traffic
 from pyswarm.model.states import Protocol as Transport
+from pyswarm.model.stopping import WITHDRAWAL_S
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
@@ -58,7 +59,6 @@ START_RETRY_S = 1.0  # the interval between attempts to start the loop without f
 DIALS_MAX = 8  # tunnels that a node opens at once
 REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
 DRAIN_NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
-WITHDRAWAL_S = 2.0  # the same for virtual IPs, which each node changes in its kernel; as in Docker
 DRAIN_QUIET_S = 0.5  # a connection without a byte for this long counts as idle
 DRAIN_POLL_S = 0.05  # the interval between two checks of a task's connections
 
