@@ -166,6 +166,40 @@ def test_a_lost_revocation_is_noticed_with_the_next_one():
     pair.check()
 
 
+def test_no_revocation_is_missed_if_a_delayed_request_opens_the_session():
+    pair = Pair()
+    pair.deliver(pair.revoke(range(1)))
+    pair.reconnect()
+    delayed = pair.requests[-1]
+    pair.deliver(pair.revoke(range(2)))
+    pair.revoke(range(3))
+    pair.step(SessionLost(MANAGERS[0].addr))
+    pair.dispatcher.opened(pair.node, "w", pair.store, MANAGERS, pair.now, delayed)
+    answers = pair.said()
+    pair.agent.step(pair.now + 1, Tick())
+    pair.deliver(answers)
+    pair.check()
+
+
+def test_older_lists_lift_no_revocation_and_the_next_changes_apply_to_them():
+    pair = Pair()
+    pair.deliver(pair.revoke(range(2)))
+    session_id, (notice,) = pair.agent.session_id, pair.revoke(range(1))
+    pair.deliver([attrs.evolve(notice, trust=attrs.evolve(notice.trust, as_of=(0.0, 0)))])
+    assert len(pair.agent.trust.removed) == 2
+    pair.deliver(pair.revoke(range(3)))
+    pair.check()
+    assert pair.agent.session_id == session_id
+
+
+def test_a_node_that_is_registered_with_an_earlier_release_gets_whole_lists():
+    pair = Pair(8)
+    pair.deliver(pair.revoke(range(2)))
+    pair.reconnect()
+    assert pair.requests[-1].deny_lists
+    pair.check()
+
+
 @pytest.mark.parametrize("format", [8, FORMAT])
 def test_workers_of_both_releases_get_tables_in_parts_and_all_revocations(format, monkeypatch):
     monkeypatch.setattr(assignment_parts, "PART_BYTES_MAX", 10_000)
