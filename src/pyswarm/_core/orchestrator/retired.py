@@ -19,8 +19,9 @@ from pyswarm.model.wire import packed, unpacked
 
 
 def retire(tx: Transaction, kind: str, version: Secret | Config, rng: Rng) -> None:
-    """Keep a version that is being removed, if an unfinished update may have to return to it."""
-    if users := {one.id: "" for one in tx.services() if _update_from(one, kind, version.id)}:
+    """Keep a version that is being removed, if an update to its successor is unfinished."""
+    updating = (one for one in tx.services() if _update_from(one, kind, version.id))
+    if users := {one.id: "" for one in updating if _has_successor(tx, one, kind, version)}:
         spec = ResourceSpec(_name(kind, version.id), RETIRED_VERSION, packed(version), users)
         tx.create(Resource(free_id(tx, "resource", rng), spec), because("version-retired"))
 
@@ -52,6 +53,13 @@ def _restore(tx: Transaction, record: Resource) -> None:
     version = version_in(record)
     if tx.by_name(_key(record)[0], version.spec.name) is None:
         tx.create(version, because("version-restored"))
+
+
+def _has_successor(view: Reader, service: Service, kind: str, version: Secret | Config) -> bool:
+    """Return whether a service uses a version that a rotation has made to replace ``version``."""
+    used = (view.get(*key) for key in names_in(service.spec.task) if key[0] == kind)
+    replaced = (name for one in used if one and one.predecessors for name in one.predecessors.names)
+    return version.spec.name.lower() in map(str.lower, replaced)
 
 
 def _update_from(service: Service | None, kind: str, id: str) -> UpdateState | None:

@@ -38,6 +38,12 @@ def _digest(view: Reader, spec: ServiceSpec) -> str:
     return blake2b(packed(tasks), digest_size=12).hexdigest()
 
 
+def keeps_rollback(view: Reader, service: Service, spec: ServiceSpec) -> bool:
+    """Return whether a service was once rolled back, and ``spec`` has the same tasks as it has now,
+    apart from rotations."""
+    return service.rolled_back is not None and _digest(view, spec) == _digest(view, service.spec)
+
+
 def rollback_record(tx: Transaction, service: Service, reason: str) -> RolledBackSpec | None:
     """Return ``rolled_back`` for a service that is about to get its previous spec."""
     digest, last = _digest(tx, service.spec), service.rolled_back

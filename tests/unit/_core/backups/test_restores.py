@@ -35,6 +35,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.kinds import RETIRED_VERSION
 from pyswarm.model.objects import RevokedCertificate
 from pyswarm.model.requests import CreateCredential, CreateSecret, Together
 from pyswarm.model.wire import packed, unpacked
@@ -201,6 +202,7 @@ def test_a_clone_has_the_data_but_nothing_that_opens_the_original(deleted):
     )
     task = TaskSpec(container=ContainerSpec(image="web", registry_auth=auth_text(sealed)))
     undo = packed(Together((CreateSecret(SecretSpec("old"), sealed),)))
+    retired = packed(Secret("r", SecretSpec("rotated"), sealed))
     leader.write()
     leader.put(
         CREDENTIAL,
@@ -216,6 +218,7 @@ def test_a_clone_has_the_data_but_nothing_that_opens_the_original(deleted):
             "open", ServiceSpec(name="open", task=TaskSpec(container=ContainerSpec(image="web")))
         ),
         Resource("undo", ResourceSpec("pyswarm.stack/shop", stack_record.KIND, undo)),
+        Resource("retired", ResourceSpec(f"{RETIRED_VERSION}.secret.r", RETIRED_VERSION, retired)),
     )
     there = leader.sync().location
     found = there.restore(reader=there.reader(unlock_key=b"k")).restored
@@ -231,7 +234,9 @@ def test_a_clone_has_the_data_but_nothing_that_opens_the_original(deleted):
         unpacked(Together, store.get("resource", "undo").spec.payload).steps[0].payload
         == secret.payload
     )
-    assert ([one.id for one in store.all("resource")], store.version) == (["2", "undo"], 4)
+    assert unpacked(Secret, store.get("resource", "retired").spec.payload).payload == secret.payload
+    assert [one.id for one in store.all("resource")] == ["2", "undo", "retired"]
+    assert store.version == 4
     assert (store.stamp, len(swarm.inherited_digest_keys)) == (START, len(deleted))
     assert [one.id == "swarm" for one in store.all("swarm")] == [False]
     assert not (store.count("node") or swarm.unlock_key or swarm.spec.autolock or clone.owners)

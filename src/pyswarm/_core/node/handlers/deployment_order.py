@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.conditions import is_job
+from pyswarm._core.orchestrator.depends_on import rolled_back_dependencies
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.model import Service, UpdateState, UpdateStatus, replace
@@ -36,6 +38,18 @@ def with_order(tx: Transaction, service: Service, after: NamedConditions | None)
     names = ", ".join(tx.name_of("service", id) or id for id, _, _ in conditions)
     status = UpdateStatus(UpdateState.PAUSED, f"update waits for {names}", tx.now, held_at=tx.now)
     return replace(service, ordered_after=conditions, update_status=status)
+
+
+def hold_dependents(tx: Transaction, service: Service, reason: Reason) -> None:
+    """Keep those waiting whose awaited update of ``service`` was rolled back. Scaling or a rotation
+    gives it a new spec version in this turn, which they would take for a corrected update."""
+    for other in tx.services():
+        if service.id in rolled_back_dependencies(tx, other):
+            conditions = [
+                (id, condition, tx.version + 1 if id == service.id else spec_version)
+                for id, condition, spec_version in other.ordered_after
+            ]
+            tx.update(replace(other, ordered_after=tuple(conditions)), reason)
 
 
 def _check_no_cycle(view: Reader, service: Service, awaited: list[str]) -> None:

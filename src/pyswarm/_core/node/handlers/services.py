@@ -15,7 +15,11 @@ from pyswarm._base.machine import Caller, Reason
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.coordination.credentials import grants_to_store
 from pyswarm._core.node.handlers.batch import resolve_references
-from pyswarm._core.node.handlers.deployment_order import resolve_conditions, with_order
+from pyswarm._core.node.handlers.deployment_order import (
+    hold_dependents,
+    resolve_conditions,
+    with_order,
+)
 from pyswarm._core.node.handlers.lookup import find
 from pyswarm._core.node.handlers.rotations import without_reverted_rotations
 from pyswarm._core.node.handlers.stack_record import delete_unused_undo_plan
@@ -26,7 +30,11 @@ from pyswarm._core.orchestrator.depends_on import with_update_begun
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
 from pyswarm._core.orchestrator.retired import restore_versions
-from pyswarm._core.orchestrator.rollbacks import check_not_rolled_back, rollback_record
+from pyswarm._core.orchestrator.rollbacks import (
+    check_not_rolled_back,
+    keeps_rollback,
+    rollback_record,
+)
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import uses_ingress
 from pyswarm._core.store.reader import free_id
@@ -149,6 +157,8 @@ def _write_update(
     changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
     changed = replace(changed, spec_version=tx.version, update_status=status)
     changed = with_order(tx, changed, request.after)
+    if keeps_rollback(tx, service, spec):
+        hold_dependents(tx, service, reason)
     return tx.update(changed, reason, expect=_expected_version(service, request.version))
 
 

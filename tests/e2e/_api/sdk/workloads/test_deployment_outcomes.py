@@ -6,8 +6,18 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from pyswarm import Converged, Failed, FailedPrecondition, InvalidArgument, NotConverged
+from pyswarm import (
+    AlreadyExists,
+    Converged,
+    Failed,
+    FailedPrecondition,
+    InvalidArgument,
+    NotConverged,
+)
+from pyswarm._runtime import bootstrap
 from pyswarm.compose import load_stack
+from pyswarm.model.formats import fits
+from pyswarm.model.requests import UpdateService
 from pyswarm.testing import LocalSwarm
 
 
@@ -113,7 +123,8 @@ async def test_a_stack_is_rolled_back_after_a_failed_migration():
         assert done == ["migrated 1", "app 1", "migrated 1"]
 
 
-async def test_a_rolled_back_dependency_says_why_and_holds_its_dependents():
+@pytest.mark.parametrize("fixed", ["1", pytest.param("2", marks=pytest.mark.long)])
+async def test_a_rolled_back_dependency_says_why_and_holds_its_dependents(fixed):
     async with running() as (swarm, cluster, done):
         await converge(cluster, "1", "1", "front 1")
         stack = await deploy(cluster, "1", "missing", "front 2")
@@ -121,7 +132,12 @@ async def test_a_rolled_back_dependency_says_why_and_holds_its_dependents():
         outcome = await stack.wait_converged(timeout=60)
         assert "missing" in outcome.problems[0].reason
         assert "its update was rolled back" in str(outcome) and "app front 2" not in done
-        await converge(cluster, "1", "1", "front 2")
+        app = await cluster.services.get("shop_app")
+        for replicas in (2, 1):
+            await app.scale(replicas).wait_converged(check=True)
+        await swarm.advance(2)
+        assert "app front 2" not in done
+        await converge(cluster, "1", fixed, "front 2")
         assert done[-1] == "app front 2"
 
 
@@ -131,6 +147,16 @@ async def test_a_stack_does_not_wait_for_ever_on_crashing_tasks(versions):
     async with running() as (_, cluster, _):
         with trio.fail_after(300), pytest.raises(NotConverged, match="no such"):
             await converge(cluster, *versions, ordered=False)
+
+
+async def test_a_service_cannot_wait_for_one_that_waits_for_it():
+    async with running() as (_, cluster, _):
+        await converge(cluster, "1", "1")
+        await deploy(cluster, "bad", "2")
+        job = (await cluster.services.get("shop_migrate")).value
+        request = UpdateService(job.id, job.version, job.spec, after=(("shop_app", "started"),))
+        with trio.fail_after(10), pytest.raises(FailedPrecondition, match="waiting for it"):
+            await cluster._store_backend.request(request)
 
 
 async def test_check_raises_with_the_outcome_of_a_rolled_back_service():
@@ -180,6 +206,22 @@ async def test_a_refused_rotation_leaves_nothing_behind(wrong):
         assert await names(payloads) == ["crt", "key"]
 
 
+async def test_the_first_new_version_is_removed_if_the_second_is_refused(monkeypatch):
+    async with running() as (_, cluster, _):
+        payloads, _ = await with_pair(cluster)
+        request = cluster._store_backend.request
+
+        async def after_a_rival(body):
+            if getattr(body, "replaces", ()) and body.spec.name == "crt_v2":
+                await payloads.create("crt_v2", "rival")
+            return await request(body)
+
+        monkeypatch.setattr(cluster._store_backend, "request", after_a_rival)
+        with pytest.raises(AlreadyExists):
+            await payloads.rotate_together({"key": "2", "crt": "2"})
+        assert await names(payloads) == ["crt", "crt_v2", "key"]
+
+
 async def test_a_rotation_fails_with_the_output_of_a_task_that_exits_at_once():
     async with running() as (_, cluster, _):
         payloads, _ = await with_pair(cluster, delay=0.5)
@@ -199,3 +241,49 @@ async def test_a_rotation_can_be_rolled_back_after_it_has_returned(kind, after):
         await proxy.rollback()
         await proxy.wait_converged(timeout=60, check=True)
         assert done[-1] == b"11"
+
+
+async def test_an_update_that_is_not_the_rotation_s_does_not_keep_the_old_version():
+    async with running() as (_, cluster, _):
+        payloads, proxy = await with_pair(cluster)
+        outcome = await proxy.update(secret_rm=["key"], image="missing").wait_converged()
+        assert isinstance(outcome, Failed)
+        await payloads.rotate("key", "2")
+        assert await names(payloads) == ["crt", "key_v2"]
+
+
+@pytest.mark.long
+async def test_a_new_leader_brings_the_old_version_back():
+    async with running(managers=3) as (swarm, cluster, _):
+        await (await cluster.nodes.get(cluster.node_id)).drain()
+        payloads, _ = await with_pair(cluster, delay=15)
+        await payloads.rotate("key", "bad")
+        await swarm.crash(cluster)
+        await swarm.advance(25)
+        assert "key" in await names((await swarm.leader()).secrets)
+
+
+async def test_events_do_not_carry_the_payload_of_a_removed_version():
+    async with running() as (_, cluster, _), trio.open_nursery() as nursery:
+        payloads, _ = await with_pair(cluster)
+        nursery.start_soon(payloads.rotate, "key", "2")
+        with trio.fail_after(10):
+            async for event in cluster.events():
+                if event.kind == "resource":
+                    assert event.new.spec.payload == b""
+                    break
+
+
+async def test_only_an_ordered_deployment_moves_a_swarm_from_format_8(monkeypatch):
+    monkeypatch.setattr(bootstrap, "FORMAT", 8)
+    async with running() as (_, cluster, _):
+        store = cluster._store_backend.store
+        payloads, _ = await with_pair(cluster)
+        await payloads.rotate_together({"key": "2", "crt": "2"})
+        assert not list(store.all("resource"))
+        for version in "12":
+            await deploy(cluster, version, version, ordered=False)
+        assert store.swarm.format == 8
+        assert all(fits(one, 8) for one in (*store.services(), *store.tasks()))
+        await deploy(cluster, "3", "3")
+        assert store.swarm.format > 8
