@@ -64,13 +64,15 @@ async def test_one_of_several_autoscalers_decides_and_logs_its_decisions(caplog)
 
 async def test_the_cooldown_survives_a_handover():
     async with swarm_with_web(2) as (swarm, _, web):
-        first, second = (m.autoscale("web", doubles, max=99, cooldown=100) for m in swarm.managers)
+        first, second = (
+            m.autoscale("web", doubles, max=99, cooldown=5, every=0.75) for m in swarm.managers
+        )
         async with first:
-            await swarm.advance(20)
+            await swarm.advance(1)
         async with second:
-            await swarm.advance(90)
+            await swarm.advance(4.5)
             assert await replicas(web) == 2
-            await swarm.advance(20)
+            await swarm.advance(1)
             assert await replicas(web) == 4
 
 
