@@ -8,6 +8,7 @@ import pytest
 
 from pyswarm import service_spec
 from pyswarm._core.node.queries.preview import is_placed, missing_tasks, unfinished_updates
+from pyswarm._core.orchestrator.diagnosis import runs_nowhere
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 from pyswarm.testing.placement.balance import are_complete, balance_of
@@ -137,9 +138,17 @@ def check_bounds(seed, histories=histories):
                 placed = [task.node_id for task in store.tasks_of_service(name) if is_placed(task)]
                 assert one.least <= len(placed) <= one.most, name
                 assert len(placed) == one.wanted or not are_complete(bounds, [name]), name
-                assert missing_tasks(store).get(name, 0) == one.wanted - len(placed), name
+                assert without_room(store).get(name, 0) == one.wanted - len(placed), name
                 for part, (least, most) in zip(parts, counts[name], strict=True):
                     assert least <= sum(id in part for id in placed) <= most, (name, part)
+
+
+def without_room(store):
+    """The proofs are about room. The assertions check separately that a global service runs."""
+    among = [
+        one for one in store.services() if not runs_nowhere(one, store.tasks_of_service(one.id))
+    ]
+    return missing_tasks(store, among)
 
 
 def check_losses(seed):
@@ -148,7 +157,7 @@ def check_losses(seed):
         return
     proved = [lost for lost in combinations(sorted(bounds.valid), 2) if bounds.survives(lost)]
     for lost in proved[:3]:
-        assert not any(map(missing_tasks, every_result(fleet.lose(*lost)._step))), lost
+        assert not any(map(without_room, every_result(fleet.lose(*lost)._step))), lost
 
 
 def check_search(seed, monkeypatch):

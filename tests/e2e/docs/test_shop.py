@@ -26,6 +26,7 @@ NEEDED = "sbin/nginx bin/gunicorn lib/postgresql lib/python3/dist-packages/psyco
 pytestmark = [
     pytest.mark.long,
     pytest.mark.release,
+    pytest.mark.alone,
     NEEDS_HOSTS,
     pytest.mark.skipif(
         not all(Path("/usr", name).exists() for name in NEEDED.split()),
