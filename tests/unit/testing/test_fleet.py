@@ -52,7 +52,7 @@ def test_an_update_is_followed_through_delays_and_approval():
 def test_fleet_follows_restart_policies_scaling_down_and_removal():
     lost = zones(web(3, restart_condition="none")).lose("n2")
     assert lost.missing == {"web": 1}
-    with pytest.raises(AssertionError, match="2 are and 1 are missing"):
+    with pytest.raises(AssertionError, match="2 placed and 1 missing"):
         p.assert_placed(lost, "web")
     full = zones(web(12), p.service("db", reserve_cpu=4))
     assert full.missing == {"db": 1} and not full.remove("web").missing

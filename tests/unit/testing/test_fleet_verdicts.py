@@ -202,3 +202,9 @@ def test_a_file_in_the_wrong_argument_names_the_right_one(stack, inspected):
 def test_a_fleet_without_nodes_passes_no_assertion(stack):
     with pytest.raises(InvalidArgument, match="pass nodes="):
         placement.load(stack=stack).assert_drains()
+
+
+@pytest.mark.parametrize("keywords", [{"stack": {"a": "b"}}, {"stacks": {"a": "b"}, "name": "c"}])
+def test_load_explains_a_confusion_of_stack_and_stacks(keywords):
+    with pytest.raises(InvalidArgument, match="stack="):
+        placement.load(**keywords)

@@ -67,11 +67,11 @@ def test_assertions_pass_for_satisfied_placements() -> None:
 def test_failure_lists_pending_tasks_and_shows_the_plan() -> None:
     fleet = racks(constraints=["node.labels.rack==3"]).scale("web", 9)
     told = refused(assert_placed, fleet, "web")
-    assert told.startswith("web: expected all placed, 8 are and 1 wait\n")
+    assert told.startswith("web: expected all placed, but found 8 placed and 1 pending\n")
     assert "scheduling constraints not satisfied on 4 nodes; insufficient resources on 2" in told
     assert "needs 1.0 CPUs, r3-1 has 0.0 free of 4.0" in told
     assert "SERVICE  NODE       TASKS\nweb      r3-1       4\n" in told
-    assert "expected 5 to wait, 1 do" in refused(assert_pending, fleet, "web", 5)
+    assert "expected 5 pending, but found 1" in refused(assert_pending, fleet, "web", 5)
     told = refused(assert_pending, fleet, "web", because="missing plugin")
     assert told.startswith("web: expected them to wait because of 'missing plugin'")
     assert_pending(fleet, "web", 1, because="insufficient resources")
@@ -81,7 +81,7 @@ def test_failure_lists_pending_tasks_and_shows_the_plan() -> None:
 def test_failure_explains_why_the_expected_nodes_were_not_used() -> None:
     fleet = racks(constraints=["node.labels.rack!=2"]).drain("r3-1")
     told = refused(assert_placed, fleet, "web", on={"rack": [2, 3]})
-    assert told.startswith("web: expected all on rack=[2, 3], found 2 of 6, and 0 wait")
+    assert told.startswith("web: expected all on rack=[2, 3], found 2 of 6, with 0 pending")
     assert "needs node.labels.rack!=2, r2-1 has '2'" in told
     assert "ready: r3-1 has availability drain" in told
     assert "r3-2 could take one; it has 2 tasks" in told
@@ -95,7 +95,7 @@ def test_spread_failure_shows_the_counts() -> None:
     assert "expected to be even over zone (within 1), found a: 6, b: 2" in told
     assert_spread(fleet, "web", over="zone", within=4)
     assert "expected tasks, found none" in refused(assert_spread, fleet.scale("web", 0), "web")
-    assert "expected all placed, 0 are" in refused(assert_placed, fleet.scale("web", 0), "web")
+    assert "but found 0 placed" in refused(assert_placed, fleet.scale("web", 0), "web")
     uneven = Fleet(nodes(2), [service("web", replicas=4)], strategy=BinPack())
     assert "even over nodes" in refused(assert_spread, uneven, "web")
 
@@ -200,6 +200,8 @@ def test_pytest_plugin_works_without_an_import(tmp_path: Path) -> None:
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
     )
     assert done.returncode == 1, done.stdout + done.stderr
-    assert "AssertionError: web: expected all on rack=3, found 2 of 2, and 1 wait" in done.stdout
+    assert (
+        "AssertionError: web: expected all on rack=3, found 2 of 2, with 1 pending" in done.stdout
+    )
     assert "needs 1.0 CPUs, node-1 has 0.0 free of 1.0" in done.stdout
     assert "def _fail" not in done.stdout  # it points at the test, not into the kit

@@ -100,21 +100,21 @@ def _check_placed(
     _check_update(subject, service)
     waiting = sum(pending.service == service for pending in plan.pending)
     missing = max(waiting, getattr(subject, "missing", {}).get(service, 0))
-    rest = f"{waiting} wait" if missing == waiting else f"{missing} are missing"
+    rest = f"{missing} pending" if missing == waiting else f"{missing} missing"
     if isinstance(subject, Fleet) and tasks is None and (why := subject._why_nowhere(service)):
         _fail(plan, service, f"expected all placed, but it has no task: {why}")
     if on is None:
         is_placed = (total > 0 and not missing) if tasks is None else total == tasks
         if not is_placed:
             wanted = "all" if tasks is None else str(tasks)
-            _fail(plan, service, f"expected {wanted} placed, {total} are and {rest}")
+            _fail(plan, service, f"expected {wanted} placed, but found {total} placed and {rest}")
         return
     number = sum(counts[name] for name in node_names)
     where = describe(on)
     if tasks is not None and number != tasks:
         _fail(plan, service, f"expected {tasks} on {where}, found {number} of {total}", node_names)
     if tasks is None and (number != total or missing or not total):
-        text = f"expected all on {where}, found {number} of {total}, and {rest}"
+        text = f"expected all on {where}, found {number} of {total}, with {rest}"
         _fail(plan, service, text, node_names)
 
 
@@ -154,7 +154,7 @@ def _check_pending(
     waiting = [pending for pending in plan.pending if pending.service == service]
     if len(waiting) != tasks if tasks is not None else not waiting:
         wanted = "some" if tasks is None else str(tasks)
-        _fail(plan, service, f"expected {wanted} to wait, {len(waiting)} do")
+        _fail(plan, service, f"expected {wanted} pending, but found {len(waiting)}")
     for pending in waiting:
         reason = pending.reason
         if (broken := broken_filter(plan.scheduler, pending.task)) is not None:
