@@ -471,8 +471,8 @@ class Volumes(SyncProxy):
     def list(self) -> builtins.list[Volume]:
         """Return the node's volumes, sorted by name."""
     def remove(self, name: str) -> None:
-        """Remove a volume with its data. Raises ``NotFound``, and ``FailedPrecondition`` while a
-        task uses it.
+        """Remove a volume with its data. Raises ``NotFound``, and ``FailedPrecondition`` if a
+        task still uses it after 3 seconds.
         """
 
 class Cluster(Block[Cluster]):

@@ -128,7 +128,7 @@ class ServiceProgress:
             if not total and not note:  # a global service may have no node
                 note = summarize(service, tasks, time.time(), nodes_by_id).problem
             waits = budget_waits(service, tasks, nodes_by_id.get).values()
-            activity = note or describe_activity(tasks, nodes) or next(iter(waits), "")
+            activity = note or describe_activity(tasks, nodes_by_id) or next(iter(waits), "")
             if done == total and not note and (is_final or not activity):
                 activity = self._final_activity(service, is_final)
             rows.append(

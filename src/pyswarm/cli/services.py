@@ -118,11 +118,11 @@ def _registry_auth(image: str) -> dict[str, str]:
 @service.command(cls=KeywordCommand, without=("image", "args"), context_settings=OPTIONS_FIRST)
 @click.argument("image")
 @click.argument("args", metavar="[COMMAND] [ARG]...", nargs=-1)
-@click.option("--name", required=True, help="The name of the service.")
+@click.option("--name", help="The name of the service (default: a random one).")
 @REGISTRY_AUTH
 @WAITING
 @CONNECTING
-def create(name: str, with_registry_auth: bool, waiting: Waiting, **values: Any) -> None:
+def create(name: str | None, with_registry_auth: bool, waiting: Waiting, **values: Any) -> None:
     """Create a service, and wait until its tasks run.
 
     Options go before IMAGE. The image `host` runs a program that is installed on the node; other

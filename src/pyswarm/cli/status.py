@@ -75,7 +75,6 @@ def _service_rows(cluster: Cluster, nodes: Sequence[Node], stale: bool) -> Itera
     for task in by_id.values():
         tasks.setdefault(task.service_id, []).append(task)
     nodes_by_id = {node.id: node for node in nodes}
-    hostnames = {node.id: node.hostname for node in nodes}
     explained = 0
     for service in services:
         summary = summarize(service, tasks.get(service.id, ()), time.time(), nodes_by_id)
@@ -86,7 +85,7 @@ def _service_rows(cluster: Cluster, nodes: Sequence[Node], stale: bool) -> Itera
                 reason = specific_reason(explanation) if explanation.rejections else ""
         state = service_state(service, summary)
         if state == "incomplete":
-            reason = describe_activity(tasks.get(service.id, ()), hostnames)
+            reason = describe_activity(tasks.get(service.id, ()), nodes_by_id)
         container = service.spec.task.container
         yield {
             "id": service.id,

@@ -140,7 +140,7 @@ _MOUNT_HINT = 'write it like "data:/var/lib:ro", or pass a Mount'
 
 _ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
 _MOUNT_FIELDS = (
-    *("type", "source", "target", "readonly", "bind-propagation", "tmpfs-size"),
+    *("type", "source", "target", "readonly", "bind-propagation", "tmpfs-size", "tmpfs-mode"),
     *("volume-driver", "volume-opt", "volume-label", "volume-nocopy", "volume-subpath"),
 )
 
@@ -179,7 +179,14 @@ def short_port(text: str) -> str:
     fields = dict(_long_form(text, "port", ("published", "target", "protocol", "mode")))
     published = f"{fields['published']}:" if "published" in fields else ""
     mode = f"@{fields['mode']}" if "mode" in fields else ""
-    return f"{published}{fields['target']}/{fields.get('protocol', 'tcp')}{mode}"
+    return f"{published}{fields['target']}/{fields.get('protocol', 'tcp').lower()}{mode}"
+
+
+def _tmpfs_of(fields: Mapping[str, str]) -> TmpfsOptions:
+    mode = fields.get("tmpfs-mode", "0")
+    if not re.fullmatch("0?[0-7]{1,4}", mode):
+        raise InvalidArgument(f"tmpfs-mode must be octal, such as 1770, not {shown(mode)}")
+    return TmpfsOptions(parse_bytes(fields.get("tmpfs-size", 0)), int(mode, 8))
 
 
 def expand_mount(text: str) -> Mount | str:
@@ -188,7 +195,7 @@ def expand_mount(text: str) -> Mount | str:
         return text
     pairs = _long_form(text, "mount", _MOUNT_FIELDS)
     fields = dict(pairs)
-    kind = fields.get("type", "volume")
+    kind = fields.get("type", "volume").lower()
     if kind not in ("volume", "bind", "tmpfs"):
         raise InvalidArgument(f"a mount's type is volume, bind or tmpfs, not {shown(kind)}")
     groups = {key.partition("-")[0] for key in fields if "-" in key}
@@ -213,7 +220,7 @@ def expand_mount(text: str) -> Mount | str:
         read_only=_is_true(fields, "readonly"),
         bind=BindOptions(fields["bind-propagation"]) if "bind" in groups else None,
         volume=volume if "volume" in groups else None,
-        tmpfs=TmpfsOptions(parse_bytes(fields["tmpfs-size"])) if "tmpfs" in groups else None,
+        tmpfs=_tmpfs_of(fields) if "tmpfs" in groups else None,
     )
 
 

@@ -284,3 +284,11 @@ async def test_tasks_get_the_credentials_of_docker_login(tmp_path: Path, monkeyp
         log_in("second")
         await run(f"service update --force {flag} job")
         assert "second" in (await run("service logs job")).stdout
+
+
+async def test_a_service_needs_no_name() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        name, _, result = (await run("service create -d --replicas 0 sleeps")).stdout.partition(":")
+        assert result == " created\n"
+        await run(f"service rm {name}")

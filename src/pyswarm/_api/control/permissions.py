@@ -377,6 +377,8 @@ def permission_for(access: Access, target: object, method: object) -> Permission
     allowed."""
     name = f"{target!s:.40}.{method!s:.40}"
     action = f"call {name.replace('._', '.')}()"  # a private method serves the public one
+    if target == "task_commands":
+        action = "call task.run()"
     permission = METHODS.get(name)
     if permission is None:
         raise access.denied(action)

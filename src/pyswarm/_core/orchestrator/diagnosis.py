@@ -414,16 +414,20 @@ def _describe_lack(rejected: list[Rejected], nodes: int) -> str:
     return f"{first}, …" if others else first
 
 
-def describe_activity(tasks: Collection[Task], nodes: Mapping[str, str]) -> str:
-    """Describe a task that is stopping or starting; "" if there is none."""
+def describe_activity(tasks: Collection[Task], nodes: Mapping[str, Node]) -> str:
+    """Describe a task that is stopping or starting; "" if there is none. A task on a node that is
+    not ready keeps its last reported state, so it does not count as stopping."""
+    used = (nodes[task.node_id] for task in tasks if task.node_id in nodes)
+    names = {node.id: node.hostname or node.id for node in used}
     for task in tasks:
-        if task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE:
-            node = nodes.get(task.node_id, "its node")
-            return f"{short_task_name(task, nodes)} is stopping on {node}"
+        must_stop = task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE
+        if must_stop and not _is_node_unready(nodes, task.node_id):
+            node = names.get(task.node_id, "its node")
+            return f"{short_task_name(task, names)} is stopping on {node}"
     for task in tasks:
         is_due = task.desired_state in (TaskState.RUNNING, TaskState.COMPLETE)
         if is_due and task.state < TaskState.RUNNING and not task.err:
-            text = f"{short_task_name(task, nodes)} {describe_task(task, nodes)}"
+            text = f"{short_task_name(task, names)} {describe_task(task, names)}"
             return ": ".join(filter(None, (text, describe_problem(task))))
     return ""
 

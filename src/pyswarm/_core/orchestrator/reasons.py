@@ -53,7 +53,7 @@ CODES: dict[str, str] = {
     "move-failed": "the rebalance ended, as {0}.{1} could not move",
     # reaping
     "service-removed": "the service is gone",
-    "reaped": "the task was to be removed and has stopped",
+    "reaped": "it has stopped and is no longer needed",
     "history": "only the latest {0} tasks of a replica are kept",
     "orphaned": "its node ({0}) has been down too long",
     "node-removed": "its node ({0}) was removed",

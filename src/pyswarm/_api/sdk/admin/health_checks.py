@@ -65,7 +65,7 @@ ADVICE: Mapping[str, str] = {
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "state-quota": quota.ADVICE,
     "service": "`pyswarm explain` shows the details",
-    "job-overrun": "check its log, and give it a `time_limit`",
+    "job-overrun": "check its log, and bound it with `time_limit` and `restart_max_attempts`",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
     "work-failing": "the log of that process has the traceback",
     "work-stuck": "make the function end when it is cancelled, or restart that process",
@@ -275,17 +275,17 @@ def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
 
 
 def _service_problems(contents: Contents) -> Iterator[Problem]:
-    hostnames = {node.id: node.hostname for node in contents.nodes}
+    nodes = {node.id: node for node in contents.nodes}
     for report in contents.service_reports:
-        yield from problems_of_service(report, hostnames)
+        yield from problems_of_service(report, nodes)
 
 
-def problems_of_service(report: ServiceReport, hostnames: Mapping[str, str]) -> Iterator[Problem]:
-    """Yield the problems of one service. ``hostnames`` has the names of the nodes by their ids."""
+def problems_of_service(report: ServiceReport, nodes: Mapping[str, Node]) -> Iterator[Problem]:
+    """Yield the problems of one service, given the swarm's nodes by id."""
     service, tasks, summary, state = report
     if state in UNHEALTHY_STATES:
         count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
-        activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
+        activity = describe_activity(tasks, nodes) if state == "incomplete" else ""
         yield _problem("service", service.spec.name, count, summary.problem, activity)
     if report.blocks_schedule:
         text = "scheduled runs are being skipped, because an earlier run has not ended"

@@ -3,8 +3,9 @@
 import os
 
 import pytest
+import trio
 
-from pyswarm import InvalidArgument, service_spec
+from pyswarm import CallableExecutor, FailedPrecondition, InvalidArgument, service_spec
 from pyswarm.model.change import changed
 from pyswarm.testing import LocalSwarm
 
@@ -25,6 +26,48 @@ def test_volume_options_can_repeat_and_be_quoted():
     text = 'src=v,dst=/v,volume-opt=type=nfs,"volume-opt=o=addr=192.0.2.1,rw",volume-opt=device=:/x'
     (mount,) = service_spec("web", mounts=[text]).task.container.mounts
     assert mount.volume.driver_options == {"type": "nfs", "o": "addr=192.0.2.1,rw", "device": ":/x"}
+
+
+def test_a_tmpfs_has_an_octal_mode():
+    (mount,) = service_spec(
+        "web", mounts=["type=TMPFS,dst=/t,tmpfs-mode=770"]
+    ).task.container.mounts
+    assert (mount.tmpfs.mode, mount.tmpfs.size_bytes) == (0o770, 0)
+    with pytest.raises(InvalidArgument, match="octal"):
+        service_spec("web", mounts=["type=tmpfs,dst=/t,tmpfs-mode=rwx"])
+
+
+async def test_removing_a_volume_waits_briefly_for_its_release():
+    removed = []
+
+    class Executor(CallableExecutor):
+        volumes_in_use = volumes = create_volume = ()
+
+        async def remove_volume(self, name):
+            if trio.current_time() < released_at:
+                raise FailedPrecondition("volume is in use")
+            removed.append(name)
+
+    async with LocalSwarm(1, 0, virtual_time=True, executor=lambda name: Executor()) as swarm:
+        released_at = trio.current_time() + 5
+        with pytest.raises(FailedPrecondition, match="in use"):
+            await swarm["node-1"].volumes.remove("rows")
+        await swarm["node-1"].volumes.remove("rows")
+    assert removed == ["rows"]
+
+
+async def test_health_does_not_say_that_a_task_stops_on_a_node_that_has_left():
+    async def idle(task):
+        await trio.sleep_forever()
+
+    async with LocalSwarm(1, 1, virtual_time=True, images={"idle": idle}) as swarm:
+        web = await swarm["node-1"].services.create("web", image="idle", replicas=2)
+        await web.wait_converged()
+        await swarm["node-2"].leave()
+        await swarm.advance(1)
+        (problem,) = (await swarm["node-1"].health()).problems
+    assert "1 of 2 tasks run" in problem.message
+    assert "stopping" not in problem.message
 
 
 async def test_a_service_without_a_name_gets_a_random_one():

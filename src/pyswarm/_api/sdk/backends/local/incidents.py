@@ -151,7 +151,6 @@ async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
         return problems, [], 0
     store = member.store
     nodes = {node.id: node for node in store.nodes()}
-    hostnames = {id: node.hostname for id, node in nodes.items()}
     starting: list[Problem] = []
     queued: list[Problem] = []
     settled: list[str] = []
@@ -163,11 +162,11 @@ async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
         if report.is_settled:
             settled.append(id)
         elif report.state == "incomplete":
-            starting += problems_of_service(report, hostnames)
+            starting += problems_of_service(report, nodes)
         elif _is_queued(report):
-            queued = queued or list(problems_of_service(report, hostnames))
+            queued = queued or list(problems_of_service(report, nodes))
         else:
-            problems += problems_of_service(report, hostnames)
+            problems += problems_of_service(report, nodes)
         examined += len(report.tasks) or 1
         if examined >= pause_at:
             pause_at = examined + TASKS_PER_STEP
