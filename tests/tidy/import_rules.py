@@ -150,7 +150,6 @@ STDLIB_EXCEPTIONS = {
     ("sdk", "pyswarm"): "the owners of services, whose classes are imported on first use",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("sdk.backends.opening", "pyswarm.Cluster"): "for annotations only: it is given the class",
-    ("sdk", "pyswarm.HeldObject"): "for annotations only: a lease ends what was started through it",
     ("errors", "pyswarm"): "for annotations only: an error carries the outcome of a wait",
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",

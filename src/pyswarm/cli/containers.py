@@ -129,6 +129,8 @@ def execute(
       pyswarm exec web cat /run/secrets/password
       pyswarm exec -it web.2 sh
     """
+    if program == "--" and arguments:  # as kubectl requires it
+        program, arguments = arguments[0], arguments[1:]
     needs_own_node = bool(interactive or tty or env or user or workdir)
     if chosen_address().startswith("pyswarm://") and not needs_own_node:
         sys.exit(_run_through_manager(reference, (program, *arguments)))

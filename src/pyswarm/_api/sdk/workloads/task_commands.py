@@ -46,7 +46,7 @@ class TaskCommands(ApiObject, target="task_commands"):
     """The steps of :meth:`TaskHandle.run`."""
 
     @local(may_write=True)
-    async def _run(
+    async def _execute(
         self,
         task_id: str,
         command: str | Sequence[str | os.PathLike[str]],

@@ -135,7 +135,7 @@ class TaskHandle(Handle[Task], target="task"):
             (stderr if stream == "stderr" else stdout).write(data)
 
         commands = TaskCommands(self._backend)
-        code, node = await commands._run(self.id, command, write, optional_timeout(timeout))
+        code, node = await commands._execute(self.id, command, write, optional_timeout(timeout))
         return CompletedRun(
             code,
             stdout.text(),
@@ -149,7 +149,7 @@ class TaskHandle(Handle[Task], target="task"):
     @local(may_write=True)
     async def _run_into(self, argv: Sequence[str], write: Callable[[str, bytes], None]) -> int:
         """Like :meth:`run`, but pass the output on unchanged, and return only the exit code."""
-        code, _ = await TaskCommands(self._backend)._run(self.id, argv, write)
+        code, _ = await TaskCommands(self._backend)._execute(self.id, argv, write)
         return code
 
     @writes(in_any_loop=True)
