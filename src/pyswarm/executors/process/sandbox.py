@@ -105,7 +105,7 @@ class _Tree:
     def stage(self, options: str) -> str:
         """Mount a new tmpfs in the staging directory, and return its path."""
         if not self.count:
-            if os.path.dirname(self.staging) in self.own:
+            if any(is_inside(self.staging, top) for top in self.own):
                 os.makedirs(self.staging, exist_ok=True)
             mount("tmpfs", self.staging, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700,size=64k")
         self.count += 1
@@ -461,6 +461,8 @@ def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
                 mount("", point, "", MS_PRIVATE)
         if is_directory and not planned["read_only"]:
             tree.own.append(path)
+        if is_inside(tree.staging, path):  # the mount hides the node's state directory
+            tree.count = 0
     if planned["read_only"]:
         try:
             set_read_only(path, recursive=bool(planned["recursive"]))

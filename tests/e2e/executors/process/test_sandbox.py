@@ -157,6 +157,14 @@ async def test_bind_source_is_resolved_on_the_host_despite_other_mounts() -> Non
 
 
 @AS_ROOT
+async def test_a_volume_may_cover_the_directory_of_the_node() -> None:
+    covering = Mount(tempfile.gettempdir(), "scratch")
+    files = file("/app.conf", b"conf\n", "config"), file("/etc/deep/pw", b"hunter2\n")
+    found = await lines(sh("cat /app.conf /etc/deep/pw", mounts=(covering,)), *files)
+    assert found == ["conf", "hunter2"]
+
+
+@AS_ROOT
 async def test_a_task_inherits_no_descriptor_of_its_namespace() -> None:
     container = sh("ls /proc/$$/fd; true")
     task = task_context(Task("t1", "s1", TaskSpec(container)), hostname="here")
