@@ -11,6 +11,7 @@ before its first slot, under the rules of :mod:`.approval`, until the conditions
 
 from __future__ import annotations
 
+from pyswarm._core.orchestrator.conditions import is_update_deferred
 from pyswarm._core.orchestrator.task import Outdated, has_ended, is_live, is_wanted
 from pyswarm._core.store import Reader
 from pyswarm.model.objects import Service, Task, UpdateStatus
@@ -24,7 +25,15 @@ STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
 def awaited_services(view: Reader, service: Service) -> list[str]:
     """Return the ids of the services that ``service`` is waiting for."""
     conditions = service.ordered_after or [(*pair, 0) for pair in service.after]
-    return [id for id, condition, since in conditions if not _is_met(view, id, condition, since)]
+    unmet = [id for id, condition, since in conditions if not _is_met(view, id, condition, since)]
+    return unmet + removed_jobs(view, service)
+
+
+def removed_jobs(view: Reader, service: Service) -> list[str]:
+    """Return the ids of the removed services whose completion a deferred update waits for. People
+    remove a failed migration to deploy it again, which must not count as its success."""
+    conditions = service.ordered_after if is_update_deferred(service) else ()
+    return [id for id, when, _ in conditions if when == COMPLETED and view.service(id) is None]
 
 
 def with_update_begun(service: Service, now: float) -> Service:

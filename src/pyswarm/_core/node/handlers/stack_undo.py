@@ -28,6 +28,7 @@ from pyswarm._core.node.handlers.stacks import (
     stack_name,
     with_autoscaled_replicas,
 )
+from pyswarm._core.orchestrator.conditions import is_job, is_update_deferred
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Replicated, Service, ServiceSpec
@@ -128,6 +129,8 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
     services = [service for service in view.services() if stack_name(service) == stack]
     plan = undo_plan(view, stack)
     changed = _changed_since(services, plan)
+    if is_own and plan is not None:
+        changed = [service for service in changed if _has_own_rollback(service, plan)]
     if len(changed) > 1 and not is_own:
         names = ", ".join(service.spec.name for service in changed)
         raise FailedPrecondition(
@@ -216,6 +219,17 @@ def _changed_since(services: Iterable[Service], plan: UndoPlan | None) -> list[S
         and _is_changed(service)
         and not _was_rolled_back(service, before.get(service.id))
     ]
+
+
+def _has_own_rollback(service: Service, plan: UndoPlan) -> bool:
+    """Return whether the service's last change can be undone apart from the deployment. Autoscaling
+    and the changes of a deferred update cannot, because they keep the earlier previous spec."""
+    if is_update_deferred(service):
+        return False
+    status = service.update_status
+    if is_job(service) or (status is not None and status.state.name.startswith("ROLLBACK")):
+        return True
+    return not service.previous_spec_version < service.spec_version <= plan.version
 
 
 def _is_changed(service: Service) -> bool:

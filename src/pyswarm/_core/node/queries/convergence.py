@@ -25,7 +25,11 @@ from pyswarm._core.orchestrator.conditions import (
     is_paused_for_approval,
     is_update_deferred,
 )
-from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
+from pyswarm._core.orchestrator.depends_on import (
+    awaited_services,
+    removed_jobs,
+    rolled_back_dependencies,
+)
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
@@ -245,7 +249,13 @@ class ConvergenceWatcher:
         return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
 
     def _check_dependencies(self, view: Reader, service: Service) -> Blocked | None:
-        """Return Blocked if an awaited service is stuck or has no eligible node."""
+        """Return Blocked if an awaited service is stuck, is gone or has no eligible node."""
+        if removed_jobs(view, service):
+            reason = (
+                "its update waits for a job that was removed; repeat the ordered deployment, "
+                "or resume or roll back the service"
+            )
+            return Blocked(service, reason, (), ())
         causes: list[tuple[Service, str]] = []
         for other in [view.need("service", id) for id in awaited_services(view, service)]:
             outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)

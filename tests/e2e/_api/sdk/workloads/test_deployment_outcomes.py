@@ -112,6 +112,24 @@ async def test_a_failed_migration_keeps_the_old_application_through_other_change
         assert done[-1] == ("app 1" if way_out == "rollback" else "app 2")
 
 
+@pytest.mark.parametrize("way_out", ["deploy", pytest.param("resume", marks=pytest.mark.long)])
+async def test_removing_a_failed_migration_does_not_start_the_update(way_out):
+    async with running() as (swarm, cluster, done):
+        await converge(cluster, "1", "1")
+        stack = await deploy(cluster, "bad", "2")
+        await swarm.advance(6)
+        await (await cluster.services.get("shop_migrate")).remove()
+        await swarm.advance(2)
+        assert done == ["migrated 1", "app 1"]
+        with pytest.raises(NotConverged, match="job that was removed"):
+            await stack.wait_converged(timeout=60, check=True)
+
+        app = await cluster.services.get("shop_app")
+        await (deploy(cluster, "2", "2") if way_out == "deploy" else app.resume())
+        await stack.wait_converged(timeout=60, check=True)
+        assert done[2:] == (["migrated 2", "app 2"] if way_out == "deploy" else ["app 2"])
+
+
 @pytest.mark.long
 async def test_a_stack_is_rolled_back_after_a_failed_migration():
     async with running() as (_, cluster, done):
@@ -121,6 +139,25 @@ async def test_a_stack_is_rolled_back_after_a_failed_migration():
         await stack.rollback()
         await stack.wait_converged(timeout=60, check=True)
         assert done == ["migrated 1", "app 1", "migrated 1"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("change", ["scale", "update", "autoscale"])
+async def test_a_change_that_keeps_the_previous_spec_does_not_split_a_rollback(change):
+    async with running() as (swarm, cluster, _):
+        await converge(cluster, "1", "1")
+        stack = await deploy(cluster, "2" if change == "autoscale" else "bad", "2")
+        await swarm.advance(8)
+        app = await cluster.services.get("shop_app")
+        if change == "autoscale":
+            async with cluster.autoscale("shop_app", lambda _: 2, max=2, every=1):
+                await swarm.advance(40)
+            assert len(await app.running()) == 2
+        else:
+            await (app.scale(2) if change == "scale" else app.update(env_add={"OTHER": "1"}))
+        await stack.rollback()
+        await stack.wait_converged(timeout=60, check=True)
+        assert {one.spec.task.container.env for one in await cluster.services.list()} == {("V=1",)}
 
 
 @pytest.mark.parametrize("fixed", ["1", pytest.param("2", marks=pytest.mark.long)])
