@@ -650,7 +650,8 @@ class Cluster(Block[Cluster]):
         - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
           :meth:`form`, with their ``secret``, or any managers, with the secret of one of their
           :attr:`credentials`. The client fails over between them (see docs/how-to/replicas.md).
-        - ``unix:///path`` of a daemon's control socket (see docs/reference/daemon.md).
+        - ``unix:///path`` of a daemon's control socket (see docs/reference/daemon.md), or the path
+          of its state directory, such as ``./state``.
         - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
           ``"docker"`` for the engine that the docker CLI would use (see

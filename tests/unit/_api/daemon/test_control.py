@@ -461,6 +461,16 @@ async def test_a_client_that_gives_up_stops_its_call(tmp_path: Path) -> None:
         assert (await web.progress()).done == 0
 
 
+async def test_a_state_directory_leads_to_its_control_socket(tmp_path: Path) -> None:
+    other = tmp_path / "other"
+    other.mkdir()
+    (other / "control-address").write_text(str(tmp_path / "control.sock"))
+    async with a_swarm(tmp_path) as cluster:
+        for directory in (tmp_path, str(tmp_path), other):
+            async with Cluster.connect(directory) as client:
+                assert client.node_id == cluster.node_id
+
+
 async def test_socket_is_group_accessible_replaced_if_stale_and_removed(tmp_path: Path) -> None:
     """A socket that a running daemon still uses is not replaced."""
     path = tmp_path / "control.sock"

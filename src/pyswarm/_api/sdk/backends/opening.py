@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -98,6 +99,17 @@ async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
         cluster._closed.set()
 
 
+def _resolve_state_dir(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
+    """Return the control socket of a state directory, and any other address unchanged. A string
+    without a slash is the name of a docker context."""
+    is_path = isinstance(url, os.PathLike) or (isinstance(url, str) and "/" in url)
+    if not is_path or not os.path.isdir(url):
+        return url
+    from pyswarm._api.daemon.paths import control_socket
+
+    return control_socket(Path(url))
+
+
 @asynccontextmanager
 async def _connect(
     cls: type[Cluster],
@@ -128,6 +140,7 @@ async def _connect(
         )
     from pyswarm._api.sdk.backends import docker, remote
 
+    url = _resolve_state_dir(url)
     engine = await docker.engine_at(url, certificates)
     if engine is not None:
         async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:

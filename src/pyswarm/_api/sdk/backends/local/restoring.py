@@ -89,7 +89,7 @@ def restore(
     time, which must have a time zone. With autolock, ``unlock_key`` is the key that was valid then.
 
     A path as ``target`` becomes the state directory of the swarm's only manager, which advertises
-    ``advertise_addr`` or else the former address. A URL or a ``BackupPolicy`` becomes a backup
+    ``advertise_addr`` or else its host's address. A URL or a ``BackupPolicy`` becomes a backup
     location, from which replicas without state start; it needs a ``secret`` too. The source is
     never changed. Repeating a copy to a location succeeds, unless the state differs or a swarm has
     started from that copy.
