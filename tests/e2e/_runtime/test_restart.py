@@ -56,7 +56,7 @@ async def test_a_directory_without_saved_addresses_listens_where_it_advertised(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as older_version:
-        older_version.setattr(location.Location, "save_addresses", lambda *_: None)
+        older_version.setattr(location.Location, "save_addresses", lambda *_, **__: None)
         async with Cluster.init(state_dir=tmp_path, listen_addr="127.0.0.2:0") as manager:
             addr = manager.addr
     async with Cluster.open(tmp_path, executor=executor()) as manager:

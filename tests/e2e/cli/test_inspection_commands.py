@@ -78,7 +78,7 @@ def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_pa
     ]
     plan = say("whatif --drain node-1 --scale web=3 --json")
     assert (len(plan["stop"]), plan["start"], plan["wait"][0]["tasks"]) == (2, [], 3)
-    assert "web.3: node-1" in say("whatif --scale web=3")
+    assert "web.3 would start on node-1" in say("whatif --scale web=3")
     assert "2 tasks would stop" in say("whatif --drain self")
     assert "2 tasks would stop" in say("whatif --lose node.hostname=node-1")
     assert say("check") == "no violations\n"

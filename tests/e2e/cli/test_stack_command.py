@@ -64,7 +64,7 @@ async def test_stack_is_deployed_inspected_and_removed(tmp_path: Path) -> None:
 
         deployed = await stack("deploy", *source)
         assert deployed.exit_code == 0
-        assert deployed.stdout.startswith("shop: 1 services converged in ")
+        assert deployed.stdout.startswith("shop: 1 service converged in ")
         same = await stack("diff", *source)
         assert (same.exit_code, same.stdout) == (0, "shop: nothing would change\n")
 
@@ -117,8 +117,8 @@ async def test_rollback_removes_a_new_service_and_restores_a_removed_one(tmp_pat
         words = ("--prune", "--rollback-on-failure", "-c", "$DIR/bad.yml", "shop")
         failed = await stack("deploy", *words)
         assert failed.exit_code == 1
-        assert "shop_new failed: task: non-zero exit (1): RuntimeError; " in failed.stdout
-        assert "shop_odd failed: No such image: nothing:1; " in failed.stdout
+        assert "shop_new failed: task: non-zero exit (1): RuntimeError (failed " in failed.stdout
+        assert "shop_odd failed: No such image: nothing:1 (failed " in failed.stdout
         assert "Rolled back to the previous deployment." in failed.stderr
         assert (await stack("diff", "-c", "$DIR/stack.yml", "shop")).exit_code == 0
 
