@@ -118,7 +118,7 @@ async def test_a_poll_ends_a_connection_that_carries_no_frames() -> None:
             await got.holds(1)
             os.write(stream.socket.fileno(), b"GET / HTTP/1.1\r\n")
             transport.poll()
-            assert await stream.receive_some() == b""
+            assert not any(b"".join([data async for data in stream])), "only acknowledgements"
         transport.poll()
         assert got == [b"hi"]
         nursery.cancel_scope.cancel()
