@@ -94,7 +94,7 @@ async def test_single_manager_resumes_after_its_full_disk_is_freed(
             assert not cluster.is_leader
             with pytest.raises(Unavailable) as caught:
                 await one_try(cluster, "refused")
-            assert "No space left on device" in caught.value.hint
+            assert "No space left on device" in str(caught.value)
             (task,) = await cluster.tasks.list(service="web", stale=True)
             assert task.state is TaskState.RUNNING
             disk.code = 0
