@@ -51,7 +51,7 @@ def forget_flows(gone: Iterable[LoadBalancingRule], new: Iterable[LoadBalancingR
 def _forget(family: int, targets: dict[bytes, bool]) -> None:
     """Remove the flows to ``targets``: address → whether to remove all flows, or only UDP flows."""
     only_open = _attribute(CTA_MARK, bytes(4)) + _attribute(CTA_MARK_MASK, CLOSED.to_bytes(4))
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as kernel:  # type: ignore[attr-defined, unused-ignore]
         entries = _ask(kernel, CT_GET, NLM_F_DUMP, family, only_open)
         for entry in [entry for entry in entries if any(map(entry.__contains__, targets))]:
             flow = _attributes(entry)
