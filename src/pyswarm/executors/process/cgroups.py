@@ -38,7 +38,7 @@ PERIOD_US = 100_000  # the kernel's default period of CPU time
 QUOTA_MIN_US = 1_000  # the smallest quota that the kernel accepts
 ATTEMPTS = 100  # how often to try a step that fails only if another process interferes
 CONTROLLERS = ("cpu", "memory", "pids")
-LIMIT_FILES = {
+LIMIT_FILES: dict[tuple[int, str], tuple[str, ...]] = {
     (1, "cpu"): ("cpu.cfs_quota_us", "cpu.cfs_period_us"),
     (1, "memory"): ("memory.limit_in_bytes",),
     (2, "cpu"): ("cpu.max",),
