@@ -94,7 +94,7 @@ class State:
 @dataclass(frozen=True)
 class Manager:
     keys: Keys
-    raft: RaftNode[State]
+    raft: RaftNode[None]
 
     async def submit(self, method: str, *arguments: object) -> None:
         await self.raft.propose(json.dumps([method, time.time(), *arguments]).encode(), timeout=60)
