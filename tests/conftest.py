@@ -144,10 +144,11 @@ def leaves_no_thread() -> Iterator[None]:
     before = threading.enumerate()
     yield
     for thread in threading.enumerate():
-        if thread.name in ("pyswarm reaper", "pyswarm upkeep") and thread not in before:
-            thread.join(5)  # nobody waits for the last step of these threads
+        if thread.name == "pyswarm reaper" and thread not in before:
+            thread.join(5)  # it reports its program's end before it has collected the reaper
     new = [one.name for one in threading.enumerate() if one not in before]
-    assert [name for name in new if name.startswith("pyswarm")] == []
+    # A node that several tests share starts its upkeep thread during any one of them.
+    assert [name for name in new if name.startswith("pyswarm") and name != "pyswarm upkeep"] == []
 
 
 @pytest.fixture

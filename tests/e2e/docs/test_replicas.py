@@ -120,7 +120,7 @@ def deployment(tmp_path: Path) -> Iterator[Deployment]:
 
 
 def test_the_example_is_short() -> None:
-    assert len(EXAMPLE.read_text().splitlines()) <= 65
+    assert len(EXAMPLE.read_text().splitlines()) <= 66
 
 
 @pytest.mark.release

@@ -86,7 +86,7 @@ def test_every_reason_is_in_the_table_and_every_entry_is_used() -> None:
         *sorted(folder.glob("*.py")),
         folder.parent / "docker_api" / "client" / "mirror.py",
     ]
-    paths += sorted((folder.parent / "node").glob("*.py"))
+    paths += sorted((folder.parent / "node").rglob("*.py"))
     text = "".join(path.read_text() for path in paths if path.name != "reasons.py")
     quoted = set(re.findall(r'"([a-z]+(?:-[a-z]+)*)"', text))
     assert [code for code in CODES if code not in quoted] == []
