@@ -234,9 +234,11 @@ class LogBroker(Broker):
                 if (request := await next_new_request()) is None:
                     return
                 async with self._batches(query) as batches:
-                    while request is not None:  # even the last response may have to be repeated
+                    while request is not None:
                         response = await _answer(batches, request)
                         self._node.send(addr, response, key[0])
+                        if response.ended and not is_command:
+                            return  # only a command's last response cannot be produced again
                         request = await next_new_request()
         finally:
             del self._serving[key]
