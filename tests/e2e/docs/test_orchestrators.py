@@ -100,8 +100,18 @@ def test_tls_contexts_authenticate_both_ends():
 @pytest.mark.long
 @pytest.mark.parametrize("hours", [2, pytest.param(168, marks=pytest.mark.release)])
 def test_a_pool_of_short_lived_workers_stays_healthy(hours, monkeypatch):
-    # Ticks take most of the time of a simulated week, and a single manager needs no quick ones.
-    monkeypatch.setattr(bootstrap, "NodeConfig", partial(bootstrap.NodeConfig, tick_s=2.0))
+    # Ticks and periodic checks take most of a simulated week's time, and need not be quick here.
+    monkeypatch.setattr(bootstrap, "NodeConfig", partial(bootstrap.NodeConfig, tick_s=10.0))
+    for interval in (
+        "_api.sdk.backends.local.incidents.CHECK_EVERY_S",
+        "_api.sdk.backends.local.startup.DESCRIBE_EVERY_S",
+        "_api.sdk.leases.locks.SUSPEND_CHECK_S",
+        "_runtime.commit_hint.SAVE_EVERY_S",
+        "_runtime.host_check.REPAIR_EVERY_S",
+        "_runtime.plugins.secret_drivers.WATCH_EVERY_S",
+        "_api.sdk.backends.local.startup.CHECK_EVERY_S",
+    ):
+        monkeypatch.setattr(f"pyswarm.{interval}", 300.0)
     (program,) = BLOCK.findall((ROOT / "docs/how-to/orchestrators.md").read_text(encoding="utf-8"))
     guide, rng = {}, random.Random(1)
     exec(program.replace("asyncio.run(main())", ""), guide)

@@ -35,6 +35,8 @@ from support.recovery import replicas
 from support.replicas import connect, running
 from support.swarms import IMAGES, WAIT_S, free_ports
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Key:
@@ -535,7 +537,6 @@ def assert_all_timed_out(errors):
     assert not [name for name in writes if errors[name].details.get("outcome") != "unknown"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "style",
     ["blocking", *(pytest.param(s, marks=pytest.mark.release) for s in ("asyncio", "trio"))],
@@ -569,7 +570,6 @@ def test_a_view_limits_a_node_in_another_thread(style):
     Caller(style, cls.init).run(behaviour)
 
 
-@pytest.mark.long
 @pytest.mark.release
 async def test_every_call_of_a_client_ends_in_time_without_a_quorum(tmp_path):
     addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
@@ -589,7 +589,6 @@ async def test_every_call_of_a_client_ends_in_time_without_a_quorum(tmp_path):
     assert not {name: took for name, (_, took) in results.items() if took > LIMIT_S + 4}
 
 
-@pytest.mark.long
 @pytest.mark.release
 async def test_a_view_keeps_working_when_its_replica_gets_a_new_node(tmp_path):
     async with replicas(tmp_path, 3) as group:
@@ -602,7 +601,6 @@ async def test_a_view_keeps_working_when_its_replica_gets_a_new_node(tmp_path):
         assert len(await keys.list()) == 2
 
 
-@pytest.mark.long
 @pytest.mark.release
 async def test_every_call_times_out_while_a_docker_engine_is_frozen(tmp_path):
     if reason := missing("docker"):

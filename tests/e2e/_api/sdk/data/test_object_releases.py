@@ -11,6 +11,8 @@ from pyswarm import FailedPrecondition, InvalidArgument, UndecodableObject
 from pyswarm._api.sdk.object_requests import object_problems
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Database:

@@ -21,6 +21,8 @@ from pyswarm.model.code import PART_BYTES
 from support.code_archives import INVALID, as_code
 from support.swarms import WAIT_S, free_ports
 
+pytestmark = pytest.mark.long
+
 MAIN = [sys.executable, "-m", "shipped"]
 PACKAGE = """
 import dataclasses, functools
@@ -236,7 +238,6 @@ def blocked_writer(path):
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("function", ["crash", "unread_queue", "blocked_writer"])
 def test_a_call_returns_its_result_although_its_exit_fails_or_hangs(node, tmp_path, function):
     (tmp_path / "exits.py").write_text(BAD_EXITS)
@@ -276,7 +277,6 @@ async def serve(task):
 """
 
 
-@pytest.mark.long
 def test_shipped_modules_do_not_replace_those_of_the_runner(node, tmp_path):
     standard = filter(importlib.util.find_spec, sys.stdlib_module_names - {"distutils"})
     names = {*standard, "attr", "attrs", "msgpack", "pyswarm"}
@@ -303,7 +303,6 @@ def test_a_node_rejects_an_invalid_archive(node, state_dir, name):
     assert not [*state_dir.rglob("escaped")]
 
 
-@pytest.mark.long
 def test_a_node_rejects_parts_that_are_false_or_together_too_large(node):
     for code, message in [
         (as_code(node, b"a", content=b"plain"), "not in the gzip format"),
@@ -339,14 +338,12 @@ def tool(name: str) -> str:
     return shutil.which(name, path=CI_TOOLS) or shutil.which(name) or pytest.skip(f"no {name}")
 
 
-@pytest.mark.long
 def test_dependencies_travel_as_a_directory_that_pip_has_filled(node, package, wheels, tmp_path):
     install = [tool("pip"), "install", "--disable-pip-version-check", *wheels]
     subprocess.run([*install, "--target", tmp_path / "deps", "tinydep"], check=True)
     assert node.call.options(code=[package, tmp_path / "deps"])(package.dependency) == "tiny"
 
 
-@pytest.mark.long
 def test_concurrent_tasks_install_dependencies_with_uv(node, package, wheels, tmp_path):
     main = Path(package.__file__).with_name("__main__.py")
     main.write_text("import shipped; print(shipped.dependency())")

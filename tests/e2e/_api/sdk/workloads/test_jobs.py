@@ -35,6 +35,8 @@ from pyswarm.model.formats import FORMAT
 from support import remote_functions as remote
 from support.swarms import WAIT_S, until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def cluster():
@@ -223,7 +225,6 @@ def test_call_reports_the_remote_exception(cluster) -> None:
         cluster.call("absent.reports:total")
 
 
-@pytest.mark.long
 def test_call_reports_results_that_cannot_be_returned(cluster) -> None:
     assert len(cluster.call(remote.zeros, 8_000_000)) == 8_000_000
     with pytest.raises(RemoteError, match="Mute") as caught:
@@ -349,7 +350,6 @@ for number in range(int(sys.argv[1])):
 """
 
 
-@pytest.mark.long
 def test_a_short_stream_arrives_whole_beside_one_that_is_truncated(cluster) -> None:
     done = cluster.run([sys.executable, "-c", FLOOD, "450"])
     assert (done.stdout, done.stdout_truncated) == ("the answer\n", False)
@@ -364,7 +364,6 @@ def test_a_result_says_whether_its_own_log_limit_was_reached(cluster, lines, is_
     assert (done.stdout, done.stdout_truncated) == ("" if is_cut else "the answer\n", is_cut)
 
 
-@pytest.mark.long
 async def test_a_function_task_keeps_more_output_for_run_than_for_logs() -> None:
     async def talk(task) -> None:
         task.log("the answer")
