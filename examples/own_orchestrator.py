@@ -15,11 +15,11 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from importlib import import_module
 
-from pyswarm import SwarmError, ca, service_spec, storage
+from pyswarm import AlreadyExists, SwarmError, Unavailable, ca, service_spec, storage
 from pyswarm.ipam import Subnet
 from pyswarm.model import Role, Task, from_dict, to_dict
 from pyswarm.raftnode import RaftNode, TcpTransport, run_raft, tls_contexts
@@ -68,7 +68,8 @@ class State:
         self.scheduler.remove_node(name)
 
     def add_secret(self, service: str, sealed: str) -> None:
-        self.secrets.create(service, Sealed.from_bytes(bytes.fromhex(sealed)))
+        with suppress(AlreadyExists):
+            self.secrets.create(service, Sealed.from_bytes(bytes.fromhex(sealed)))
         self.secrets.grant(service, service)
 
     def add_task(self, service: str, slot: int) -> None:
@@ -97,7 +98,11 @@ class Manager:
     raft: RaftNode[None]
 
     async def submit(self, method: str, *arguments: object) -> None:
-        await self.raft.propose(json.dumps([method, time.time(), *arguments]).encode(), timeout=60)
+        command = json.dumps([method, time.time(), *arguments]).encode()
+        for _ in range(3):
+            with suppress(Unavailable):  # the leader was lost; every command can be repeated
+                return await self.raft.propose(command, timeout=20)
+        return await self.raft.propose(command, timeout=20)
 
     async def join(self, token: str, name: str, csr: bytes, cpus: int) -> bytes:
         if not self.keys.token.matches(token):
