@@ -389,6 +389,8 @@ class Task(Serializable):
     The task is placed there if that node can take it."""
     is_timed_out: bool = attrs.field(default=False, metadata=since(9))
     """Whether the task has exceeded its job's time limit. Its node stops it, and it then fails."""
+    timed_since: float = attrs.field(default=0.0, metadata=since(9))
+    """When its node began to start it, if its job has a time limit. The limit counts from then."""
 
     @property
     def name(self) -> str:

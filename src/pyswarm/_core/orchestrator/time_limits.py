@@ -50,12 +50,20 @@ class TimeLimits:
 
 
 def _deadline(task: Task) -> float:
-    """Return when a job's running task must be marked, or 0 if it need not be."""
-    is_running_job = task.desired_state is TaskState.COMPLETE and task.state is TaskState.RUNNING
-    if not is_running_job or task.is_timed_out:
+    """Return when a job's task must be marked, or 0 if it need not be."""
+    is_active = task.desired_state is TaskState.COMPLETE and task.state <= TaskState.RUNNING
+    since = task.timed_since or task.running_at  # a task may be older than format 9
+    if not is_active or not since or task.is_timed_out:
         return 0.0
     limit = time_limit_of(task.service_labels)
-    return task.running_at + limit if limit else 0.0
+    return since + limit if limit else 0.0
+
+
+def begins_time_limit(task: Task, status: TaskStatus, format: int) -> bool:
+    """Return whether a task's time limit counts from this report. Its program already runs while it
+    is ``starting``, and can hang before it ever passes a health check."""
+    has_started = task.state < TaskState.STARTING <= status.state
+    return has_started and TIME_LIMIT in task.service_labels and format >= TIME_LIMIT_FORMAT
 
 
 def timed_out_status(task: Task, status: TaskStatus) -> TaskStatus:

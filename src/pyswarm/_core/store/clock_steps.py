@@ -16,11 +16,8 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.formats import TIME_LIMIT_FORMAT
-from pyswarm.model.label_settings import TIME_LIMIT
 from pyswarm.model.objects import Resource, Service, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.states import TaskState
 from pyswarm.model.wire import MALFORMED, packed, unpacked
 from pyswarm.model.work import WORK_KIND, WorkRecord
 
@@ -54,13 +51,9 @@ def step_times(rows: dict[str, Any], now: float, seconds: float, format: int) ->
             new = _moved_work_record(new, move)
         elif isinstance(old, Service) and old.scaled_at:
             new = replace(new, scaled_at=old.scaled_at + seconds)
-        elif isinstance(old, Task) and format >= TIME_LIMIT_FORMAT and _is_timed(old):
-            new = replace(new, running_at=old.running_at + seconds)
+        elif isinstance(old, Task) and old.timed_since:
+            new = replace(new, timed_since=old.timed_since + seconds)
         rows[id] = new
-
-
-def _is_timed(task: Task) -> bool:
-    return task.state is TaskState.RUNNING and TIME_LIMIT in task.service_labels
 
 
 def _moved_work_record(resource: Resource, move: Callable[[float], float]) -> Resource:

@@ -54,15 +54,12 @@ def test_other_payloads_stay_as_they_are(spec):
     assert stepped(8, 3600.0, Resource("a", spec)).get("resource", "a").spec == spec
 
 
-@pytest.mark.parametrize(
-    ("format", "step", "moved"), [(9, 3600.0, 3600), (9, -3600.0, -3600), (8, 3600.0, 0)]
-)
-def test_a_long_job_keeps_the_rest_of_its_time_limit(format, step, moved):
+@pytest.mark.parametrize("step", [3600.0, -3600.0])
+def test_a_long_job_keeps_the_rest_of_its_time_limit(step):
     job, start = service_spec("dump", mode="replicated-job", time_limit="3h"), NOW - 9000
-    fields = {"service_id": "d", "spec": job.task, "state": TaskState.RUNNING, "running_at": start}
-    limited, other = Task(id="a", service_labels=job.labels, **fields), Task(id="b", **fields)
-    store = stepped(format, step, limited, other)
-    assert (store.task("a").running_at, store.task("b").running_at) == (start + moved, start)
+    fields = {"service_id": "d", "spec": job.task, "state": TaskState.RUNNING}
+    store = stepped(9, step, Task(id="a", timed_since=start, **fields), Task(id="b", **fields))
+    assert (store.task("a").timed_since, store.task("b").timed_since) == (start + step, 0)
 
 
 @pytest.mark.parametrize("step", [3600.0, -3600.0])

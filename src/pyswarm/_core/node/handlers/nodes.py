@@ -18,7 +18,7 @@ from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import check_version
 from pyswarm._core.orchestrator.orphan import orphan_tasks
 from pyswarm._core.orchestrator.task import is_pinned, may_hold_node
-from pyswarm._core.orchestrator.time_limits import timed_out_status
+from pyswarm._core.orchestrator.time_limits import begins_time_limit, timed_out_status
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
@@ -291,6 +291,7 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
         applied_at=tx.now,
         applied_by=applied_by,
         running_at=running_at,
+        timed_since=tx.now if begins_time_limit(task, status, tx.format) else task.timed_since,
     )
 
 

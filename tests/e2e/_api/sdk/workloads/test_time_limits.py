@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, InvalidArgument, TaskState
+from pyswarm.model import HealthConfig
 from pyswarm.testing import LocalSwarm
 
 pytestmark = pytest.mark.computes
@@ -69,11 +70,19 @@ async def test_a_process_that_exits_cleanly_at_its_limit_has_failed():
     assert "time limit of 1s" in done.error
 
 
+@pytest.mark.long
+async def test_a_process_that_never_passes_its_health_check_fails_at_its_limit():
+    health = HealthConfig(test=("CMD", "false"), start_period=3600)
+    async with Cluster.init() as cluster:
+        done = await cluster.run("sleep 600", time_limit=1, timeout=60, healthcheck=health)
+    assert "time limit of 1s" in done.error
+
+
 async def test_a_limit_needs_a_job_and_a_positive_duration():
     swarm, _ = swarm_with_log()
     async with swarm:
         for mode, limit in ("replicated", "1h"), ("global-job", 0), ("global-job", "soon"):
-            with pytest.raises(InvalidArgument):
+            with pytest.raises(InvalidArgument, match=r"time.limit"):
                 await swarm["node-1"].services.create(
                     "a", image="hang", mode=mode, time_limit=limit
                 )

@@ -4,8 +4,9 @@ import pytest
 
 from pyswarm import FailedPrecondition, TaskState, service_spec
 from pyswarm._base.env import Rng
+from pyswarm._core.node.handlers.nodes import record_status
 from pyswarm._core.orchestrator.time_limits import TimeLimits
-from pyswarm.model import Task
+from pyswarm.model import Task, TaskStatus
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import CreateService, UpdateService
 from support.stored_state import State
@@ -33,6 +34,18 @@ def test_a_task_is_marked_as_timed_out_from_format_9(format):
     tx = State(task, format=format).begin()
     TimeLimits(tx, tx.now).reconcile(tx, (), tx.now, Rng("limits"))
     assert tx.task("task").is_timed_out == (format == 9)
+
+
+@pytest.mark.parametrize("format", [8, 9])
+def test_the_first_report_of_a_start_begins_the_time_limit_from_format_9(format):
+    fields = {"service_id": "dump", "spec": JOB.task, "service_labels": JOB.labels}
+    fresh = Task(id="fresh", state=TaskState.READY, **fields)
+    started = Task(id="started", state=TaskState.STARTING, **fields)
+    tx = State(fresh, started, format=format).begin()
+    record_status(tx, tx.task("fresh"), TaskStatus(TaskState.STARTING), "manager")
+    record_status(tx, tx.task("started"), TaskStatus(TaskState.RUNNING), "manager")
+    assert tx.task("fresh").timed_since == (tx.now if format == 9 else 0)
+    assert tx.task("started").timed_since == 0
 
 
 @pytest.mark.parametrize("format", [8, 9])
