@@ -2,7 +2,7 @@
 
 As with ``docker exec``, closing an execution's streams does not end it, and engines have no request
 that would. The node therefore kills the processes itself if it can, and otherwise from within the
-task, where it finds them by a variable in their environment.
+task. A variable in their environment identifies them, also if they have become daemons.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ async def running_command(
             yield execution
         finally:
             if execution.exit_code is None and _is_on_this_host(execution, container_id):
-                _kill_with_descendants(execution.pid)
+                _kill_with_descendants(execution.pid, mark)
                 with trio.move_on_after(KILL_S, shield=True):
                     await _discard_output(execution)
             if execution.exit_code is None:
@@ -77,14 +77,15 @@ def _is_on_this_host(execution: Execution, container_id: str) -> bool:
     return bool(container_id) and container_id.encode() in cgroups
 
 
-def _kill_with_descendants(pid: int) -> None:
+def _kill_with_descendants(pid: int, mark: str) -> None:
     if sys.platform != "win32":
-        from pyswarm._io.ioutil.host.process_table import descendants, signal_each
+        from pyswarm._io.ioutil.host.process_table import descendants, kill_rest, signal_each
 
         pids = [pid, *descendants(pid)]
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(pid, signal.SIGKILL)  # includes children whose parents have exited
         signal_each(pids, signal.SIGKILL)
+        kill_rest(pid, mark)
 
 
 async def _discard_output(execution: Execution) -> None:

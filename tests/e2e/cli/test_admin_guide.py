@@ -314,3 +314,11 @@ def test_exec_says_that_its_daemon_was_lost(run):
         finally:
             process.kill()
     assert process.returncode == 1 and "exit code is unknown" in errors
+
+
+def test_exec_and_stats_reach_a_task_on_another_node(run):
+    run.join("worker1", "worker")
+    run(f"service create --name web --constraint node.role==worker --env MODE=live {FAST} nginx")
+    done = run.result("exec web sh -c 'echo $MODE; exit 3'")
+    assert (done.exit_code, done.stdout) == (3, "live\n")
+    assert "web" in run("stats")

@@ -46,12 +46,15 @@ async def test_a_command_runs_in_a_process_task(role, tmp_path, monkeypatch, cap
         assert done.stdout_truncated
         assert done.stdout.split() == [str(n) for n in range(500_001 - 100_000 // 7, 500_001)]
 
-        file = tmp_path / "pid"
+        file = tmp_path / "pids"
+        child = f"env -i sleep 600 & echo $! >> {file}"
+        daemon = f"setsid sh -c 'sleep 600 & echo $!' >> {file}"
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(task.run, ["sh", "-c", f"sleep 600 & echo $! > {file}; wait"])
-            await until(lambda: file.exists() and bool(file.read_text()))
+            nursery.start_soon(task.run, ["sh", "-c", f"{daemon}; {child}; wait"])
+            await until(lambda: file.exists() and len(file.read_text().split()) == 2)
             nursery.cancel_scope.cancel()
-        await until(lambda: not os.path.exists(f"/proc/{int(file.read_text())}"))
+        paths = [f"/proc/{pid}" for pid in file.read_text().split()]
+        await until(lambda: not any(map(os.path.exists, paths)))
         assert [one.id for one in await web.running()] == [task.id]
 
 
