@@ -421,7 +421,9 @@ class ServiceWrites(SyncProxy):
     networks that were created earlier in the same transaction.
     """
     def create(self, spec: ServiceSpec | str, **options: Unpack[ServiceOptions]) -> None:
-        """Create a service from a spec, or from a name and keywords."""
+        """Create a service from a spec, or from a name and keywords. The name is required, because
+        a transaction returns no handle by which to find the service.
+        """
     def update(
         self,
         service: ServiceHandle,

@@ -767,10 +767,10 @@ class Manager:
         """Return the error for a swarm without a leader, with the number of reachable managers."""
         voters = self.replica.configuration.voters
         reachable = sum(voter == self.replica.id or self.is_reachable(voter) for voter in voters)
-        hint = (
-            f"{reachable} of {len(voters)} managers can be reached, {len(voters) // 2 + 1} "
-            "are needed"
-        )
+        hint = "the only manager must be able to lead"
+        if len(voters) != 1:
+            needed = len(voters) // 2 + 1
+            hint = f"{reachable} of {len(voters)} managers can be reached, {needed} are needed"
         message = NO_LEADER
         if self.disk_error:
             message = (

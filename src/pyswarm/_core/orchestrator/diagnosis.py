@@ -406,7 +406,9 @@ def _describe_lack(rejected: list[Rejected], nodes: int) -> str:
     """Describe what the nodes that one filter rejected lack."""
     needs = dict.fromkeys(" and ".join(NEED.findall(rejection.missing)) for rejection in rejected)
     if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
-        subject = "no node offers" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
+        subject = "one node lacks" if len(rejected) == 1 else f"{len(rejected)} nodes lack"
+        if len(rejected) == nodes:
+            subject = "no node offers"
         return f"needs {next(iter(needs))}, which {subject}"
     from pyswarm.scheduler.explain import together  # commands load it only for a pending task
 

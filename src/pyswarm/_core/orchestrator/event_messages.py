@@ -12,12 +12,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyswarm._base.machine import Reason
-from pyswarm._core.orchestrator.reasons import sentence
+from pyswarm._core.orchestrator.reasons import plain_sentence, sentence
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.backoff import exited_early, retry_note
 from pyswarm.model.objects import UNHEALTHY_REASON
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.step_notes import split_note
+from pyswarm.model.strings import quantity
 
 EXIT = re.compile(r"task: non-zero exit \((-?\d+)\)(?:: )?(.*)", re.DOTALL)
 NOT_FOUND = re.compile(
@@ -146,7 +147,7 @@ def describe_event(kind: str, name: str, old: Any, new: Any, because: Reason) ->
     elif text := describe_change(old, new, because, {}):
         return f"{kind} {text}" + (f": {because.args[-1]}" if because.code == "scaled" else "")
     action = "created" if old is None else "removed" if new is None else "updated"
-    return f"{kind} {name} was {action}: {sentence(because)}"
+    return f"{kind} {name} was {action}: {plain_sentence(because)}"
 
 
 def _describe_task_change(
@@ -161,7 +162,8 @@ def _describe_task_change(
         if new.state > TaskState.RUNNING:
             return ""
         named = Reason(because.code, tuple(nodes.get(str(part), part) for part in because.args))
-        return f"{name} is being stopped: {sentence(named)}"
+        why = plain_sentence(because) if named.args == because.args else sentence(named)
+        return f"{name} is being stopped: {why}"
     if new.state in STEPS or (new.state <= TaskState.PENDING and not new.err):
         return ""
     if old is None and because.code == "restart" and new.node_id:
@@ -182,7 +184,7 @@ def _describe_service_change(old: Service | None, new: Service | None) -> str:
         return ""
     before, after = old.spec.mode, new.spec.mode
     if before != after and isinstance(before, Replicated) and isinstance(after, Replicated):
-        return f"{name} was scaled from {before.replicas} to {after.replicas} replicas"
+        return f"{name} was scaled from {before.replicas} to {quantity(after.replicas, 'replica')}"
     return f"{name} was changed"
 
 

@@ -120,6 +120,16 @@ CODES: dict[str, str] = {
 }
 """The message for each code; ``{0}`` is the first argument."""
 
+_FOR_ONE = {
+    "scale-down": "the service should have only one replica",
+    "update-started": "one replica differs from the service's spec",
+    "update-held": "the update is to pause after its first slot",
+    "update-behind": "one replica keeps an earlier spec, because its new task failed",
+    "history": "only the latest task of a replica is kept",
+}
+# In `CODES`, these phrases take the ID of a node, a task or an owner.
+_WITHOUT_IDS = {" ({0})": "", "node {0}": "a node", "task {0}": "a task"}
+
 
 def because(code: str, *args: str | int | float) -> Reason:
     """Create a reason from a code in ``CODES`` and its arguments."""
@@ -131,3 +141,14 @@ def sentence(reason: Reason) -> str:
     """Return the text of a reason; ``str(reason)`` if the code is unknown."""
     text = CODES.get(reason.code)
     return str(reason) if text is None else text.format(*reason.args)
+
+
+def plain_sentence(reason: Reason) -> str:
+    """Return the text of a reason for people, to whom an ID says nothing."""
+    if reason.code in _FOR_ONE and reason.args == (1,):
+        return _FOR_ONE[reason.code]
+    if (text := CODES.get(reason.code)) is None:
+        return str(reason)
+    for phrase, replacement in _WITHOUT_IDS.items():
+        text = text.replace(phrase, replacement)
+    return text.format(*reason.args)

@@ -10,6 +10,7 @@ from pyswarm._core.orchestrator.diagnosis import diagnose_tasks
 from pyswarm._core.orchestrator.event_messages import (
     describe_change,
     describe_error,
+    describe_event,
     describe_problem,
 )
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
@@ -136,3 +137,14 @@ def test_service_and_node_changes_are_described() -> None:
         (down, attrs.evolve(down, version=2), ""),
     ):
         assert describe_change(old, new, Reason("request"), {}) == text
+
+
+def test_an_event_shows_no_id_and_no_plural_for_one() -> None:
+    for reason, text in (
+        (Reason("node-lost", ("n1",)), "its node is down, drained or gone"),
+        (Reason("update-paused", ("t0",)), "a task failed or ended early"),
+        (Reason("scale-down", (1,)), "the service should have only one replica"),
+        (Reason("scale-down", (2,)), "the service has more than its 2 replicas"),
+    ):
+        described = describe_event("task", "web.2.t", _task(), _task(), reason)
+        assert described == f"task web.2 was updated: {text}"

@@ -284,7 +284,9 @@ def problems_of_service(report: ServiceReport, nodes: Mapping[str, Node]) -> Ite
     """Yield the problems of one service, given the swarm's nodes by id."""
     service, tasks, summary, state = report
     if state in UNHEALTHY_STATES:
-        count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
+        # A service in a crash loop has all its tasks between two crashes.
+        shows_count = summary.wanted and (summary.running < summary.wanted or not summary.problem)
+        count = f"{summary.running} of {summary.wanted} tasks run" if shows_count else ""
         activity = describe_activity(tasks, nodes) if state == "incomplete" else ""
         yield _problem("service", service.spec.name, count, summary.problem, activity)
     if report.blocks_schedule:

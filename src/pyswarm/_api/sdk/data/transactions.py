@@ -130,7 +130,8 @@ class ServiceWrites(ApiObject):
         self._tx = tx
 
     def create(self, spec: ServiceSpec | str, **options: Unpack[ServiceOptions]) -> None:
-        """Create a service from a spec, or from a name and keywords."""
+        """Create a service from a spec, or from a name and keywords. The name is required, because
+        a transaction returns no handle by which to find the service."""
         self._tx._add("create", "service", spec_from_arguments(spec, "", options))
 
     def update(
