@@ -39,7 +39,7 @@ def merge_by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, A
 
 @attrs.frozen
 class Key:
-    """A supported key. ``description`` and the nested ``keys`` are for the documentation."""
+    """A supported key. ``description`` gives its meaning, and the manual lists its ``keys``."""
 
     read: Callable[[Entry], Any]
     description: str

@@ -1,12 +1,10 @@
-"""The manual and the package's README list the keys of the code; ``--rewrite`` updates them."""
+"""The manual lists the keys of the code; ``--rewrite`` updates them."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-
-import pytest
 
 from pyswarm.compose.files import FILE
 from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey
@@ -17,27 +15,6 @@ HEADINGS = {
     "Top-level keys": {key: one for key, one in FILE.items() if key != "services"},
     "Service keys": FILE["services"].keys,  # type: ignore[union-attr]
 }
-
-
-def meanings(keys: Keys, path: str = "") -> Iterator[tuple[str, str]]:
-    """Yield each key and its meaning. A key with the same subkeys as a sibling refers to it."""
-    first_with: dict[tuple[tuple[str, str], ...], str] = {}
-    for name, key in keys.items():
-        if isinstance(key, Key):
-            first = first_with.setdefault(tuple(meanings(key.keys)), name)
-            if key.keys and first != name:
-                yield path + name, f"{key.description}, with the keys of `{path}{first}`"
-            else:
-                yield path + name, key.description
-                yield from meanings(key.keys, f"{path}{name}.")
-
-
-def rows(keys: Keys) -> list[str]:
-    """Return the table's rows. Keys with the same last name and meaning share one."""
-    groups: dict[tuple[str, str], list[str]] = {}
-    for path, meaning in meanings(keys):
-        groups.setdefault((path.rpartition(".")[2], meaning), []).append(f"`{path}`")
-    return [f"| {', '.join(paths)} | {meaning} |" for (_, meaning), paths in groups.items()]
 
 
 def others(keys: Keys, kind: type, path: str = "") -> Iterator[tuple[str, str]]:
@@ -61,13 +38,6 @@ def rows_by_parent(keys: Keys, root: str) -> list[str]:
 
     visit(keys, ())
     return [f"| {', '.join(paths)} | {names} |" for names, paths in parents.items()]
-
-
-def readme_tables() -> str:
-    lines = [""]
-    for heading, keys in HEADINGS.items():
-        lines += [f"## {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
-    return "\n".join(lines) + "\n"
 
 
 def manual_tables() -> str:
@@ -96,18 +66,10 @@ def manual_tables() -> str:
     return "\n".join(lines) + "\n"
 
 
-@pytest.mark.parametrize(
-    ("path", "tables"),
-    [
-        ("docs/reference/compose.md", manual_tables),
-        ("src/pyswarm/compose/README.md", readme_tables),
-    ],
-)
-def test_documentation_lists_the_supported_keys(
-    path: str, tables: Callable[[], str], rewrite: bool
-) -> None:
-    page = (ROOT / path).read_text(encoding="utf-8")
+def test_documentation_lists_the_supported_keys(rewrite: bool) -> None:
+    path = ROOT / "docs" / "reference" / "compose.md"
+    page = path.read_text(encoding="utf-8")
     if rewrite:
-        (ROOT / path).write_text(TABLES.sub(lambda _: tables(), page), encoding="utf-8")
+        path.write_text(TABLES.sub(lambda _: manual_tables(), page), encoding="utf-8")
     else:
-        assert TABLES.findall(page) == [tables()], "other keys: pytest --rewrite"
+        assert TABLES.findall(page) == [manual_tables()], "other keys: pytest --rewrite"

@@ -8,7 +8,7 @@ from pyswarm._core.docker_api import gojson, routes, versions
 from pyswarm._io.ioutil.net import httpserver
 
 ROOT = Path(__file__).parents[4]
-PAGES = ("docs/reference/docker.md", "src/pyswarm/_core/docker_api/README.md")
+PAGES = ("docs/reference/docker.md", "docs/reference/daemon.md")
 TEXT = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 
 
