@@ -175,6 +175,27 @@ def skip_repetition(app: Any, what: str, name: str, *_: object) -> bool | None:
     return True if what != "module" and is_skipped else None
 
 
+# The members that a program uses. The others serve only the scheduler's own modules.
+SCHEDULER_MEMBERS = {
+    "Scheduler": "upsert_node remove_node upsert_service remove_service upsert_task remove_task "
+    "upsert_network remove_network schedule reschedule is_due dump load",
+    "NodeInfo": "node id name labels address ready tasks active_tasks nano_cpus memory_bytes "
+    "generic units ports free free_shares",
+    "TaskGroup": "service_id service_name service_labels slot task tasks shape policy cluster "
+    "max_replicas count_on",
+    "Constraint": "parse text key value equal matches",
+    "Units": "kind names total free remainders largest_share",
+    "Demand": "scarce typical",
+}
+
+
+def skip_internals(app: Any, what: str, name: str, *_: object) -> bool | None:
+    if what == "module" or app.env.docname != "api/pyswarm.scheduler":
+        return None
+    shown = SCHEDULER_MEMBERS.get(app.env.temp_data.get("autodoc:class"))
+    return True if shown and name not in shown.split() else None
+
+
 def add_error_code(app: Any, what: str, name: str, thing: Any, _: Any, lines: list[str]) -> None:
     if what == "exception" and isinstance(getattr(thing, "code", None), str):
         lines += ["", f"Its ``code`` is ``{thing.code!r}``.", ""]
@@ -219,6 +240,7 @@ def link_pages(app: Any, what: str, name: str, thing: Any, options: Any, lines: 
 def setup(app: Any) -> None:
     app.add_directive("constant", Constant)
     app.connect("autodoc-skip-member", skip_repetition)
+    app.connect("autodoc-skip-member", skip_internals)
     app.connect("autodoc-process-docstring", add_error_code)
     app.connect("builder-inited", borrow_docstrings)
     app.connect("autodoc-process-docstring", link_pages, priority=600)

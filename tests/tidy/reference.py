@@ -32,6 +32,8 @@ def check(built: Path) -> None:
     absent = [name for name, thing in public.items() if id(thing) not in found]
     assert not absent, f"the reference lacks {absent}"
     assert "pyswarm.Services.get" in documented, "inherited methods are shown"
+    assert "pyswarm.scheduler.Scheduler.upsert_task" in documented
+    assert "pyswarm.scheduler.Scheduler.trim_shapes" not in documented, "internals are left out"
     assert {name for name in documented if name.endswith(".to_dict")} == {
         "pyswarm.model.Serializable.to_dict",
         "pyswarm.model.to_dict",

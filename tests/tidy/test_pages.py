@@ -52,6 +52,17 @@ def test_every_page_is_listed() -> None:
     assert set(linked) == names - {"index"}
 
 
+def test_no_two_pages_have_the_same_title() -> None:
+    titles = [re.findall(r"^# (.+)", text_of(page), re.M)[0] for page in PAGES]
+    titles += [page.read_text().partition("\n")[0] for page in ROOT.glob("docs/api/*.rst")]
+    assert [title for title in titles if titles.count(title) > 1] == []
+
+
+def test_no_page_sends_its_readers_into_the_package() -> None:
+    """The built manual does not contain those files."""
+    assert [page.name for page in PAGES if "src/pyswarm" in text_of(page)] == []
+
+
 def options_of(words: list[str]) -> set[str]:
     """The options of the command, or subcommand, that the words begin with."""
     command: click.Command = pyswarm
