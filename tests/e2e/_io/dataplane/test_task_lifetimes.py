@@ -28,11 +28,12 @@ while True:
 """
 SILENT_CLIENT = """
 import socket, sys, time
-server = socket.create_connection(tuple(sys.argv[1:]))
+host, port, *prefix = sys.argv[1:]
+server = socket.create_connection(("".join(prefix) + socket.gethostbyname(host), port))
 print(server.recv(1))
 try:
     server.recv(1)
-except ConnectionResetError:
+except ConnectionError:
     print("reset at", time.monotonic())
 time.sleep(600)
 """
@@ -60,15 +61,24 @@ def test_silent_clients_of_a_dead_host_are_reset_within_ten_seconds(swarm):
     cluster, python = swarm.cluster, [sys.executable, "-uSc"]
     here, there = ["node.hostname==host1"], ["node.hostname==host3"]
     start(cluster, "db", [*python, SERVER], ports=["81:80"], ready="tcp:80", constraints=there)
+    start(cluster, "cache", [*python, SERVER], ready="tcp:80", constraints=["node.hostname==host2"])
+    addresses = {
+        "virtual": ("db", "80"),
+        "published": ("10.99.0.1", "81"),
+        "direct": ("tasks.db", "80"),
+        "mapped": ("tasks.db", "80", "::ffff:"),
+        "unaffected": ("tasks.cache", "80"),
+    }
     clients = [
         start(cluster, name, [*python, SILENT_CLIENT, *address], constraints=here)
-        for name, address in {"virtual": ("db", "80"), "published": ("10.99.0.1", "81")}.items()
+        for name, address in addresses.items()
     ]
     until(lambda: all(last_line(client) == "b'x'" for client in clients))
     swarm.cut_power("host3")
     until(lambda: cluster.nodes.get("host3").state is NodeState.DOWN)
     down_at = time.monotonic()
     time.sleep(10)
+    assert last_line(clients.pop()) == "b'x'"
     for client in clients:
         assert float(last_line(client).removeprefix("reset at")) - down_at < 10
 

@@ -7,6 +7,9 @@ client's connection is reset, and the client need not wait for a timeout.
 Closed connections stay in the table for two minutes. The fabric's rules mark them, so that the
 kernel leaves them out of the dump. The rest is parsed here and not by pyroute2, which takes a
 millisecond for each entry.
+
+Connections to a task's own address are bridged and not tracked. If its node is lost, their sockets
+are aborted in the namespace of each peer.
 """
 
 from __future__ import annotations
@@ -30,7 +33,11 @@ NLM_F_REQUEST, NLM_F_ACK, NLM_F_DUMP, NLA_F_NESTED = 1, 4, 0x300, 0x8000
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_MARK, CTA_MARK_MASK = 1, 2, 8, 21
 CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
 CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
-HEADER = struct.Struct("=IHH8xB3x")  # length, type, flags and address family
+# From linux/sock_diag.h and linux/inet_diag.h.
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, SOCK_DESTROY = 4, 20, 21
+WAITING_STATES = struct.pack("=I", 0b110110)  # ESTABLISHED, SYN_SENT, FIN_WAIT1 and FIN_WAIT2
+SOCKET_ID_BYTES, PEER_OFFSET = 48, 20
+HEADER = struct.Struct("=IHH8xBB2x")  # length, type, flags, address family and protocol
 ATTRIBUTE = struct.Struct("=HH")  # length and type
 
 
@@ -87,17 +94,35 @@ def _wake_client(family: int, virtual_ip: bytes, client: bytes, ports: bytes) ->
         raw.sendto(segment + struct.pack("!H2x", checksum), (socket.inet_ntop(family, client), 0))
 
 
-def _ask(kernel: socket.socket, kind: int, flags: int, family: int, body: bytes) -> Iterator[bytes]:
+def abort_connections(peers: Iterable[str]) -> None:
+    """Abort the TCP connections with these addresses, in the calling thread's namespace."""
+    packed = {ip_address(peer).packed for peer in peers}
+    packed |= {bytes(10) + b"\xff\xff" + peer for peer in packed if len(peer) == 4}  # IPv4-mapped
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:  # type: ignore[attr-defined, unused-ignore]
+
+        def ask(kind: int, flags: int, family: int, id: bytes) -> list[bytes]:
+            return list(_ask(kernel, kind, flags, family, WAITING_STATES + id, socket.IPPROTO_TCP))
+
+        for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+            for entry in ask(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, family, bytes(SOCKET_ID_BYTES)):
+                if entry[PEER_OFFSET : PEER_OFFSET + size] in packed:
+                    ask(SOCK_DESTROY, NLM_F_ACK, family, entry[:SOCKET_ID_BYTES])
+
+
+def _ask(
+    kernel: socket.socket, kind: int, flags: int, family: int, body: bytes, protocol: int = 0
+) -> Iterator[bytes]:
     """Send a request, and yield the attributes of each entry in the answer."""
-    kernel.send(HEADER.pack(HEADER.size + len(body), kind, NLM_F_REQUEST | flags, family) + body)
+    header = HEADER.pack(HEADER.size + len(body), kind, NLM_F_REQUEST | flags, family, protocol)
+    kernel.send(header + body)
     while True:
         data, offset = kernel.recv(1 << 16), 0
         while offset < len(data):
-            length, answer, _, _ = HEADER.unpack_from(data, offset)
+            length, answer, *_ = HEADER.unpack_from(data, offset)
             if answer in (NLMSG_ERROR, NLMSG_DONE):
                 code = -struct.unpack_from("=16xi", data, offset)[0]
                 if code not in (0, errno.ENOENT):  # an entry can expire at any time
-                    raise OSError(code, f"connection tracking: {os.strerror(code)}")
+                    raise OSError(code, f"cannot end connections: {os.strerror(code)}")
                 return
             yield data[offset + HEADER.size : offset + length]
             offset += length + -length % 4

@@ -28,6 +28,7 @@ from pyswarm._core.network.overlay import Rule, Segment, mac_of, with_prefix
 from pyswarm._core.network.reachability import ReachabilityTracker
 from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.overlay import filters, iptables, keys, namespaces
+from pyswarm._io.dataplane.overlay.flows import abort_connections
 from pyswarm._io.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.capabilities import NAMES, can_make_namespaces, effective
@@ -123,6 +124,7 @@ class TaskNetworks:
         self._opening = trio.Lock()
         self._key = ""  # the private key, if this kernel has WireGuard
         self._attached: dict[str, _TaskAttachment] = {}
+        self._service_tasks: set[ChangeKey] = set()  # the members that belong to a service
         self._attaching = trio.Lock()
         self.followers: tuple[Callable[[Sequence[ChangeKey]], None], ...] = ()
         """Called with the keys of the objects that have changed in the view."""
@@ -334,6 +336,35 @@ class TaskNetworks:
                 del self.rules[key]
             self._leaving, self._refusal = frozenset(), ""
             self._notify_waiters()
+            await self._disconnect_lost_tasks(list(touched))
+
+    async def _disconnect_lost_tasks(self, touched: Sequence[ChangeKey]) -> None:
+        """End the connections between this node's tasks and those of nodes that were declared down.
+        The leader takes such a task out of its service, but leaves it on its networks."""
+        peers: dict[str, list[str]] = {}  # by local task
+        for key in touched:
+            network = self.view.networks.get(key[0])
+            members = network.members if network is not None else {}
+            member = members.get(key[2])
+            if member is not None and member.service_id:
+                self._service_tasks.add(key)
+            elif key in self._service_tasks:
+                self._service_tasks.remove(key)
+                if member is not None and member.node_id != self._agent.node_id:
+                    for id in self._attached.keys() & members.keys():
+                        peers.setdefault(id, []).extend(member.addresses)
+
+        def abort(namespace: int, addresses: list[str]) -> None:
+            with namespaces.inside(namespace):
+                abort_connections(addresses)
+
+        for id, addresses in peers.items():
+            try:
+                if (attached := self._attached.get(id)) is not None:
+                    await self._thread.run(abort, attached.namespace, addresses)
+            except OSError as error:
+                hint = "this needs a kernel with CONFIG_INET_DIAG_DESTROY"
+                self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
 
     def _notify_waiters(self) -> None:
         self._applied.set()
