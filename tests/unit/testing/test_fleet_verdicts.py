@@ -80,6 +80,8 @@ def test_surviving_without_a_local_volume_warns():
     with pytest.warns(PlacementWarning, match="db survives only .* data behind; make it sticky"):
         fleet.assert_survives()
     fleet.assert_survives(services="agent")
+    with pytest.warns(PlacementWarning, match="db survives only .* data behind"):
+        fleet.assert_drains()
 
 
 def test_the_quorum_can_be_left_out():

@@ -536,8 +536,12 @@ class Fleet:
             nodes[key].hostname if any_of == "node" else key: ids
             for key, ids in failure_domains(start._preview.store, any_of).items()
         }
+        # A sticky task does not move, and a drain may pass while it waits for its node.
+        specs = (service.spec for service in start._preview.store.services())
+        names = [spec.name for spec in specs if not policy_of(spec).is_sticky]
         bounds = start._step.bounds()
         if bounds is not None and drains_from_any_placement(bounds, domains.values()):
+            start._warn_about_volumes(names, any_of)
             return
         maintenance = _Maintenance(nodes, start.missing)
         is_proved = True
@@ -545,6 +549,7 @@ class Fleet:
             if bounds is None or not bounds.drains(ids):
                 is_proved &= maintenance.check_alone(start, name, ids)
         is_proved &= maintenance.check_rolling(start, domains)
+        start._warn_about_volumes(names, any_of)
         if not is_proved and not accept_simulated:
             advice = "To accept the orders that were tried, pass `accept_simulated=True`."
             report_unproved_assertion(advice=advice)

@@ -316,6 +316,7 @@ class Prediction:
             check_growth(store, tx, tx.changes())
 
         preview.turn(apply_changes)
+        self._restarting = _unrelated_restarts(store, preview)
         self._leaving = tuple(_leaving(preview))
         loses_nodes = any(isinstance(change, Lose) for change in listed)
         self._warning = quorum_warning(preview.store.nodes()) if loses_nodes else ""
@@ -327,14 +328,17 @@ class Prediction:
     def result(self) -> WhatIf:
         """Return the effects so far."""
         preview, store = self._preview, self._preview.store
-        changes = tuple(preview.decisions.values())
+        restarts = [task for task in preview.placed() if task.incumbent in self._restarting]
+        unrelated = self._restarting | {task.id for task in restarts}
+        placed = [task for task in preview.placed() if task.id not in unrelated]
+        changes = tuple(one for one in preview.decisions.values() if one.id not in unrelated)
         tasks = [change for change in changes if change.kind == "task" and change.new is not None]
         waiting = preview.waiting(t.new for t in tasks if t.old is None or t.old.err != t.new.err)
         names = {service.id: service.spec.name for service in store.services()}
         is_at_rest = not preview.unreported()
         return WhatIf(
             changes,
-            Plan(preview.scheduler, [*preview.placed(), *waiting], names),
+            Plan(preview.scheduler, [*placed, *waiting], names),
             self._warning,
             self._leaving,
             FrozenDict(missing_tasks(store)),
@@ -358,6 +362,18 @@ class Prediction:
 
 def _tasks_of(plan: Plan) -> list[Task]:
     return [one.task for one in plan.assignments] + [one.task for one in plan.pending]
+
+
+def _unrelated_restarts(store: Store, preview: Preview) -> set[str]:
+    """Return the ids of the tasks that have ended and await a restart, unless the hypothesis
+    changes their service or their node."""
+    changed = {change.id for change in preview.decisions.values()}
+    return {
+        task.id
+        for task in store.tasks()
+        if task.desired_state <= TaskState.RUNNING < task.state
+        if task.service_id not in changed and task.node_id not in changed
+    }
 
 
 def _leaving(preview: Preview) -> Iterator[Task]:
