@@ -38,6 +38,12 @@ if TYPE_CHECKING:
 Outcomes = tuple["core.Outcome", ...]
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 
+CHECK_FORMAT = 9  # earlier servers do not know the keyword `check`
+
+CRASH_PATIENCE_S = 60.0
+"""How long a wait without a timeout tolerates crashing tasks, once no other service is making
+progress. They may be waiting for a database that runs, but is not ready yet."""
+
 MIN_UPTIME_S = 1.0
 """Seconds that a task must have run before a deployment or a rotation trusts it. Misconfigured
 programs usually exit right after they start."""
@@ -69,12 +75,14 @@ def describe_problems(problems: Sequence[core.Failed | core.Blocked]) -> str:
 
 
 def takes_check(method: A, /) -> A:
-    """Implement the keyword ``check`` of a ``wait_converged``. It stays in the caller's process, so
-    that it works with every server, and the error can hold the outcome."""
+    """Implement the keyword ``check`` of a ``wait_converged``. The error is raised in the caller's
+    process, so that it works with every server and can hold the outcome."""
 
     @functools.wraps(method)
     async def with_check(*args: Any, check: bool = False, **kwargs: Any) -> Any:
         check_type("check", check, bool, "True or False")
+        if check and getattr(args[0]._backend, "peer_format", CHECK_FORMAT) >= CHECK_FORMAT:
+            kwargs["check"] = True
         outcome = await method(*args, **kwargs)
         outcomes = getattr(outcome, "outcomes", [outcome]) if check else ()
         if problems := [one for one in outcomes if not isinstance(one, core.Converged)]:

@@ -20,6 +20,7 @@ from pyswarm._api.sdk.sources import resolve_arguments, resolved_in_caller
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._api.sdk.workloads.code import with_uploaded_code
 from pyswarm._api.sdk.workloads.convergence import (
+    CRASH_PATIENCE_S,
     chained,
     takes_check,
     wait_stable,
@@ -329,17 +330,30 @@ class ServiceHandle(Handle[Service], target="service"):
         the swarm is changed. With ``monitored``, every task must also have run for 5 s or the
         service's ``update_monitor``, and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
-        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
+        timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         """
         timeout = optional_timeout(timeout)
         backend = self._store_backend
         backend.check_manager()
         watcher = backend.convergence_watcher(self.value, monitored=monitored)
         await self._refresh_first(timeout)
+        patient_until = backend.cluster_time() + CRASH_PATIENCE_S
+
+        def decide(view: Reader) -> tuple[core.Outcome] | None:
+            outcome = watcher.check(view)
+            if outcome is None and check and timeout is None:
+                service, is_early = (
+                    view.need("service", self.id),
+                    backend.cluster_time() < patient_until,
+                )
+                outcome = core.convergence.repeated_failure(view, service, only_rejected=is_early)
+            return None if outcome is None else (outcome,)
+
         try:
             (outcome,) = await wait_stable(
                 backend,
-                lambda view: None if (outcome := watcher.check(view)) is None else (outcome,),
+                decide,
                 lambda outcomes: (
                     core.convergence.monitor_time_left(outcomes[0], backend.cluster_time())
                     if monitored

@@ -17,6 +17,7 @@ from pyswarm._api.sdk.handles import CHANGE_ATTEMPTS, Collection, Handle, retry_
 from pyswarm._api.sdk.operations import REQUIRED, reads, takes_default, writes
 from pyswarm._api.sdk.options import ListFilters
 from pyswarm._api.sdk.workloads.convergence import (
+    CRASH_PATIENCE_S,
     describe_problems,
     min_uptime,
     takes_check,
@@ -76,10 +77,6 @@ if TYPE_CHECKING:
 
 
 SHOWN_MAX = 5  # the most services that a timeout's message names; its ``details`` name all
-
-CRASH_PATIENCE_S = 60.0
-"""How long a wait without a timeout tolerates crashing tasks, once no other service is making
-progress. They may be waiting for a database that runs, but is not ready yet."""
 
 CONFLICT_ERRORS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
 """The errors which may mean that the stack was changed concurrently, after it was read."""
