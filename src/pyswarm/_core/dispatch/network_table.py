@@ -19,6 +19,7 @@ from pyswarm._core.dispatch.shared_table import Rows, SharedTable
 from pyswarm._core.dispatch.traffic import traffic_addr
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Node, NodeState, Service, Task, TaskState
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.session import (
     OVERLAY_LABEL,
     TUNNEL_LABEL,
@@ -59,6 +60,7 @@ def service_on(network_id: str, service: Service | None) -> NetworkService | Non
     """Return a service as tasks on this network see it; None if it is not there."""
     if service is None:
         return None
+    service = in_force(service)
     configs = [config for config in service.spec.task.networks if config.target == network_id]
     if not configs:
         return None

@@ -10,6 +10,7 @@ from pyswarm._core.dispatch.network_table import NetworkTable, tunnel_endpoint
 from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable, traffic_addr
 from pyswarm._core.store import Reader
 from pyswarm.model import Node, NodeState, Task
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.session import DIGESTS_FORMAT, MESH_TABLE, NetworkNews, Traffic
 
@@ -135,7 +136,7 @@ def _network_ids(kind: str, obj: Any) -> list[str]:
     if obj is None:
         return []
     if kind == "service":
-        return [config.target for config in obj.spec.task.networks]
+        return [config.target for config in in_force(obj).spec.task.networks]
     return [one.network_id for one in (obj.networks if kind == "task" else obj.attachments)]
 
 

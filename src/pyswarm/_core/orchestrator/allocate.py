@@ -33,6 +33,7 @@ from pyswarm._core.orchestrator.task import endpoint_spec
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm._core.store.indexes import uses_ingress
 from pyswarm.errors import NotFound, SwarmError
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.objects import (
     Endpoint,
     Network,
@@ -158,7 +159,7 @@ class Allocator(LoadsInSteps):
         service = view.service(task.service_id)
         try:
             if service is not None:
-                holder = f"service {service.id}"
+                service, holder = in_force(service), f"service {service.id}"
                 if not self._ingress and uses_ingress(endpoint_spec(service)):
                     raise NotFound("the ingress network is missing", hint="create one")
                 for config in service.spec.task.networks:
@@ -391,8 +392,9 @@ class Allocator(LoadsInSteps):
                 else:
                     allocate(tx, obj)
 
-    def _allocate_service(self, tx: Transaction, service: Service) -> None:
-        """Allocate everything that the service's spec requests, or nothing."""
+    def _allocate_service(self, tx: Transaction, stored: Service) -> None:
+        """Allocate everything that the service's spec in force requests, or nothing."""
+        service = in_force(stored)
         wanted = self._vip_networks(tx, service)
         if wanted is None:
             return
@@ -430,7 +432,7 @@ class Allocator(LoadsInSteps):
         if service.endpoint is not None and any(map(is_ingress, service.endpoint.ports)):
             self._retry_waiting(_PORTS)
         endpoint = Endpoint(spec=endpoint_spec(service), ports=ports, virtual_ips=tuple(vips))
-        tx.update(replace(service, endpoint=endpoint), because("endpoint-allocated"))
+        tx.update(replace(stored, endpoint=endpoint), because("endpoint-allocated"))
         self._retry_waiting(("service", service.id))
 
     def _vip_networks(self, view: Reader, service: Service) -> list[str] | None:
@@ -507,6 +509,7 @@ class Allocator(LoadsInSteps):
         if service is None and task.service_id:
             return  # the reaper removes it
         if service is not None:
+            service = in_force(service)
             if not self._is_allocated(tx, service):
                 self._wait(("service", service.id), "task", task.id)
                 return

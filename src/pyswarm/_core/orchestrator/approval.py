@@ -14,6 +14,7 @@ from pyswarm._core.orchestrator.conditions import awaits_approval
 from pyswarm._core.orchestrator.task import Outdated, endpoint_spec, has_ended, missing_file
 from pyswarm._core.store import Reader
 from pyswarm.model.budgets import MAX_UNAVAILABLE
+from pyswarm.model.deferred_updates import in_force, is_update_deferred
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
@@ -61,8 +62,10 @@ def approved_service(service: Service, reader: Reader) -> Service:
     That version has the previous spec as long as the update awaits approval.
 
     The current spec is used if tasks of the previous spec could not start, because that spec has
-    different ports or uses a secret or config that was removed.
+    different ports or uses a secret or config that was removed. A deferred update keeps all these.
     """
+    if is_update_deferred(service):
+        return in_force(service)
     previous = service.previous_spec
     if previous is None or not awaits_approval(service):
         return service

@@ -5,6 +5,7 @@ Commands use them too, so this module imports neither the reconcilers nor the sc
 
 from __future__ import annotations
 
+from pyswarm.model.deferred_updates import is_update_deferred as is_update_deferred
 from pyswarm.model.label_settings import SCHEDULE, pause_after, schedule_of
 from pyswarm.model.objects import Service, Task, UpdateStatus
 from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob
@@ -29,11 +30,6 @@ def has_ended(task: Task) -> bool:
 def is_unplaced(task: Task) -> bool:
     """Return whether the task still waits for its addresses or for a node."""
     return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
-
-
-def is_update_deferred(service: Service) -> bool:
-    """Return whether the service's update waits for its turn in an ordered deployment."""
-    return bool(service.ordered_after) and not service.after
 
 
 def awaits_approval(service: Service) -> bool:

@@ -11,7 +11,6 @@ before its first slot, under the rules of :mod:`.approval`, until the conditions
 
 from __future__ import annotations
 
-from pyswarm._core.orchestrator.conditions import is_update_deferred
 from pyswarm._core.orchestrator.task import Outdated, has_ended, is_live, is_wanted
 from pyswarm._core.store import Reader
 from pyswarm.model.objects import Service, Task, UpdateStatus
@@ -25,15 +24,7 @@ STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
 def awaited_services(view: Reader, service: Service) -> list[str]:
     """Return the ids of the services that ``service`` is waiting for."""
     conditions = service.ordered_after or [(*pair, 0) for pair in service.after]
-    unmet = [id for id, condition, since in conditions if not _is_met(view, id, condition, since)]
-    return unmet + removed_jobs(view, service)
-
-
-def removed_jobs(view: Reader, service: Service) -> list[str]:
-    """Return the ids of the removed services whose completion a deferred update waits for. People
-    remove a failed migration to deploy it again, which must not count as its success."""
-    conditions = service.ordered_after if is_update_deferred(service) else ()
-    return [id for id, when, _ in conditions if when == COMPLETED and view.service(id) is None]
+    return [id for id, condition, since in conditions if not _is_met(view, id, condition, since)]
 
 
 def with_update_begun(service: Service, now: float) -> Service:
@@ -64,14 +55,15 @@ def _updated_tasks(view: Reader, service: Service, tasks: list[Task]) -> list[Ta
 
 def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) -> bool:
     service = view.service(service_id)
-    if service is None or service.spec.mode == Replicated(0):
+    if service is None or service.spec_version < spec_version:
+        # In an ordered deployment, removing or rolling back a failed migration is not its success.
+        return not spec_version
+    if service.spec.mode == Replicated(0):
         return True  # the service will never have tasks
     tasks = view.tasks_of_service(service_id)
     if spec_version:
         tasks = _updated_tasks(view, service, tasks)
         live = [task for task in tasks if is_live(task) and not has_ended(task)]
-        if service.spec_version < spec_version:
-            return False
         if condition == COMPLETED and service.job_status is not None and live:
             return False
     if condition == COMPLETED:

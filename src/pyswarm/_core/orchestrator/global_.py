@@ -49,6 +49,7 @@ from pyswarm._core.orchestrator.task import (
 )
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.model.budgets import MAX_UNAVAILABLE
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.model.replace import replace
@@ -111,7 +112,7 @@ class GlobalServices:
         """Start or continue tracking a global service, and queue all nodes for a check against
         it."""
         self._services[service.id] = None
-        if on_neighbours(service.spec.task.placement.constraints):
+        if on_neighbours(in_force(service).spec.task.placement.constraints):
             self._with_neighbour_constraints[service.id] = None
         else:
             self._with_neighbour_constraints.pop(service.id, None)
@@ -185,6 +186,7 @@ def wants_task_on(view: Reader, service: Service, node: Node | None, tasks: Sequ
     In addition to the node's eligibility, this considers its taints and the task's neighbours. If
     these rule out a new task, an existing task stays only while it is up to date.
     """
+    service = in_force(service)
     if node is None or not needs_task_on(service, node):
         return False
     if neighbours_fit(view, service, node):

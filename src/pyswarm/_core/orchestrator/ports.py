@@ -18,6 +18,7 @@ from pyswarm._core.store import Reader
 from pyswarm.errors import SwarmError
 from pyswarm.ipam import Holder, PortAllocator, PortInUse
 from pyswarm.ipam.ports import DYNAMIC_LOW, PROTOCOLS
+from pyswarm.model.deferred_updates import in_force, is_update_deferred
 from pyswarm.model.objects import Service
 from pyswarm.model.specs import PortConfig, ServiceSpec
 from pyswarm.model.states import PublishMode
@@ -75,7 +76,14 @@ class PublishedPorts:
 
 
 def published_ports(service: Service) -> tuple[PortUse, ...]:
-    """Return the ports that a service's spec names or that it was given, without duplicates."""
+    """Return the ports that a service's spec names or that it was given, without duplicates.
+    During a deferred update, the service has the ports of both specs."""
+    if is_update_deferred(service):
+        return tuple(dict.fromkeys((*_ports_of_spec(in_force(service)), *_ports_of_spec(service))))
+    return _ports_of_spec(service)
+
+
+def _ports_of_spec(service: Service) -> tuple[PortUse, ...]:
     requested = service.spec.endpoint.ports if service.spec.endpoint else ()
     given = service.endpoint.ports if service.endpoint else ()
     if not requested and not given:

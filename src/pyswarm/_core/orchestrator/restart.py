@@ -70,6 +70,7 @@ from pyswarm.model.backoff import (
 )
 from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT, Budget
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, monitor, restart_delay
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
@@ -110,7 +111,7 @@ class Restarts(LoadsInSteps):
             elif change.kind == "node":
                 self._on_node(tx, change)
             elif change.kind == "service" and self._waiting_for_service:
-                self._to_check.update(self._waiting_for_service.pop(change.id, ()))
+                self._on_service(tx, change)
         self._to_check.update(self._delays.pop_due(now))
         while (
             self._to_check
@@ -121,6 +122,13 @@ class Restarts(LoadsInSteps):
             task = tx.task(task_id)
             if task is not None and task.desired_state <= TaskState.COMPLETE:
                 self._check_task(tx, task, now, rng)
+
+    def _on_service(self, tx: Transaction, change: Change) -> None:
+        self._to_check.update(self._waiting_for_service.pop(change.id, ()))
+        if change.old and change.new and change.old.ordered_after != change.new.ordered_after:
+            self._to_check.update(
+                t.id for t in tx.tasks_of_service(change.id) if _needs_check(t, tx)
+            )
 
     def _on_task(self, tx: Transaction, change: Change) -> None:
         old: Task | None = change.old
@@ -413,5 +421,6 @@ def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool
     is_active = node.spec.availability is Availability.ACTIVE and node.state is not NodeState.DOWN
     if not is_active and not serves_drain(view, service, node):
         return False
+    service = in_force(service)
     constraints = service.spec.task.placement.constraints
     return meets_constraints(node, constraints) and neighbours_fit(view, service, node)

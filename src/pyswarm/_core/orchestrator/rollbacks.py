@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm._base.backoff import backoff
-from pyswarm._core.orchestrator.task import is_updating
+from pyswarm._core.orchestrator.task import is_job, is_updating
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import RolledBackSpec, Service, ServiceSpec
@@ -39,9 +39,12 @@ def _digest(view: Reader, spec: ServiceSpec) -> str:
 
 
 def keeps_rollback(view: Reader, service: Service, spec: ServiceSpec) -> bool:
-    """Return whether a service was once rolled back, and ``spec`` has the same tasks as it has now,
-    apart from rotations."""
-    return service.rolled_back is not None and _digest(view, spec) == _digest(view, service.spec)
+    """Return whether a service may have been rolled back, and ``spec`` has the same tasks as it has
+    now, apart from rotations and forced updates. A job keeps no record of its rollbacks."""
+    if service.rolled_back is None and not is_job(service):
+        return False
+    task = attrs.evolve(spec.task, force_update=service.spec.task.force_update)
+    return _digest(view, attrs.evolve(spec, task=task)) == _digest(view, service.spec)
 
 
 def rollback_record(tx: Transaction, service: Service, reason: str) -> RolledBackSpec | None:

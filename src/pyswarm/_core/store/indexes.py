@@ -17,6 +17,7 @@ from itertools import count
 from typing import Any
 
 from pyswarm.model import EndpointSpec
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.grants import account_of
 from pyswarm.model.objects import Node, Resource, Service, Task
 from pyswarm.model.references import reference_parts, references, version_stem
@@ -230,6 +231,8 @@ def _service_uses(service: Service) -> tuple[tuple[str, str], ...]:
     used += [reference_parts(reference)[:2] for reference in references(task)]
     if uses_ingress(service.spec.endpoint):
         used.append(("ingress", ""))
+    if (running := in_force(service)) is not service:
+        used += _service_uses(running)
     return tuple(dict.fromkeys(used))
 
 

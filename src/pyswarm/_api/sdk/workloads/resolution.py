@@ -19,6 +19,7 @@ from pyswarm._base.exports import exported_by
 from pyswarm._base.spelling import closest_match
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.model import Service
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.session import NetworkNews
 from pyswarm.model.strings import trimmed
@@ -77,7 +78,7 @@ def candidate_names(store: Reader, name: str) -> core.Names:
     """Return the names of the services that ``name`` may mean, on all their networks."""
     view = core.NetworksView()
     updates: dict[str, NetworkNews] = {}
-    for service in _candidates(store, name):
+    for service in map(in_force, _candidates(store, name)):
         for id in dict.fromkeys([network.target for network in service.spec.task.networks]):
             before = updates.get(id) or NetworkNews(id, store.network(id))
             entry = core.service_on(id, service)
@@ -109,7 +110,7 @@ def _candidates(store: Reader, name: str) -> list[Service]:
 
 def _names_of(service: Service) -> Iterator[str]:
     yield service.spec.name.lower()
-    for config in service.spec.task.networks:
+    for config in in_force(service).spec.task.networks:
         yield from [alias.lower() for alias in config.aliases]
 
 

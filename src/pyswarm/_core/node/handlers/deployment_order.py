@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.conditions import is_job
-from pyswarm._core.orchestrator.depends_on import rolled_back_dependencies
+from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.model import Service, UpdateState, UpdateStatus, replace
@@ -50,6 +50,19 @@ def hold_dependents(tx: Transaction, service: Service, reason: Reason) -> None:
                 for id, condition, spec_version in other.ordered_after
             ]
             tx.update(replace(other, ordered_after=tuple(conditions)), reason)
+
+
+def release_dependents(tx: Transaction, service: Service, reason: Reason) -> None:
+    """Record which conditions a service has met, before it is removed. A scheduled job, for
+    example, checks them only at its next run."""
+    for other in tx.services():
+        if other.ordered_after and service.id not in awaited_services(tx, other):
+            conditions = tuple(
+                (id, condition, 0 if id == service.id else spec_version)
+                for id, condition, spec_version in other.ordered_after
+            )
+            if conditions != other.ordered_after:
+                tx.update(replace(other, ordered_after=conditions), reason)
 
 
 def _check_no_cycle(view: Reader, service: Service, awaited: list[str]) -> None:

@@ -17,6 +17,7 @@ from pyswarm._core.node.coordination.credentials import grants_to_store
 from pyswarm._core.node.handlers.batch import resolve_references
 from pyswarm._core.node.handlers.deployment_order import (
     hold_dependents,
+    release_dependents,
     resolve_conditions,
     with_order,
 )
@@ -157,7 +158,7 @@ def _write_update(
     changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
     changed = replace(changed, spec_version=tx.version, update_status=status)
     changed = with_order(tx, changed, request.after)
-    if keeps_rollback(tx, service, spec):
+    if NAMESPACE in service.spec.labels and keeps_rollback(tx, service, spec):
         hold_dependents(tx, service, reason)
     return tx.update(changed, reason, expect=_expected_version(service, request.version))
 
@@ -363,8 +364,9 @@ def _with_current_names(
 def remove_service(tx: Transaction, request: RemoveService, context: Context) -> None:
     """Delete a service at once; its tasks are shut down and then deleted."""
     service: Service = tx.need("service", request.service_id)
+    if stack := service.spec.labels.get(NAMESPACE):
+        release_dependents(tx, service, Reason("remove-service"))
     tx.delete("service", request.service_id, Reason("remove-service"))
-    stack = service.spec.labels.get(NAMESPACE)
     if stack and context.deferred_port_checks is None:  # a batch does this after its last step
         delete_unused_undo_plan(tx, stack, context.rng)
 

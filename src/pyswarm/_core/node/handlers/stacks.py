@@ -36,6 +36,7 @@ from pyswarm.compose import Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import NotFound
 from pyswarm.model import Config, Network, Sealed, Secret, Service, ServiceSpec, TaskSpec
+from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import (
     Reference,
@@ -379,7 +380,9 @@ def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
     for service in view.services():
         if service.id in updated:
             new = updated[service.id].spec or service.previous_spec
-            specs += [spec for spec in (new, service.spec) if spec is not None]
+            specs += [
+                spec for spec in (new, service.spec, in_force(service).spec) if spec is not None
+            ]
         elif service.id not in removed_ids:
             specs += [spec for spec in (service.spec, service.previous_spec) if spec is not None]
     used = {used_id for spec in specs for used_id in referenced_ids(spec.task)}

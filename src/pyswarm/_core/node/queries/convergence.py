@@ -25,11 +25,7 @@ from pyswarm._core.orchestrator.conditions import (
     is_paused_for_approval,
     is_update_deferred,
 )
-from pyswarm._core.orchestrator.depends_on import (
-    awaited_services,
-    removed_jobs,
-    rolled_back_dependencies,
-)
+from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
@@ -250,14 +246,14 @@ class ConvergenceWatcher:
 
     def _check_dependencies(self, view: Reader, service: Service) -> Blocked | None:
         """Return Blocked if an awaited service is stuck, is gone or has no eligible node."""
-        if removed_jobs(view, service):
-            reason = (
-                "its update waits for a job that was removed; repeat the ordered deployment, "
-                "or resume or roll back the service"
-            )
+        awaited = awaited_services(view, service)
+        if not all(map(view.service, awaited)):
+            reason = "it waits for a service that was removed; repeat the ordered deployment"
+            if is_update_deferred(service):
+                reason += ", or resume or roll back the update"
             return Blocked(service, reason, (), ())
         causes: list[tuple[Service, str]] = []
-        for other in [view.need("service", id) for id in awaited_services(view, service)]:
+        for other in [view.need("service", id) for id in awaited]:
             outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)
             if other.id in rolled_back_dependencies(view, service):
                 outcome = Failed(other, "its update was rolled back")

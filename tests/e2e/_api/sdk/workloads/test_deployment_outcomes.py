@@ -14,6 +14,7 @@ from pyswarm import (
     InvalidArgument,
     NotConverged,
 )
+from pyswarm._core.dispatch.network_table import service_on
 from pyswarm._runtime import bootstrap
 from pyswarm.compose import load_stack
 from pyswarm.model.formats import fits
@@ -51,7 +52,7 @@ async def running(managers=1):
         yield swarm, await swarm.leader(), done
 
 
-async def deploy(cluster, migrate, app, front=None, ordered=True):
+async def deploy(cluster, migrate, app, front=None, ordered=True, **app_keys):
     def service(image, version, **conditions):
         return {
             "image": "missing" if version == "missing" else image,
@@ -65,7 +66,10 @@ async def deploy(cluster, migrate, app, front=None, ordered=True):
         **({"front": service("app", front, app="started")} if front else {}),
     }
     services["app"]["deploy"] = {"update_config": {"failure_action": "rollback"}}
-    data = json.dumps({"services": services}).encode()
+    services["app"] |= app_keys
+    networks = {name: {} for name in app_keys.get("networks", ())}
+    secrets = {name: {"external": True} for name in app_keys.get("secrets", ())}
+    data = json.dumps({"services": services, "networks": networks, "secrets": secrets}).encode()
     stack = load_stack("shop", ["/shop.yml"], env={}, read=lambda _: data)
     return await cluster.stacks.deploy("shop", stack, ordered=ordered)
 
@@ -121,13 +125,87 @@ async def test_removing_a_failed_migration_does_not_start_the_update(way_out):
         await (await cluster.services.get("shop_migrate")).remove()
         await swarm.advance(2)
         assert done == ["migrated 1", "app 1"]
-        with pytest.raises(NotConverged, match="job that was removed"):
+        with pytest.raises(NotConverged, match="service that was removed"):
             await stack.wait_converged(timeout=60, check=True)
 
         app = await cluster.services.get("shop_app")
         await (deploy(cluster, "2", "2") if way_out == "deploy" else app.resume())
         await stack.wait_converged(timeout=60, check=True)
         assert done[2:] == (["migrated 2", "app 2"] if way_out == "deploy" else ["app 2"])
+
+
+async def test_a_waiting_update_keeps_the_old_ports_networks_and_secrets():
+    async with running() as (swarm, cluster, done):
+        key = await cluster.secrets.create("key", "1")
+        await converge(cluster, "1", "1", ports=["80:80", "90"], networks=["a"], secrets=["key"])
+        app = await cluster.services.get("shop_app")
+        endpoint, new = app.value.endpoint, {"ports": ["81:81"], "networks": ["b"]}
+        await deploy(cluster, "bad", "2", **new)
+        await app.scale(2)
+        await swarm.advance(1)
+        assert done == ["migrated 1", "app 1", "app 1"]
+        assert (await cluster.services.get("shop_app")).value.endpoint == endpoint
+        network_id = (await cluster.networks.get("shop_a")).id
+        assert service_on(network_id, app.value).address
+        with pytest.raises(InvalidArgument, match="in use"):
+            await key.remove()
+        for port in ("80:80", "81:81"):
+            with pytest.raises(InvalidArgument, match="shop_app"):
+                await cluster.services.create("other", image="proxy", ports=[port])
+
+        await converge(cluster, "2", "2", **new)
+        await app.refresh()
+        assert [port.published_port for port in app.value.endpoint.ports] == [81]
+        await key.remove()
+        other = await cluster.services.create("other", image="proxy", ports=["80:80"])
+        await other.wait_converged(timeout=10, check=True)
+
+
+@pytest.mark.parametrize("roles", [("manager", "worker"), ("worker", "manager")])
+async def test_a_global_service_keeps_its_nodes_while_its_update_waits(roles):
+    old, new = (
+        {"mode": "global", "placement": {"constraints": [f"node.role=={r}"]}} for r in roles
+    )
+    async with running() as (swarm, cluster, _):
+        await converge(cluster, "1", "1", deploy=old)
+        await deploy(cluster, "2", "2", deploy=new)
+        app = await cluster.services.get("shop_app")
+        for role in roles:
+            await swarm.advance(4)
+            assert len(await app.running()) == (role == "manager")
+
+
+async def test_a_new_service_does_not_start_when_its_dependency_is_removed():
+    async with running() as (swarm, cluster, done):
+        stack = await deploy(cluster, "bad", "1")
+        await (await cluster.services.get("shop_migrate")).remove()
+        await swarm.advance(2)
+        assert not done
+        with pytest.raises(NotConverged, match="service that was removed"):
+            await stack.wait_converged(timeout=60, check=True)
+        await (await deploy(cluster, "1", "1")).wait_converged(timeout=60, check=True)
+        assert done == ["migrated 1", "app 1"]
+
+
+async def test_removing_a_completed_migration_does_not_hold_a_later_first_start():
+    async with running() as (_, cluster, done):
+        await converge(cluster, "1", "1", deploy={"replicas": 0})
+        await (await cluster.services.get("shop_migrate")).remove()
+        app = await cluster.services.get("shop_app")
+        await app.scale(1).wait_converged(timeout=10, check=True)
+        assert done == ["migrated 1", "app 1"]
+
+
+@pytest.mark.parametrize("change", [{"replicas": 2}, {"force": True}])
+async def test_running_a_rolled_back_job_again_does_not_start_the_update(change):
+    async with running() as (swarm, cluster, done):
+        await converge(cluster, "1", "1")
+        await deploy(cluster, "bad", "2")
+        job = await cluster.services.get("shop_migrate")
+        await job.rollback()
+        await job.update(**change)
+        await swarm.advance(12)
+        assert done[-1] == "migrated 1" and "app 2" not in done
 
 
 @pytest.mark.long
@@ -208,6 +286,37 @@ async def test_check_raises_with_the_outcome_of_a_rolled_back_service():
         assert isinstance(outcome, Failed) and outcome.tasks[0].err in caught.value.reason
 
 
+async def test_check_does_not_wait_for_ever_on_rejected_tasks():
+    async with running() as (_, cluster, _):
+        app = await cluster.services.create("app", image="missing")
+        with trio.fail_after(50), pytest.raises(NotConverged, match="missing"):
+            await app.wait_converged(check=True)
+        with pytest.raises(trio.TooSlowError), trio.fail_after(5):
+            await app.wait_converged()
+
+
+async def test_check_gives_a_crashing_job_a_minute():
+    async with running() as (_, cluster, _):
+        job = await cluster.services.create(
+            "job", image="migrate", env={"V": "bad"}, mode="replicated-job"
+        )
+        began = trio.current_time()
+        with trio.fail_after(200), pytest.raises(NotConverged, match="no such table"):
+            await job.wait_converged(check=True)
+        assert trio.current_time() - began >= 60
+
+
+async def test_a_prediction_leaves_out_restarts_that_are_due_anyway():
+    async with running() as (swarm, cluster, _):
+        await cluster.services.create("broken", image="missing")
+        await cluster.services.create("crashing", image="app", env={"V": "bad"})
+        await cluster.services.create("proxy", image="proxy")
+        await swarm.advance(2)
+        plan = await cluster.plan(scale={"proxy": 2})
+        assert [row.service for row in plan.placement.assignments] == ["proxy"]
+        assert not plan.stopped
+
+
 async def with_pair(cluster, kind="secrets", delay=0):
     payloads = getattr(cluster, kind)
     for name in ("key", "crt"):
@@ -278,6 +387,38 @@ async def test_a_rotation_can_be_rolled_back_after_it_has_returned(kind, after):
         await proxy.rollback()
         await proxy.wait_converged(timeout=60, check=True)
         assert done[-1] == b"11"
+
+
+@pytest.mark.parametrize(
+    "change", ["scale", *(pytest.param(c, marks=pytest.mark.long) for c in ("update", "rotate"))]
+)
+async def test_a_failed_rotation_can_be_rolled_back_after_another_change(change):
+    async with running() as (swarm, cluster, done):
+        payloads, proxy = await with_pair(cluster, delay=10)
+        await payloads.rotate_together({"key": "bad", "crt": "2"})
+        if change == "scale":
+            await proxy.scale(2)
+        else:
+            await (payloads.rotate("crt", "3") if change == "rotate" else proxy.update(force=True))
+            await swarm.advance(60)
+            await proxy.rollback()
+        await swarm.advance(12)
+        await proxy.rollback()
+        outcome = await proxy.wait_converged(timeout=60, check=True)
+        assert done[-1] == b"11" and len(outcome.tasks) == 1 + (change == "scale")
+
+
+@pytest.mark.parametrize("change", [{"replicas": 2}, {"image": "missing"}])
+async def test_rolling_back_another_change_keeps_a_good_rotation(change):
+    async with running() as (swarm, cluster, done):
+        payloads, proxy = await with_pair(cluster)
+        await payloads.rotate_together({"key": "2", "crt": "2"})
+        await proxy.update(**change).wait_converged()
+        await proxy.rollback()
+        await swarm.advance(35)
+        assert done[-1] == b"22" and len(await proxy.running()) == 1
+        assert await names(payloads) == ["crt_v2", "key_v2"]
+        assert not list(cluster._store_backend.store.all("resource"))
 
 
 async def test_an_update_that_is_not_the_rotation_s_does_not_keep_the_old_version():
