@@ -19,6 +19,7 @@ SET_UP = f"""
 ip link set lo up; echo 0 > /proc/sys/net/ipv4/ip_forward
 for place in /run /dev/shm /srv; do mount -t tmpfs tmpfs $place; done
 mkdir /run/etc; cp -a /etc/. /run/etc; mount --bind /run/etc /etc
+rm -rf /etc/sysctl.*; mkdir /etc/sysctl.d
 rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 > /etc/resolv.conf
 echo 'hosts: files dns' > /etc/nsswitch.conf
 hostname web1; printf '127.0.0.1 localhost\\n127.0.1.1 web1\\n' > /etc/hosts

@@ -45,6 +45,7 @@ class Firewall:
     def exempt_from_tracking(self, ports: Iterable[int]) -> None:
         """Exempt packets between hosts to these UDP ports from connection tracking."""
         if new := [port for port in ports if port not in self._untracked_ports]:
+            self._restore_records(filters.ruleset())  # a new table would conceal a flush
             self._write_table([*self._untracked_ports, *new])
             self._untracked_ports.update(dict.fromkeys(new))
 
@@ -83,10 +84,10 @@ class Firewall:
         if version == self._version:
             return
         tables, lines = filters.ruleset(), iptables.listing()
+        if self._restore_records(tables):
+            report.repaired.append("the nftables rules")
         if tables.get(f"ip {self._link}", "") != self._table:
             self._write_table(self._untracked_ports)
-            report.repaired.append("the nftables rules")
-        if self._restore_records(tables):
             report.repaired.append("the nftables rules")
         if self._uses_iptables:
             if iptables.update(self._link, lines):
@@ -112,10 +113,15 @@ class Firewall:
         self._obstacle = None  # the counters start again
 
     def _restore_records(self, tables: Mapping[str, str]) -> bool:
-        """Remember the tables of :mod:`.forwarding`, and write them again if they have been deleted
-        or emptied. Return whether that was necessary."""
+        """Remember the tables of :mod:`.forwarding`, and write them again if they have been
+        flushed. Return whether that was necessary.
+
+        An administrator who deletes only such a table, or who has configured forwarding meanwhile,
+        wants a router. The table then stays deleted, and so forwarding stays enabled.
+        """
         found = [name.split()[1] for name in tables if name.startswith(f"ip {forwarding.RECORD}")]
-        self._records = found or self._records
+        if found or f"ip {self._link}" in tables or forwarding.is_configured():
+            self._records = found
         lost = [name for name in self._records if NAME not in tables.get(f"ip {name}", "")]
         filters.apply("".join(map(filters.no_routing, lost)))
         return bool(lost)
@@ -126,14 +132,17 @@ def _obstacle(tables: Mapping[str, str], has_iptables: bool) -> tuple[str, str] 
     for table, text in tables.items():
         if NAME in text or table.split()[0] not in ("ip", "inet"):
             continue
+        if table == "inet firewalld_policy_drop":  # it exists only while firewalld reloads
+            continue
         for chain, rules in _CHAIN.findall(text):
             if has_iptables and (table, chain) == ("ip filter", "FORWARD"):
                 continue
             if "hook forward" not in rules or not _DROPS_ALL.search(rules):
                 continue
             if table == "inet firewalld":
-                trust = f"firewall-cmd --permanent --zone trusted --add-interface {NAME}+"
-                return "firewalld", f"{trust}; firewall-cmd --reload"
+                # A reload would discard the administrator's other runtime settings.
+                trust = f"firewall-cmd --zone trusted --add-interface {NAME}+"
+                return "firewalld", f"{trust}; {trust} --permanent"
             insert = f"insert rule {table} {chain}"
             replies = f'oifname "{NAME}*" ct state established,related accept'
             return "nftables", f"""nft '{insert} iifname "{NAME}*" accept; {insert} {replies}'"""

@@ -10,7 +10,9 @@ All functions act on the calling thread's network namespace.
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
+from pathlib import Path
 
 from pyroute2 import IPRoute
 
@@ -21,6 +23,8 @@ FORWARDING = "ipv4/ip_forward"
 REDIRECTS = "ipv4/conf/all/accept_redirects"  # the kernel resets it whenever forwarding changes
 RECORD = "pyswarm-forwarding"
 """The table's name is this prefix, the highest interface index, and the value of ``REDIRECTS``."""
+
+_SETTING = re.compile(rb"(?m)^\s*-?net.ipv4.(?:ip_forward|conf.all.forwarding)\s*=\s*(\d)")
 
 
 def enable() -> bool:
@@ -53,6 +57,15 @@ def restore() -> None:
     namespaces.set_sysctls({FORWARDING: "0", REDIRECTS: redirects})
     if _is_needed():  # a node started meanwhile, and may have found forwarding enabled
         enable()
+
+
+def is_configured() -> bool:
+    """Return whether the administrator's sysctl files enable forwarding."""
+    values = []
+    for path in (*sorted(Path("/etc/sysctl.d").glob("*.conf")), Path("/etc/sysctl.conf")):
+        with suppress(OSError):
+            values += _SETTING.findall(path.read_bytes())
+    return values[-1:] == [b"1"]
 
 
 def _is_needed() -> bool:
