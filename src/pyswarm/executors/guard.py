@@ -46,7 +46,8 @@ class ExecutorGuard:
             await self._executor.prepare(task)
 
     async def start(self, task_id: str) -> Started:
-        with self._watch("start", HANG_S):
+        # A container's start lasts until it is healthy. An engine that hangs is an outage instead.
+        with self._watch("start", inf if self._reports_outages else HANG_S):
             started = await self._executor.start(task_id)
             if isinstance(started, Started) and not (
                 isinstance(started.container_id, str) and isinstance(started.pid, int)

@@ -12,6 +12,7 @@ from pyswarm._api.sdk.backends.local import startup
 from pyswarm._io.dataplane.overlay import missing
 from pyswarm._runtime import host_check
 from pyswarm.blocking import Cluster
+from pyswarm.executors import guard
 from support import engines
 from support.server import HOST, OTHER, fetch, on_private_host, sh, shell_service, soon
 
@@ -98,6 +99,32 @@ def test_everything_that_the_host_undoes_is_repaired_or_reported():
         soon(lambda: not problems(cluster))
         sh("nft flush ruleset")
     assert not rules() and sh("cat /proc/sys/net/ipv4/ip_forward") == "0"
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    "action",
+    [
+        "nft delete $(nft list tables | grep pyswarm-forwarding)",
+        "echo 'net.ipv4.ip_forward = 1' > /etc/sysctl.d/router.conf; nft flush ruleset",
+    ],
+)
+@on_private_host
+def test_the_host_can_become_a_router_while_a_node_runs(action):
+    sh("""ip netns add home; ip link add eth1 up type veth peer eth0 netns home
+    ip address add 198.51.100.1/24 dev eth1; ip -n home address add 198.51.100.2/24 dev eth0
+    ip -n home link set eth0 up; ip -n home route add default via 198.51.100.1""")
+    routed = f"ip netns exec home {fetch(OTHER)}"
+    with node() as cluster:
+        task = shell_service(cluster, "app", networks=["back"])
+        assert not sh(routed, False)
+        for step in (action, "nft flush ruleset"):
+            sh(step)
+            for _ in range(2):  # the second repair shows that a whole check has ended
+                sh(VARIABLES + "ip link set $link down")
+                soon(lambda: task(fetch(OTHER, 1)) == "hello")
+            soon(lambda: sh(routed, False) == "hello", 10)
+    assert sh(routed) == "hello"
 
 
 @on_private_host
@@ -237,6 +264,26 @@ def test_containers_keep_their_networks_when_the_engine_restarts(name):
         restart(engine, pause=2)
         call = f"docker -H {engine.address} exec {task.container_id}"
         soon(lambda: all(sh(f"{call} {fetch(to)}", False) == "hello" for to in ("db", OTHER)))
+
+
+@pytest.mark.release
+@NEEDS_DOCKER
+@on_private_host
+def test_a_container_that_takes_long_to_become_healthy_is_no_fault_of_the_executor():
+    guard.HANG_S = 0
+    with (
+        engines.engine("docker", is_stock=True) as engine,
+        node(executor=ContainerExecutor(engine.address)) as cluster,
+    ):
+        service = cluster.services.create(
+            "slow",
+            image=engines.IMAGE,
+            command=["sh", "-c", f"sleep 12; {SERVER}"],
+            healthcheck={"test": "cat /tmp/index.html", "interval": "1s", "retries": 300},
+            stop_grace_period=0,
+        )
+        soon(lambda: problems(cluster, "plugin") or service.running())
+        assert not problems(cluster, "plugin")
 
 
 @pytest.mark.release
