@@ -463,6 +463,11 @@ def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
             tree.own.append(path)
         if is_inside(tree.staging, path):  # the mount hides the node's state directory
             tree.count = 0
+            if planned["read_only"] and not os.path.isdir(tree.staging):
+                raise SandboxError(
+                    f"the read-only mount at {target} hides the node's state directory, in which "
+                    "the task works; make the mount writable, or choose another target or state_dir"
+                )
     if planned["read_only"]:
         try:
             set_read_only(path, recursive=bool(planned["recursive"]))

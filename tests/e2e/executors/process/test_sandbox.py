@@ -165,6 +165,15 @@ async def test_a_volume_may_cover_the_directory_of_the_node() -> None:
 
 
 @AS_ROOT
+async def test_a_read_only_mount_must_not_hide_the_directory_of_the_node() -> None:
+    top = tempfile.gettempdir()
+    with pytest.raises(TaskFailed, match=f"read-only mount at {top} hides the node's state"):
+        await run(sh("true", mounts=(Mount(top, "scratch", read_only=True),)))
+    same = Mount(top, top, type=MountType.BIND, read_only=True)
+    assert await lines(sh("echo yes", mounts=(same,))) == ["yes"]
+
+
+@AS_ROOT
 async def test_a_task_inherits_no_descriptor_of_its_namespace() -> None:
     container = sh("ls /proc/$$/fd; true")
     task = task_context(Task("t1", "s1", TaskSpec(container)), hostname="here")
