@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -14,7 +15,8 @@ from pyswarm import Cluster, MemoryNetwork
 from pyswarm._core.agent import TaskContext
 from pyswarm.executors import CallableExecutor
 
-WAIT_S = 100.0  # only catches hangs: far longer than any wait on a busy machine
+WAIT_S = 600.0 if os.path.exists("/etc/pyswarm-guest") else 100.0
+"""This only catches hangs. It is far longer than any wait on a busy or an emulated machine."""
 
 
 async def sleeper(task: TaskContext) -> None:

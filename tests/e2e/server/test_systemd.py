@@ -164,7 +164,7 @@ def test_the_shipped_unit_serves_processes_and_containers_through_reloads():
 
 
 def test_the_shipped_daemon_reports_firewalls_and_stops_its_tasks():
-    start((UNITS / "pyswarm.service").read_text() + "[Service]\nTimeoutStartSec=400")
+    start((UNITS / "pyswarm.service").read_text())
     control = "unix:///run/pyswarm/control.sock"
     with Daemon.connect(control) as daemon:
         daemon.init(listen_addr=f"{HOST}:2377")

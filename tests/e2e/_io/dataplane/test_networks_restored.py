@@ -66,7 +66,7 @@ async def ask(port, name=" "):
 async def serve(cluster, name, *ports):
     service = await cluster.services.create(
         name, command=[sys.executable, "-c", SERVER], networks=["back"], ports=ports,
-        healthcheck={"test": ["TCP", "80"], "interval": "100ms", "retries": 300})
+        healthcheck={"test": ["TCP", "80"], "interval": "1s", "retries": 300})
     [task] = (await service.wait_converged()).tasks
     return task
 

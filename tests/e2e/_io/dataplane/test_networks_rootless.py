@@ -73,8 +73,9 @@ async def main(outside):
                 await cluster.networks.create(name)
             here, there = [[f"node.id=={one.node_id}"] for one in (cluster, other)]
             create = cluster.services.create
-            health = {"test": ["CMD", sys.executable, "-c", CHECK], "interval": "100ms",
-                      "retries": 50}  # a task that is asked before it listens rests for a while
+            # A task that is asked before it listens rests for a while.
+            health = {"test": ["CMD", sys.executable, "-c", CHECK], "interval": "1h",
+                      "start_period": "1h", "start_interval": "100ms"}
             services = [
                 await create("web", image="server", replicas=3, networks=["back"],
                              ports=["8099:80"], constraints=here, healthcheck=health),
