@@ -21,6 +21,7 @@ from pyswarm._core.node.base.clock import ClusterClock, Timings
 from pyswarm._core.node.base.config import NodeConfig, RecoveredLog
 from pyswarm._core.node.base.effects import PersistLog, Published, WrapKeys
 from pyswarm._core.node.base.inputs import KeysWrapped, Persisted, SnapshotSaved
+from pyswarm._core.node.base.log_health import CommitWatch, DiskHealth
 from pyswarm._core.node.base.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.node.checks import CHECKS_FORMAT, ManagerChecks
@@ -64,14 +65,6 @@ from pyswarm.raft.message import Started, VoteRequest
 from pyswarm.raft.role import LEADER
 
 READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
-
-DISK_GRACE_S = 3.0
-"""How long callers wait for a disk that fails, before they are rejected. A brief shortage of space
-or file descriptors, and the election of another leader, end within this time."""
-
-STALL_CHECKS = 4
-"""The log is stalled after this many checks, a second apart, between which entries have waited and
-none was committed. Checks are counted instead of seconds, because a pause is no stall."""
 
 SLEEP_TICKS_MAX = 20
 """A member wakes at least once in this number of ticks (one second), even if its replica needs no
@@ -132,10 +125,7 @@ class Manager:
         self._rng = rng
         self._now = now
         self._next_tick = now + config.tick_s
-        self.disk_error: str = ""
-        """The error that currently prevents writes. While it is set, this member neither leads nor
-        votes."""
-        self._disk_failed_at = now
+        self._disk = DiskHealth(out)
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
         self._wrapped_for: tuple[bytes, int] | None = None
@@ -162,8 +152,6 @@ class Manager:
         """Whether a read has succeeded since this member was paused, had no leader, or had a read
         time out."""
         self._is_checking = False  # whether a read that tests this is in progress
-        self._stall_check_at = now
-        self._stalled_index = self._stalled_checks = 0
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self.applied_term: int = log.snapshot.term if log.snapshot else 0
         """The term of the last entry in the store."""
@@ -181,6 +169,7 @@ class Manager:
         )
         self.forks: ForkGuard = ForkGuard(self)
         self._pipeline = Pipeline(self.replica)
+        self._commits = CommitWatch(self.replica, now)
         self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
         self.snapshots: Snapshots = Snapshots(
             self.replica, out, log.snapshot.index if log.snapshot else 0
@@ -309,8 +298,9 @@ class Manager:
             self.replica.tick()
         if self._reads:
             self._expire_reads(now)
-        if now >= self._stall_check_at:
-            self._check_for_stall(now)
+        if now >= self._commits.due_at and self._commits.check(now):
+            # Reads wait too, if a follower may have committed the entry (`raft/early_commit.py`).
+            self._check_reads(now)
         if self._pipeline.retry_at is not None:
             self._write(self._pipeline.due(now))
         if self.leadership is not None:
@@ -359,37 +349,36 @@ class Manager:
                 if answer.error is None:
                     self._on_persisted(answer.number)
                 else:
-                    self._on_write_failed(answer.error, answer.is_final)
+                    self._disk.on_failure(answer.error, self._now, is_final=answer.is_final)
+                    self._pipeline.refused(self._now, is_final=answer.is_final)
             case SnapshotSaved(index, _, error):
                 self.snapshots.on_saved(index, error, self._now)
             case KeysWrapped(needs_snapshot):
                 if needs_snapshot:
                     self.snapshots.require_at(self.replica.last_index)
 
-    def _on_write_failed(self, error: str, is_final: bool) -> None:
-        if not self.disk_error:
-            self._disk_failed_at = self._now
-            self.out.observe("disk.failed", "error", error=error, final=is_final)
-        self.disk_error = error
-        self._pipeline.refused(self._now, is_final=is_final)
+    @property
+    def disk_error(self) -> str:
+        """The error that currently prevents writes. While there is one, this member neither leads
+        nor votes."""
+        return self._disk.error
 
     def disk_rejection(self, body: object, now: float) -> Unavailable | None:
         """Return the error for a local call while the disk fails. Reads go on for as long as the
         entries in memory suffice."""
         is_served = isinstance(body, Barrier) and self.has_caught_up
-        if is_served or not self.disk_error or now - self._disk_failed_at < DISK_GRACE_S:
+        if is_served or not self._disk.rejects_callers(now):
             return None
         error = self.no_leader_error()
         if self.leader is not None:
-            message = f"this manager cannot write its log: {self.disk_error}"
+            message = self._disk.describe()
             error = Unavailable(message, hint="use another manager, or repair this one's disk")
         error.details[DISK_KEY] = self.disk_error
         return error
 
     def _on_persisted(self, number: int) -> None:
         if self._pipeline.is_refused:
-            self.disk_error = ""
-            self.out.observe("disk.recovered")
+            self._disk.on_recovery()
             self._write(self._pipeline.recovered())
         self._send_after_sync(number)
 
@@ -701,24 +690,7 @@ class Manager:
     @property
     def is_stalled(self) -> bool:
         """Whether this member knows a leader, but has waited for seconds for the next commit."""
-        return self._stalled_checks >= STALL_CHECKS and self._awaited_index == self._stalled_index
-
-    @property
-    def _awaited_index(self) -> int:
-        """The first entry that a leader has yet to commit; 0 without such an entry or a leader."""
-        replica = self.replica
-        is_waiting = replica.leader is not None and replica.commit_index < replica.last_index
-        return replica.commit_index + 1 if is_waiting else 0
-
-    def _check_for_stall(self, now: float) -> None:
-        """Note whether the same entry still waits for its commit. Reads then wait too, if a
-        follower may have committed it (:mod:`~pyswarm.raft.early_commit`)."""
-        self._stall_check_at = now + 1.0
-        if (index := self._awaited_index) and index == self._stalled_index:
-            self._stalled_checks += 1
-            self._check_reads(now)
-        else:
-            self._stalled_index, self._stalled_checks = index, 0
+        return self._commits.is_stalled
 
     def _is_pause(self, late_s: float) -> bool:
         return late_s > 3 * self._raft_config.election_timeout_ticks * self.config.tick_s
@@ -773,10 +745,7 @@ class Manager:
             hint = f"{reachable} of {len(voters)} managers can be reached, {needed} are needed"
         message = NO_LEADER
         if self.disk_error:
-            message = (
-                "The swarm does not have a leader, and this manager cannot write its log: "
-                f"{self.disk_error}"
-            )
+            message = f"The swarm does not have a leader, and {self._disk.describe()}"
             hint += "; free some space on this one's disk, or repair its storage and restart it"
         return Unavailable(
             message, hint=hint, details={"reachable": reachable, MANAGER_COUNT_KEY: len(voters)}
