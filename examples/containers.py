@@ -8,11 +8,8 @@ docker CLI uses. IMAGE must contain a shell. The containers are removed at the e
 
 from __future__ import annotations
 
-import io
+import asyncio
 import sys
-import tarfile
-
-import trio
 
 from pyswarm import Cluster, ContainerExecutor, service_spec
 
@@ -25,8 +22,7 @@ async def main(engine: str | None = None, image: str = "busybox:latest") -> None
         replicas=2,
         stop_grace_period="0s",  # as the first process, sleep would ignore a request to stop
     )
-    executor = ContainerExecutor(engine)
-    async with Cluster.init(executor=executor) as cluster:
+    async with Cluster.init(executor=ContainerExecutor(engine)) as cluster:
         service = await cluster.services.create(spec)
         await service.wait_converged(check=True)
         tasks = await service.running()
@@ -35,11 +31,9 @@ async def main(engine: str | None = None, image: str = "busybox:latest") -> None
         async with service.logs(follow=True) as lines:
             for _ in range(2):  # each task prints one line
                 print((await anext(lines)).data.decode())
-        task = tasks[0]
-        archive = b"".join([part async for part in executor.copy_out(task.id, "/etc/hosts")])
-        with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-            print(f"copied {files.getnames()[0]} out of {task.name}")
+        done = await tasks[0].run(["sh", "-c", "ls /"])
+        print(f"the root directory of {tasks[0].name} has", *done.stdout.split())
 
 
 if __name__ == "__main__":
-    trio.run(lambda: main(*sys.argv[1:]))
+    asyncio.run(main(*sys.argv[1:]))

@@ -5,6 +5,8 @@
 It keeps services running on three "nodes", which are executors in this process. It has no log,
 leader or agent; use `Cluster` if you need those. It adds one custom rule: a node on which a task
 has just ended gets no new task for a while.
+
+It shows how to call an executor directly. Executors are trio code, so this example uses trio.
 """
 
 from __future__ import annotations

@@ -8,9 +8,10 @@ restarted member recovers from its directory (`--dir`, by default under the work
 """
 
 import argparse
+import asyncio
 import json
-
-import trio
+import sys
+import threading
 
 from pyswarm.errors import SwarmError
 from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
@@ -18,6 +19,8 @@ from pyswarm.storage import FileDirectory, Identity
 
 
 class ReplicatedDict(dict[str, str]):
+    lock = threading.Lock()  # Raft calls these methods in a thread of its own
+
     def apply(self, command: bytes) -> None:
         key, value = json.loads(command)
         self[key] = value
@@ -26,8 +29,9 @@ class ReplicatedDict(dict[str, str]):
         return json.dumps(self).encode()
 
     def restore(self, data: bytes) -> None:
-        self.clear()
-        self.update(json.loads(data))
+        with self.lock:
+            self.clear()
+            self.update(json.loads(data))
 
 
 async def main(id: int, ports: list[int], directory: str) -> None:
@@ -38,11 +42,12 @@ async def main(id: int, ports: list[int], directory: str) -> None:
     node = RaftNode(data, log, transport, id=id, founders=addresses, refusals=(ValueError,))
     async with run_raft(node):
         print("ready", flush=True)
-        async for line in trio.wrap_file(open(0)):  # noqa: SIM115, ASYNC230
+        while line := await asyncio.to_thread(sys.stdin.readline):
             key, equals, value = line.strip().partition("=")
             try:
                 await (node.propose(json.dumps([key, value]).encode()) if equals else node.read())
-                print(f"{key}={data.get(key)}", flush=True)
+                with data.lock:
+                    print(f"{key}={data.get(key)}", flush=True)
             except SwarmError as error:
                 print(f"error: {error}", flush=True)
     await disk.aclose()
@@ -54,4 +59,4 @@ if __name__ == "__main__":
     parser.add_argument("--ports", type=int, nargs=3, default=[7001, 7002, 7003])
     parser.add_argument("--dir", default="replicated-dict")
     options = parser.parse_args()
-    trio.run(main, options.id, options.ports, options.dir)
+    asyncio.run(main(options.id, options.ports, options.dir))

@@ -10,15 +10,15 @@ is refused if it depends on chance, the time, the host or the connection. Comput
 """
 
 import argparse
+import asyncio
 import os
 import sqlite3
+import threading
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
-
-import trio
 
 from pyswarm.errors import SwarmError
 from pyswarm.raftnode import DiskMachine, RaftNode, TcpTransport, run_raft
@@ -176,6 +176,22 @@ class Database(DiskMachine[Result]):
             source.backup(self.db)
 
 
+def input_lines() -> asyncio.Queue[str]:
+    """Queue the lines of input and then "", in a thread that does not keep the program alive."""
+    loop, lines = asyncio.get_running_loop(), asyncio.Queue[str]()
+
+    def read() -> None:
+        try:
+            with open(0) as stdin:
+                for line in stdin:
+                    loop.call_soon_threadsafe(lines.put_nowait, line)
+        finally:
+            loop.call_soon_threadsafe(lines.put_nowait, "")
+
+    threading.Thread(target=read, daemon=True).start()
+    return lines
+
+
 async def main(id: int, ports: list[int], home: Path) -> None:
     addresses = {number: f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
     disk = FileDirectory.open(home / "log")
@@ -183,8 +199,8 @@ async def main(id: int, ports: list[int], home: Path) -> None:
     node = RaftNode(Database(home), log, transport, id=id, founders=addresses, refusals=REFUSALS)
     async with run_raft(node):
         print("ready", flush=True)
-        read_line = open(0).readline  # noqa: SIM115, ASYNC230
-        while sql := await trio.to_thread.run_sync(read_line, abandon_on_cancel=True):
+        lines = input_lines()
+        while sql := await lines.get():
             try:
                 if sql.lstrip().lower().startswith("select"):
                     await node.read()
@@ -203,4 +219,4 @@ if __name__ == "__main__":
     parser.add_argument("--ports", type=int, nargs=3, default=[7001, 7002, 7003])
     parser.add_argument("--dir", type=Path, default="replicated-sqlite")
     options = parser.parse_args()
-    trio.run(main, options.id, options.ports, options.dir / str(options.id))
+    asyncio.run(main(options.id, options.ports, options.dir / str(options.id)))

@@ -6,11 +6,10 @@ them: ``for n in $(seq 10); do sudo ifconfig lo0 alias 127.0.1.$n; done``.
 """
 
 import argparse
+import asyncio
 import sys
 from contextlib import AsyncExitStack
 from urllib.request import urlopen
-
-import trio
 
 from pyswarm import Cluster, NodeOptions, TlsNetwork
 from pyswarm.executors import Image, ProcessExecutor
@@ -57,10 +56,10 @@ async def main(port: int, *, keep: bool) -> None:
         )
         await service.wait_converged(check=True)
         for host in NODES:
-            print(f"{host}:{port}  {await trio.to_thread.run_sync(ask, host, port)}")
+            print(f"{host}:{port}  {await asyncio.to_thread(ask, host, port)}")
         if keep:
             print("press Ctrl-C to end")
-            await trio.sleep_forever()
+            await asyncio.Event().wait()
 
 
 def ask(host: str, port: int) -> str:
@@ -74,4 +73,4 @@ if __name__ == "__main__":
     parser.add_argument("--port", type=int, default=8080)
     parser.add_argument("--keep", action="store_true")
     given = parser.parse_args()
-    trio.run(lambda: main(given.port, keep=given.keep))
+    asyncio.run(main(given.port, keep=given.keep))

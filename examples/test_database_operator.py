@@ -1,14 +1,14 @@
+import asyncio
+
 import pytest
-import trio
 from database_operator import Database, reconcile
 
 from pyswarm.testing import LocalSwarm
 
 
-@pytest.mark.swarm_faults(seeds=3)
+@pytest.mark.swarm_faults(seeds=3, loop="asyncio")
 async def test_the_operator_follows_changes_under_faults() -> None:
-    images = {"postgres": lambda task: trio.sleep_forever()}  # noqa: ASYNC105
-    async with LocalSwarm(images=images) as swarm:
+    async with LocalSwarm(images={"postgres": lambda task: asyncio.Event().wait()}) as swarm:
         await swarm.run_on_managers(lambda cluster: cluster.controller(Database, reconcile))
         for spec in Database("16", replicas=2), Database("17", replicas=3):
             await (await swarm.leader()).objects(Database).apply("orders", spec)
