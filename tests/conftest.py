@@ -151,6 +151,17 @@ def leaves_no_thread() -> Iterator[None]:
     assert [name for name in new if name.startswith("pyswarm") and name != "pyswarm upkeep"] == []
 
 
+@pytest.fixture(autouse=True, scope="module")
+def leaves_no_upkeep_thread() -> Iterator[None]:
+    """Check for that thread once the nodes that a module's tests share have stopped."""
+    before = threading.enumerate()
+    yield
+    for thread in threading.enumerate():
+        if thread.name == "pyswarm upkeep" and thread not in before:
+            thread.join(30)  # a node does not wait for a check that is in progress
+            assert not thread.is_alive()
+
+
 @pytest.fixture
 def default_sigint() -> Iterator[None]:
     """Let SIGINT raise ``KeyboardInterrupt``. A shell's background job would ignore it."""

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, InvalidArgument, TaskState
-from pyswarm.model import HealthConfig
+from pyswarm.model import Healthcheck
 from pyswarm.testing import LocalSwarm
 
 pytestmark = pytest.mark.computes
@@ -72,7 +72,7 @@ async def test_a_process_that_exits_cleanly_at_its_limit_has_failed():
 
 @pytest.mark.long
 async def test_a_process_that_never_passes_its_health_check_fails_at_its_limit():
-    health = HealthConfig(test=("CMD", "false"), start_period=3600)
+    health = Healthcheck(test=("CMD", "false"), start_period=3600)
     async with Cluster.init() as cluster:
         done = await cluster.run("sleep 600", time_limit=1, timeout=60, healthcheck=health)
     assert "time limit of 1s" in done.error
