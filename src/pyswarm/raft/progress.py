@@ -91,7 +91,12 @@ class SnapshotSender:
 
 @attrs.define(eq=False)
 class Progress:
-    """A leader's view of one follower."""
+    """A leader's view of one follower.
+
+    ``match`` is below ``next``: the entries between them have been sent, or are assumed to be
+    there, but are not confirmed. ``inflight`` is empty except in the state REPLICATE, and there is
+    a ``sender`` only in SNAPSHOT.
+    """
 
     id: MemberID
     next: int  # nextIndex: the next entry to send

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import mkdtemp
 
+from pyswarm._base.file_names import STAGING_MARK, STAGING_SUFFIX
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.paths import absolute_path, checked_path
 from pyswarm._io.ioutil.host.temporary import open_locked, unlock_file
@@ -27,8 +28,8 @@ from pyswarm.errors import AlreadyExists
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 
-SUFFIX = ".part"
-MARK = ".making"
+SUFFIX = STAGING_SUFFIX
+MARK = STAGING_MARK
 """The file that the creator of a part has locked. It is removed once the part has its final
 name."""
 

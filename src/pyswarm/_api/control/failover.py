@@ -41,7 +41,7 @@ from pyswarm._io.ioutil.net.addresses import (
     split,
 )
 from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.resolver import PATIENCE_S, PENDING, STAGGER_S, Resolver
+from pyswarm._io.ioutil.net.resolver import PATIENCE_S, STAGGER_S, Resolver
 from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL, unverified_context
 from pyswarm._io.ioutil.net.tls_server import TlsStream
 from pyswarm._io.ioutil.observe import log_event
@@ -121,6 +121,7 @@ class Failover(ABC):
         self._successor: Replica | None = None
         self._reasons: dict[str, str] = {}  # why each address failed in the last round
         self._refusal: SwarmError | None = None  # the reason that a replica gave in that round
+        self._awaits_name_server = False  # whether a name had no answer yet in that round
 
     @abstractmethod
     async def _addresses(self, managers: Sequence[str]) -> list[Address]:
@@ -158,7 +159,7 @@ class Failover(ABC):
                     if self._refusal is not None:
                         raise self._refusal
                     self._check_secret()
-                    if PENDING in self._reasons.values():
+                    if self._awaits_name_server:
                         deadline = trio.current_time() + FIRST_CONNECTION_S
                     elif trio.current_time() >= deadline:
                         raise self._unreachable()
@@ -338,6 +339,7 @@ class UrlFailover(Failover):
         listed = [entry for entry in self._entries if is_ip(entry.host)]
         named = [entry for entry in self._entries if not is_ip(entry.host)]
         answers = await self._resolver.answers((entry.host for entry in named), PATIENCE_S)
+        self._awaits_name_server = any(answer.is_pending for answer in answers.values())
         for entry in named:
             answer = answers[entry.host]
             listed.extend(HostPort(host, entry.port) for host in answer.hosts)

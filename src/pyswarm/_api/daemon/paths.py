@@ -6,7 +6,9 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-LOCK = "host.lock"
+from pyswarm._base.file_names import HOST_LOCK
+
+LOCK = HOST_LOCK
 """The file that a running daemon keeps locked."""
 
 CONTROL = "control.sock"

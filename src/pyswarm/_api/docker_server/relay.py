@@ -51,7 +51,7 @@ _SUCCESS = re.compile(rb"HTTP/1\.[01] (101|2)")
 _Put = Callable[[bytes], Awaitable[None]]
 
 
-def subject(target: str) -> list[str]:
+def path_parts(target: str) -> list[str]:
     """Return the parts of a request's path, without ``/v1.41``."""
     parts = [part for part in urlsplit(target).path.split("/") if part]
     has_version = parts and parts[0][:1] == "v" and parts[0][1:2].isdigit()
@@ -75,14 +75,15 @@ class EngineRelay:
         self.translator: VersionTranslator = VersionTranslator(client)
 
     def is_theirs(self, target: str) -> bool:
-        """Return whether a request's connection is joined to the engine."""
-        parts = subject(target)
+        """Return whether a request's connection is handed to the engine, with its body unread."""
+        parts = path_parts(target)
         if is_combined(parts) or (self._client.is_podman and podman.needs_body(parts)):
             return False
-        return self._is_for_engine(target) and not self.translator.needs_body(target)
+        return self._concerns_engine(target) and not self.translator.needs_body(target)
 
-    def _is_for_engine(self, target: str) -> bool:
-        kind = (subject(target) or [""])[0]
+    def _concerns_engine(self, target: str) -> bool:
+        """Return whether the engine owns the resource of a request, rather than the swarm."""
+        kind = (path_parts(target) or [""])[0]
         # Podman cannot look up an image's digest in a registry.
         if kind == "distribution" and self._client.is_podman:
             return False
@@ -135,13 +136,13 @@ class EngineRelay:
         await self.translator.refresh()
         if not self._client.is_podman:
             return target
-        return await podman.adapt(self._client, method, target, subject(target), body)
+        return await podman.adapt(self._client, method, target, path_parts(target), body)
 
     def _started_container(self, method: bytes, target: str) -> str:
         """Return the container whose networks a request needs; "" if there is none. Podman sets a
         container up as soon as a client attaches to it."""
         actions = ("start", "restart", "attach") if self._client.is_podman else ("start", "restart")
-        match subject(target):
+        match path_parts(target):
             case "containers", name, action if method == b"POST" and action in actions:
                 return unquote(name)
         return ""
@@ -164,7 +165,7 @@ class EngineRelay:
             assert isinstance(answer, Response)
             return answer
 
-        parts = subject(target)
+        parts = path_parts(target)
         try:
             if is_combined(parts):
                 exchange = Exchange(method, target, parts, body, self._engine_response, swarm)
@@ -172,7 +173,7 @@ class EngineRelay:
                     # Endpoints that move to a holder never pass through `_engine_response`.
                     await self.translator.check_fields(target, exchange.json())
                 return await self._combined.respond(exchange)
-            if self._is_for_engine(target):
+            if self._concerns_engine(target):
                 return await self._engine_response(method, target, body)
             if method == "POST" and parts[:1] == ["services"]:
                 body = await self._combined.with_network_names(body)

@@ -16,8 +16,8 @@ _ADVICE = "if access was revoked after that time, revoke it again before you rel
 class Access:
     """What gives access to the swarm of one state."""
 
-    valid: Mapping[tuple[str, object], None] = attrs.field(repr=False)
-    """The description and the value of each key, token and credential."""
+    valid: Mapping[str, object] = attrs.field(repr=False)
+    """The value of each key, token and credential, by its description."""
     revoked: Mapping[tuple[str, float], str]
     """Each revocation of a node's rights, by the node's id and the end of what it covers."""
     names: Mapping[str, str]
@@ -26,24 +26,22 @@ class Access:
     @classmethod
     def of(cls, store: Store) -> Access:
         swarm, root = store.swarm, store.swarm.root_ca
-        valid: list[tuple[str, object]] = [
-            *(
-                (f"the credential {credential_of(one).name}", one.id)
-                for one in all_credentials(store)
-            ),
-            ("the former manager join token", root.manager_token),
-            ("the former worker join token", root.worker_token),
-            ("the certificates of the former root CA", root.cert),
-            ("the former sealing and network keys", swarm.keys_version),
-            *([("the former unlock key", swarm.unlock_key)] if swarm.unlock_key else []),
-        ]
+        valid: dict[str, object] = {
+            f"the credential {credential_of(one).name}": one.id for one in all_credentials(store)
+        }
+        valid["the former manager join token"] = root.manager_token
+        valid["the former worker join token"] = root.worker_token
+        valid["the certificates of the former root CA"] = root.cert
+        valid["the former sealing and network keys"] = swarm.keys_version
+        if swarm.unlock_key:
+            valid["the former unlock key"] = swarm.unlock_key
         revoked = {(one.node_id, 0.0): "the removed node" for one in swarm.revoked} | {
             (one.node_id, one.covers_until): "the demoted manager"
             for one in swarm.demoted
             if not one.is_lifted
         }
         names = {node.id: node.hostname or node.id for node in store.nodes()}
-        return cls(dict.fromkeys(valid), revoked, names)
+        return cls(valid, revoked, names)
 
     def revival(self, latest: Access | None) -> str:
         """Return a warning that names what is valid here but not in the ``latest`` state, or "".
@@ -53,7 +51,7 @@ class Access:
                 "the latest state is damaged or locked, so it is unknown which credentials and "
                 f"tokens this restore makes valid again; {_ADVICE}"
             )
-        revived = [name for name, value in self.valid if (name, value) not in latest.valid]
+        revived = [name for name, value in self.valid.items() if latest.valid.get(name) != value]
         revived += (
             f"{what} {self.names[id]}"
             for (id, until), what in latest.revoked.items()

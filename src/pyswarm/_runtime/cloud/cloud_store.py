@@ -185,7 +185,7 @@ class CloudStore:
 
     def explain(self, error: BaseException | None) -> tuple[str, bool]:
         text = "" if error is None else _plain_text(error)
-        dump = str(error).partition("Debug source")[2]
+        _, dump = _split_debug_dump(error)
         is_refusal = type(error).__name__ in _REFUSALS
         if METADATA_DISABLED in text:
             text, is_refusal = METADATA_DISABLED, True
@@ -284,8 +284,16 @@ def _client_options(settings: Settings, timeout_s: float, certificates: str) -> 
     return options | dict(given)
 
 
+def _split_debug_dump(error: object) -> tuple[str, str]:
+    """Return the message of an error of obstore, and the dump of the Rust error that follows it.
+    The exception has no attributes, so only that dump names the underlying cause."""
+    message, _, dump = str(error).partition("Debug source")
+    return message, dump
+
+
 def _plain_text(error: BaseException | str) -> str:
     """Return a message without the debugging dump that obstore appends, and without the queries of
     URLs, which can hold a signature."""
-    text = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", str(error).partition("Debug source")[0])
+    message, _ = _split_debug_dump(error)
+    text = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", message)
     return " ".join(text.split())[:ERROR_CHARACTERS_MAX] or type(error).__name__

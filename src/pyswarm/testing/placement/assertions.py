@@ -152,7 +152,8 @@ def _check_pending(
     plan = plan_of(subject)
     plan.counts(service)
     waiting = [pending for pending in plan.pending if pending.service == service]
-    if len(waiting) != tasks if tasks is not None else not waiting:
+    is_as_expected = bool(waiting) if tasks is None else len(waiting) == tasks
+    if not is_as_expected:
         wanted = "some" if tasks is None else str(tasks)
         _fail(plan, service, f"expected {wanted} pending, but found {len(waiting)}")
     for pending in waiting:

@@ -21,7 +21,7 @@ from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spe
 WEB = "service-web"
 
 
-def begin(format=7):
+def after_failed_update(format=7):
     """Return a swarm in which a start-first update has had one failure, and waits for its retry."""
     world = ReconcilerHarness(2)
     world.turn(lambda tx: tx.update(replace(tx.swarm, format=format), WHY))
@@ -33,17 +33,17 @@ def begin(format=7):
     return world
 
 
-def roles(world):
+def incumbent_and_candidate(world):
     slot = Slot(world.tasks(WEB))
     return slot.incumbent, slot.candidate
 
 
 @pytest.mark.parametrize("format", [6, 7])
 def test_a_failed_task_that_waits_for_its_retry_is_the_candidate(format):
-    world = begin(format)
+    world = after_failed_update(format)
     old, failed, waiting = world.tasks(WEB)
     assert waiting.state is TaskState.REJECTED
-    assert roles(world) == (old, waiting)
+    assert incumbent_and_candidate(world) == (old, waiting)
     assert Slot(world.tasks(WEB)).attempts == [failed, waiting]
     stored = old.id if format == 7 else ""
     assert [task.incumbent for task in world.tasks(WEB)] == ["", stored, stored]
@@ -51,8 +51,8 @@ def test_a_failed_task_that_waits_for_its_retry_is_the_candidate(format):
 
 @pytest.mark.parametrize("format", [6, 7])
 def test_a_withdrawn_candidate_is_not_mistaken_for_an_incumbent_that_was_lost(format):
-    world = begin(format)
-    old, _ = roles(world)
+    world = after_failed_update(format)
+    old, _ = incumbent_and_candidate(world)
     world.change(WEB, placement=Placement(("node.labels.gpu==yes",)))
     world.run(1)
     world.change(WEB, image="app:2")
@@ -63,20 +63,22 @@ def test_a_withdrawn_candidate_is_not_mistaken_for_an_incumbent_that_was_lost(fo
 
 
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
-    old, new = (replace(task, created_at=1.0) for task in roles(begin()))
+    old, new = (
+        replace(task, created_at=1.0) for task in incumbent_and_candidate(after_failed_update())
+    )
     assert Slot([new, old]).incumbent == old
 
 
 def test_the_candidate_takes_the_place_of_an_incumbent_that_fails():
-    world = begin()
-    old, new = roles(world)
+    world = after_failed_update()
+    old, new = incumbent_and_candidate(world)
     world.report(old, TaskState.FAILED)
-    assert roles(world) == (world.store.task(new.id), None)
+    assert incumbent_and_candidate(world) == (world.store.task(new.id), None)
 
 
 def test_a_new_task_withdraws_the_candidate():
-    world = begin()
-    old, new = roles(world)
+    world = after_failed_update()
+    old, new = incumbent_and_candidate(world)
     tx = world.store.fork(world.now)
     change_slot(tx, WHY, create=new_task(tx, world.service(WEB), Rng(5), slot=1, succeeds=[new]))
     slot = Slot.of(tx, old)
@@ -85,8 +87,8 @@ def test_a_new_task_withdraws_the_candidate():
 
 
 def test_nothing_changes_if_the_budget_refuses():
-    world = begin()
-    old, _ = roles(world)
+    world = after_failed_update()
+    old, _ = incumbent_and_candidate(world)
     tx = world.store.fork(world.now)
     new = new_task(tx, world.service(WEB), Rng(5), slot=1)
     budget = Budget(0, 1, available_slots([old], tx.node))
@@ -96,10 +98,10 @@ def test_nothing_changes_if_the_budget_refuses():
 
 @pytest.mark.parametrize("is_drained", [False, True])
 def test_a_new_leader_withdraws_the_surplus_tasks_of_an_earlier_release(is_drained):
-    world = begin(6)
+    world = after_failed_update(6)
     if is_drained:
-        world.node(roles(world)[0].node_id, availability=Availability.DRAIN)
-    old, new = roles(world)
+        world.node(incumbent_and_candidate(world)[0].node_id, availability=Availability.DRAIN)
+    old, new = incumbent_and_candidate(world)
     tx = world.store.begin(world.store.version + 1, world.now)
     for number in range(3):
         tx.create(replace(new, id=f"extra-{number}", takes_over=old.id if number else ""), WHY)

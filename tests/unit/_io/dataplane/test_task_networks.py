@@ -37,10 +37,10 @@ class FakeKernel:
                 del self.bridges[one.network_id]
         self.bridges |= {one.network_id: "b1" for one in new if isinstance(one, Segment)}
 
-    def plug_of(self, network_id: str, *_: Any) -> str:
+    def interface_on(self, network_id: str, *_: Any) -> str:
         return self.bridges[network_id]
 
-    def plug(
+    def connect_task(
         self, plugs: Any, other: Any, namespace: int, *, has_default_route: bool
     ) -> tuple[int, list[int], str]:
         namespace = os.dup(namespace)

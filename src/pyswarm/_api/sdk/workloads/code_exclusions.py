@@ -13,6 +13,7 @@ from typing import NamedTuple
 from unicodedata import normalize
 from zipfile import ZipFile
 
+from pyswarm._base.file_names import HOST_LOCK, STAGING_MARK, STAGING_SUFFIX, TASKS_LOCK
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.limits import CODE_BYTES
 
@@ -106,23 +107,20 @@ def is_ignored(path: str, is_directory: bool, rules: Sequence[Rule]) -> bool:
 def holds_swarm_state(directory: str, children: Collection[str]) -> bool:
     """Return whether a directory is the state of a node or executor, or holds a backup."""
     may_be_backup = os.path.basename(directory) in ("log", "snapshots")
-    return (
-        any(
-            _is_stored_file(Path(directory, name))
-            for name in children
-            if may_be_backup or name == "keys"
-        )
-        or ("host.lock" in children and not _DAEMON_FILES.isdisjoint(children))
-        or ("tasks.lock" in children and "tasks" in children)
-        or (".making" in children and directory.endswith(".part"))  # an unfinished backup
-    )
+    candidates = [name for name in children if may_be_backup or name == "keys"]
+    if any(_is_stored_file(Path(directory, name)) for name in candidates):
+        return True
+    is_daemon = HOST_LOCK in children and not _DAEMON_FILES.isdisjoint(children)
+    is_executor = TASKS_LOCK in children and "tasks" in children
+    is_unfinished_backup = STAGING_MARK in children and directory.endswith(STAGING_SUFFIX)
+    return is_daemon or is_executor or is_unfinished_backup
 
 
 def check_not_swarm_state(path: str) -> None:
     """Refuse an item of ``code`` that is a state directory, a backup, or a part of either."""
     item = Path(path)
     is_state = holds_swarm_state(path, os.listdir(path)) if item.is_dir() else _is_stored_file(item)
-    is_state |= item.name in _DAEMON_FILES and item.with_name("host.lock").exists()
+    is_state |= item.name in _DAEMON_FILES and item.with_name(HOST_LOCK).exists()
     is_state |= item.is_file() and is_archived_state(path, item.stat())
     if is_state or any(
         _NODE_FILE.fullmatch(entry.name) and _is_stored_file(entry.with_name("keys"))

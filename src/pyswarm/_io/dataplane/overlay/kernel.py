@@ -9,6 +9,7 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
+from typing import NamedTuple
 
 import attrs
 from pyroute2.netlink.exceptions import NetlinkError
@@ -20,6 +21,14 @@ from pyswarm._io.dataplane.overlay.gateway import Gateway
 from pyswarm._io.dataplane.overlay.pings import Pings
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.host_report import HostReport
+
+
+class Connection(NamedTuple):
+    """What connects a task or a container to its networks."""
+
+    namespace: int  # a descriptor of its network namespace, which the caller closes
+    ports: list[int]  # the indexes of its veth peers in the fabric
+    address: str  # where the host reaches it; empty for a stand-alone container
 
 
 @contextmanager
@@ -70,25 +79,21 @@ class Kernel:
         """Repair the gateway. The fabric is out of the reach of the host's administration."""
         self._gateway.repair(report)
 
-    def plug_of(self, network_id: str, mac: str, addresses: tuple[str, ...]) -> TaskInterface:
-        """Return a task's interface on a network. It gets its name when it is plugged in."""
+    def interface_on(self, network_id: str, mac: str, addresses: tuple[str, ...]) -> TaskInterface:
+        """Return a task's interface on a network. It gets its name when it is connected."""
         return TaskInterface(self._fabric.bridge_of(network_id), "", mac, addresses)
 
     @_raises_os_error()
-    def plug(
+    def connect_task(
         self,
-        plugs: Iterable[TaskInterface],
+        interfaces: Iterable[TaskInterface],
         other: Iterable[str],
         namespace: int | None,
         *,
         has_default_route: bool,
-    ) -> tuple[int, list[int], str]:
+    ) -> Connection:
         """Add a task's overlay interfaces, and a gateway interface to the host, which also gets the
-        ``other`` addresses.
-
-        Return the task's namespace, the indexes of the veth peers in the fabric, and the address at
-        which the host reaches the task.
-        """
+        ``other`` addresses."""
         address = self._gateway.subnet.allocate()
         descriptor = (
             namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
@@ -96,25 +101,26 @@ class Kernel:
         try:
             taken = self._fabric.clear(descriptor) if namespace is not None else []
             names = (name for number in count() if (name := f"eth{number}") not in taken)
-            plugs = [attrs.evolve(plug, name=next(names)) for plug in plugs]
+            interfaces = [attrs.evolve(interface, name=next(names)) for interface in interfaces]
             gateway_interface = self._gateway.plug(
                 next(names), address, has_default_route=has_default_route, more=other
             )
-            return descriptor, self._fabric.plug(descriptor, [*plugs, gateway_interface]), address
+            ports = self._fabric.plug(descriptor, [*interfaces, gateway_interface])
+            return Connection(descriptor, ports, address)
         except BaseException:
             os.close(descriptor)
             self._gateway.subnet.release(address)
             raise
 
     @_raises_os_error()
-    def plug_one(self, plug: TaskInterface, namespace: int) -> tuple[int, list[int], str]:
+    def connect_container(self, interface: TaskInterface, namespace: int) -> Connection:
         """Add one overlay interface to a stand-alone container. It needs no gateway interface,
         because its engine provides one. The name is not ``ethN``, which the engine may need later.
-        The result is like that of :meth:`plug`."""
-        plug = attrs.evolve(plug, name=f"overlay{plug.bridge[1:]}")
-        self._fabric.clear(namespace, plug.name)
-        ports = self._fabric.plug(namespace, [plug])
-        return fork.close_on_fork(os.dup(namespace)), ports, ""
+        """
+        interface = attrs.evolve(interface, name=f"overlay{interface.bridge[1:]}")
+        self._fabric.clear(namespace, interface.name)
+        ports = self._fabric.plug(namespace, [interface])
+        return Connection(fork.close_on_fork(os.dup(namespace)), ports, address="")
 
     @_raises_os_error()
     def unplug(self, ports: Iterable[int], address: str) -> None:

@@ -449,7 +449,7 @@ class TaskNetworks:
 
     def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
         """Add the interfaces of a task. Runs in the thread."""
-        plugs: list[TaskInterface] = []
+        interfaces: list[TaskInterface] = []
         has_default_route = not task.networks
         ingress_addresses: list[str] = []
         for network in task.networks:
@@ -460,12 +460,14 @@ class TaskNetworks:
                 continue
             has_default_route = has_default_route or not view.network.spec.internal
             addresses = tuple([with_prefix(view.network, address) for address in plain])
-            plugs.append(kernel.plug_of(network.network_id, mac_of(plain[0]), addresses))
+            interfaces.append(kernel.interface_on(network.network_id, mac_of(plain[0]), addresses))
         if task.spec.attachment is not None and namespace is not None:
-            return _TaskAttachment(*kernel.plug_one(plugs[0], namespace))
+            return _TaskAttachment(*kernel.connect_container(interfaces[0], namespace))
         has_default_route = has_default_route or bool(ingress_addresses)
         return _TaskAttachment(
-            *kernel.plug(plugs, ingress_addresses, namespace, has_default_route=has_default_route)
+            *kernel.connect_task(
+                interfaces, ingress_addresses, namespace, has_default_route=has_default_route
+            )
         )
 
     def _unplug(self, kernel: Kernel, attached: _TaskAttachment) -> None:

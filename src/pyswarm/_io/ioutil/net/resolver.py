@@ -81,6 +81,11 @@ class Answer:
     failure: str = PENDING
     """Why the last lookup failed, or "" if it succeeded."""
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether the first lookup is still in progress."""
+        return self.failure is PENDING
+
 
 class Resolver:
     """Resolves the same names repeatedly, and keeps their last addresses while lookups fail."""

@@ -71,7 +71,10 @@ def test_small_requests_that_write_large_specs_take_several_turns(cluster):
     cluster["m1"].is_disk_held = True
     tokens = [cluster.send("m1", UpdateService(s.id, s.version, rollback=True)) for s in services]
     cluster["m1"].is_disk_held = False
-    assert [cluster.answer("m1", token)[1] for token in tokens] == [None] * 6
+    results, errors = zip(*(cluster.answer("m1", token) for token in tokens), strict=True)
+    assert errors == (None,) * 6
+    turns = {service.version for service in results}
+    assert len(turns) > 2, "the five requests that waited together must not share one turn"
 
 
 def test_a_small_request_that_would_write_more_than_an_entry_is_refused(cluster):
