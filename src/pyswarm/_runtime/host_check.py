@@ -16,7 +16,7 @@ from pyswarm._io.ioutil.host.host_report import HostReport
 from pyswarm._runtime.node import RunningNode
 from pyswarm.model.faults import FORWARDING_BLOCKED
 
-REPAIR_EVERY_S = 3.0
+REPAIR_EVERY_S = 4.0
 
 
 class HostCheck:

@@ -69,6 +69,7 @@ from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm._io.ioutil.host.temporary import has_temporary_directory
 from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.observe import Counters, Observer, SafeObserver, log_event
+from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm._runtime.backups.backup_progress import RunningBackup
 from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.commit_wait import wait_for_commit
@@ -141,6 +142,9 @@ class RunningNode:
         self._loop = trio_loop()
         self.calls: NodeCalls = NodeCalls(self)
         self._listeners = Listeners()
+        self.changed: RepeatingEvent = RepeatingEvent()
+        """Set after a commit, or a change of the agent's node, trusted roots or description."""
+        self._agent_state: object = None
         self._sealer: tuple[Any, Sealer] | None = None
         self._bridge: ExecutorBridge | None = None
         self.began: trio.Event = trio.Event()
@@ -277,6 +281,11 @@ class RunningNode:
     def _after_batch(self) -> None:
         self._messages.follow_agent()
         self._loop.deliver_answers()
+        agent = self.machine.agent
+        state = agent.node, agent.trust, agent.description
+        if state != self._agent_state:
+            self.changed.set()
+        self._agent_state = state
 
     def _perform(self, effect: Effect) -> None:
         match effect:
@@ -288,6 +297,7 @@ class RunningNode:
                 self._persist(effect.ready, effect.seat)
             case Published(commit):
                 self._messages.follow_revocations()
+                self.changed.set()
                 if commit is None or self.machine.manager is None:
                     self._listeners.wake_all()
                 else:

@@ -42,7 +42,8 @@ from pyswarm.errors import ExternalCAFailed, SwarmError, Unavailable
 from pyswarm.model.session import ManagerAddress, OpenSession, SessionRefused
 
 RENEW_ANSWER_S = RESPONSE_TIMEOUT_S  # long enough to learn that an external CA has timed out
-POLL_S = 0.2  # the interval between two checks of this node's own role
+POLL_S = 0.2  # the shortest interval between two checks of this node's own role
+IDLE_S = 2.0  # how long an idle node waits for a change before it checks the wall clock again
 REDATE_PAUSE_S = 60.0
 """The pause between two attempts to get a certificate that begins after this node's last demotion.
 An external CA that backdates its certificates issues one only when enough time has passed."""
@@ -108,8 +109,12 @@ class Renewer:
     async def run(self) -> None:
         """Run until cancelled."""
         clock, renewal = self._node.clock, self._renewal
+        idle_s = 0.0
         while True:
             await trio.sleep(POLL_S)
+            with trio.move_on_after(idle_s):
+                await self._node.changed.wait()
+            idle_s = 0.0
             if self._node.halted is not None:
                 continue
             forced = False
@@ -119,6 +124,7 @@ class Renewer:
                 forced = is_unusable or self._must_renew_early()
                 if not forced and clock.realtime() < renewal.at:
                     self._check.clear_failure()
+                    idle_s = max(0.0, min(IDLE_S, renewal.at - clock.realtime() - POLL_S))
                 if not renewal.is_due(clock.realtime(), forced=forced):
                     continue
                 if is_unusable:
