@@ -33,7 +33,8 @@ from support.phases import FILES_SHOWN, FileTimes, Phases  # noqa: E402
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Tasks use the host's network, as on most computers. `test_networks_hosts.py` covers overlays.
-os.environ["PYSWARM_HOST_NETWORK"] = "1"
+# Set the variable to "" to run the tests with the default of a node that runs as root.
+os.environ.setdefault("PYSWARM_HOST_NETWORK", "1")
 
 # At the default of 700 allocations, garbage collections take up to a fifth of the tests' CPU time.
 gc.set_threshold(50_000)
