@@ -96,9 +96,10 @@ def an_oversized_task_waits_among_jobs(swarm: Swarm) -> None:
 def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
     """A waiting task reserves any node."""
 
-    def first_node(self: Backfill, waiting: Any, earlier: object = ()) -> None:
+    def first_node(self: Backfill, waiting: Any, earlier: object = ()) -> Any:
         for _, task in waiting:
             self.reservations[task.id] = reservation_for(task, self._state.node_at(0))
+            yield 1
 
     patch.setattr(Backfill, "search", first_node)
 

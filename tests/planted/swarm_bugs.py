@@ -395,10 +395,10 @@ def a_gang_is_too_large(swarm: Swarm) -> None:
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
 
-    def place_some(self: Scheduler, groups: Any, decisions: Any) -> bool:
+    def place_some(self: Scheduler, groups: Any, decisions: Any) -> Any:
         for group in groups:
             self.due[group.key] = group
-            self._place(group, list(group.tasks.values()), decisions)
+            yield from self._place(group, list(group.tasks.values()), decisions)
         return True
 
     patch.setattr(Scheduler, "_try_gang", place_some)

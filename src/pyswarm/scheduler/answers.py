@@ -7,8 +7,14 @@ from typing import Generic, TypeVar
 
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.state import ClusterState
+from pyswarm.scheduler.steps import Steps
 
 T = TypeVar("T")
+
+
+def search_work(info: NodeInfo) -> int:
+    """Return the work of finding out which of a node's tasks would have to end."""
+    return 4 + 2 * len(info.tasks)
 
 
 class NodeAnswers(Generic[T]):
@@ -33,7 +39,7 @@ class NodeAnswers(Generic[T]):
 
     def catch_up(
         self, state: ClusterState, evaluate: Callable[[NodeInfo], tuple[T | None, bool]]
-    ) -> Mapping[int, T]:
+    ) -> Steps[Mapping[int, T]]:
         """Return the current answers. ``evaluate`` returns a node's answer, and whether the answer
         stays valid until the node or its tasks change."""
         freed = state.freed.since(self._positions[0])
@@ -46,7 +52,7 @@ class NodeAnswers(Generic[T]):
         self._volatile = []
         for index in changed:
             info = state.nodes[index]
-            state._work += 0 if info is None else 4 + 2 * len(info.tasks)
+            yield 0 if info is None else search_work(info)
             answer, is_stable = (None, True) if info is None else evaluate(info)
             if answer is None:
                 self.by_node.pop(index, None)
@@ -54,5 +60,5 @@ class NodeAnswers(Generic[T]):
                 self.by_node[index] = answer
             if not is_stable:
                 self._volatile.append(index)
-        state._work += len(self.by_node) // 4
+        yield len(self.by_node) // 4
         return self.by_node

@@ -30,6 +30,7 @@ from pyswarm.scheduler.preemption import Waiting
 from pyswarm.scheduler.reservations import holds_room, is_reservation, without
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import is_job
+from pyswarm.scheduler.steps import Steps
 
 NEVER = float("inf")
 
@@ -61,7 +62,7 @@ class Backfill:
     _counts: dict[int, int] = attrs.Factory(dict)
     _may_have_reservations: bool = False  # whether the service may have reservations in force
 
-    def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> None:
+    def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> Steps[None]:
         """Find a node for as many tasks as possible. ``earlier`` has the service's placeholders
         from previous searches, which take room although they are not on their nodes yet."""
         state = self._state
@@ -76,6 +77,7 @@ class Backfill:
                 group.counts = self._counts
                 if task.id in self.reservations:
                     continue
+                yield 1
                 self._note_full_labels(group)
                 info = state.by_id.get(task.node_id) or state.node_set_aside_for(task)
                 if (
@@ -85,13 +87,14 @@ class Backfill:
             for group, tasks in remaining.items():
                 tasks.reverse()
                 self._note_full_labels(group)
-                for needs_services, _, index in self._ranked(group):
+                for needs_services, _, index in (yield from self._ranked(group)):
                     if not tasks or (needs_services and since == NEVER):
                         break
                     while tasks and self._try_reserve(
                         state.node_at(index), group, tasks[-1], since
                     ):
                         tasks.pop()
+                    yield 1
 
     def _note_full_labels(self, group: TaskGroup) -> None:
         self._state.note_full_labels(group, chain.from_iterable(self._taken.values()))
@@ -114,7 +117,7 @@ class Backfill:
         """Return whether the waiting tasks can expect to get the room of a task on a node."""
         return self._will_end(task, self._since)
 
-    def _ranked(self, group: TaskGroup) -> list[Rank]:
+    def _ranked(self, group: TaskGroup) -> Steps[list[Rank]]:
         """Return the nodes that are worth trying, best first."""
         answers: NodeAnswers[Rank] = self._state._answers_for("backfill", group, self._since)
         shared_search, shape = Backfill(self._state, self._priority, answers.since), group.shape
@@ -129,8 +132,9 @@ class Backfill:
             return is_reservation(task) and task.replaces in group.tasks
 
         # Rank each node without the group's own reservations, so that they do not affect the order.
-        ranks = dict(answers.catch_up(self._state, evaluate))
+        ranks = dict((yield from answers.catch_up(self._state, evaluate)))
         for info in map(self._state.node_at, list(ranks) if self._may_have_reservations else ()):
+            yield 1 + len(info.tasks) // 8
             if any(map(is_own, info.tasks.values())):
                 ranks[info.index] = evaluate(without(info, is_own))[0] or ranks[info.index]
         return sorted(ranks.values())

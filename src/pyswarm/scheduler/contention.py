@@ -27,6 +27,7 @@ from pyswarm.scheduler.preemption import Preemption, Waiting
 from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
 from pyswarm.scheduler.shape import FITS, Needs, Shape, generic_needs, is_stricter, needs_of
 from pyswarm.scheduler.state import is_job
+from pyswarm.scheduler.steps import Steps
 from pyswarm.scheduler.strategy import Strategy
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
@@ -59,25 +60,25 @@ class Contention(GroupPlacement):
 
     def _serve_group(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
-    ) -> None:
+    ) -> Steps[None]:
         """Serve the tasks of a group that are ahead of ``rival``, the next group's turn in the
         queue."""
         if group.policy.is_gang:
-            self._serve_gang(group.service_id, decisions)
+            yield from self._serve_gang(group.service_id, decisions)
             return
         start = len(decisions)
         if self.reservations.kept:
-            self._return_to_kept_room(group, decisions, limit)
+            yield from self._return_to_kept_room(group, decisions, limit)
         if group.key in self.due and len(decisions) == start:
-            self._place_first(group, rival, decisions, limit)
+            yield from self._place_first(group, rival, decisions, limit)
         if self.reservations.owners:
             self._release(decisions[start:])
         if group.key in self.groups and group.key not in self.due and not self._has_read_more():
-            self._set_room_aside([group], decisions, limit)
+            yield from self._set_room_aside([group], decisions, limit)
 
     def _place_first(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
-    ) -> None:
+    ) -> Steps[None]:
         """Place the tasks of a group that are ahead of ``rival``, up to ``limit`` decisions."""
         has_rules = self._has_plugins or group.policy.affinities or group.policy.max_replicas_per
         is_simple = len(group.tasks) == 1 and not has_rules
@@ -94,16 +95,18 @@ class Contention(GroupPlacement):
                 ),
                 tasks,
             )
-        self._place(group, list(islice(tasks, limit - len(decisions))), decisions)
+        yield from self._place(group, list(islice(tasks, limit - len(decisions))), decisions)
 
     # Kept room
 
-    def _return_to_kept_room(self, group: TaskGroup, decisions: list[Decision], limit: int) -> None:
+    def _return_to_kept_room(
+        self, group: TaskGroup, decisions: list[Decision], limit: int
+    ) -> Steps[None]:
         """Place the tasks of a group whose predecessors have ended."""
         keepers = self._keepers(group, decisions)
         lifted = (task for task in keepers if self.reservations.lift_kept(task.id))
         if returning := list(islice(lifted, limit - len(decisions))):
-            self._place(group, returning, decisions)
+            yield from self._place(group, returning, decisions)
             self._place_on_kept_nodes(group, returning, decisions)
             self._restore_kept(returning, decisions)
 
@@ -178,7 +181,7 @@ class Contention(GroupPlacement):
 
     # Tasks that were created for a node
 
-    def _serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> None:
+    def _serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> Steps[None]:
         info = self.by_id.get(task.node_id)
         if info is None:
             return  # the node is not known yet
@@ -196,26 +199,26 @@ class Contention(GroupPlacement):
             return
         if is_returning:
             self._restore_kept([task], decisions)
-        self._set_room_aside([group], decisions, limit)
+        yield from self._set_room_aside([group], decisions, limit)
         if task.err != (text := rejected.explain(1) + self._budget_note(group)):
             self._rewrite(task, decisions, err=text, status_at=self.now)
         self.preassigned_due.pop(task.id, None)
 
     # Gangs
 
-    def _serve_gang(self, service_id: str, decisions: list[Decision]) -> None:
+    def _serve_gang(self, service_id: str, decisions: list[Decision]) -> Steps[None]:
         """Place all waiting tasks of a service, or none. A gang that cannot be completed stops."""
         size, members = self.policy(service_id).gang_size, self.active_tasks_of(service_id)
         groups = self._groups_of(service_id)
         waiting = [task for group in groups for task in group.tasks.values()]
         if len(members) + len(waiting) < size:
             self._record_reservations(groups, {}, decisions)
-        elif self._try_gang(groups, decisions):
+        elif (yield from self._try_gang(groups, decisions)):
             return
         elif not self._has_read_more():
             groups = self._groups_of(service_id)  # the trial may have given up kept room
             waiting = [task for group in groups for task in group.tasks.values()]
-            will_fit = self._set_room_aside(groups, decisions, NO_LIMIT)
+            will_fit = yield from self._set_room_aside(groups, decisions, NO_LIMIT)
             if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
                 return
             is_incomplete = len(members) < (size or NO_LIMIT)
@@ -252,7 +255,7 @@ class Contention(GroupPlacement):
             for task in waiting
         )
 
-    def _try_gang(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> bool:
+    def _try_gang(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> Steps[bool]:
         """Place all tasks of these groups and return True, or leave them all waiting."""
         reservations, preassigned_due = self.reservations, dict(self.preassigned_due)
         returning = {
@@ -262,7 +265,7 @@ class Contention(GroupPlacement):
         trial: list[Decision] = []
         for group in groups:
             self.due[group.key] = group
-            self._place(group, list(group.in_order().values()), trial)
+            yield from self._place(group, list(group.in_order().values()), trial)
             self._place_on_kept_nodes(group, returning[group], trial)
         if self._keep_or_undo(groups, trial, decisions):
             return True
@@ -320,7 +323,7 @@ class Contention(GroupPlacement):
 
     def _set_room_aside(
         self, groups: Sequence[TaskGroup], decisions: list[Decision], limit: int
-    ) -> bool:
+    ) -> Steps[bool]:
         """Reserve room for the tasks of one service that have found no node. Return whether all of
         them need to wait only for tasks that are stopping."""
         policy, placeholders = groups[0].policy, dict[str, Task]()
@@ -336,11 +339,12 @@ class Contention(GroupPlacement):
         is_ready = is_unfinished = False
         if waiting and (may_preempt or own):
             search = Preemption(self, policy.priority, own)
-            search.search(waiting, [self.by_id[node_id] for node_id in own.values()])
+            yield from search.search(waiting, [self.by_id[node_id] for node_id in own.values()])
             self._held_back |= search.held_back
             is_ready = len(search.reservations) == len(waiting)
             if is_ready and len(waiting) < limit - len(decisions) and self._unpark(groups[0]):
-                return self._set_room_aside(groups, decisions, limit)  # they choose together
+                # The tasks choose their victims together.
+                return (yield from self._set_room_aside(groups, decisions, limit))
             if (is_ready or not policy.is_gang) and not self._has_read_more():
                 placeholders = search.reservations
                 why = f"preempted by {waiting[0][1].service_name}"
@@ -349,10 +353,12 @@ class Contention(GroupPlacement):
                 )
         if may_backfill and len(placeholders) < len(waiting):
             if not policy.is_gang and not is_job(waiting[0][1]):
-                placeholders = self._backfill_each(waiting, own, placeholders)
+                placeholders = yield from self._backfill_each(waiting, own, placeholders)
                 is_unfinished = len(placeholders) == len(waiting)
             elif not placeholders:
-                placeholders = self._backfill(waiting if policy.is_gang else waiting[:1], own)
+                placeholders = yield from self._backfill(
+                    waiting if policy.is_gang else waiting[:1], own
+                )
         for group in groups:
             group.counts = self.counts_of(group.service_id)
             if group.tasks:
@@ -463,7 +469,7 @@ class Contention(GroupPlacement):
         is_held_back = any(map(self._awaited_budget, groups))  # a gang may have several groups
         return Backfill(self, group.policy.priority, since, group.service_id, own, is_held_back)
 
-    def _backfill(self, waiting: Waiting, own: dict[str, str]) -> dict[str, Task]:
+    def _backfill(self, waiting: Waiting, own: dict[str, str]) -> Steps[dict[str, Task]]:
         """Return reservations for all these tasks, or no reservations at all.
 
         Among job tasks with equal needs, only the first gets a reservation, since the other tasks
@@ -478,7 +484,7 @@ class Contention(GroupPlacement):
             return {}  # a reservation would tell the update to stop that task
         since = min(task.created_at for _, task in waiting)
         search = self._new_backfill(waiting, since, own)
-        search.search(waiting)
+        yield from search.search(waiting)
         if len(search.reservations) < len(waiting) or self._has_read_more():
             return {}
         if not is_unique:
@@ -487,7 +493,7 @@ class Contention(GroupPlacement):
 
     def _backfill_each(
         self, waiting: Waiting, own: dict[str, str], placeholders: dict[str, Task]
-    ) -> dict[str, Task]:
+    ) -> Steps[dict[str, Task]]:
         """Return ``placeholders`` extended by reservations for as many more tasks of a service as
         possible.
 
@@ -504,7 +510,7 @@ class Contention(GroupPlacement):
             tasks = list(equally_old)
             group = tasks[0][0]
             search = self._new_backfill(tasks, since, own)
-            search.search(tasks, extended.values())
+            yield from search.search(tasks, extended.values())
             extended = extended | search.reservations
             # If the tasks are equally old and wait only for jobs to end, they keep their
             # reservations instead of searching for better nodes.

@@ -32,6 +32,7 @@ from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.reservations import KEPT, is_reservation, without
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
+from pyswarm.scheduler.steps import Steps
 from pyswarm.scheduler.strategy import (
     BinPack,
     CheckedStrategy,
@@ -266,12 +267,14 @@ class GroupPlacement(Rankings):
         decisions.append(Decision(task, new))
         return True
 
-    def _place(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> None:
+    def _place(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> Steps[None]:
         """Place some tasks of a due group. It becomes pending if one of them finds no node."""
         group.counts = self.services.setdefault(group.key[0], {})
         shape = group.shape
         if self.filters and not self._watches_load:
-            group.shape = self._filtered(group, self.guarded_filters, self._filter_reads)
+            group.shape = yield from self._filtered(group, self.guarded_filters, self._filter_reads)
         if group.policy.max_replicas_per:
             self.note_full_labels(group)
         wanted = len(decisions) + len(tasks)
@@ -282,7 +285,7 @@ class GroupPlacement(Rankings):
         for index in group.replaced:
             self.node_at(index).replaced += 1
         if tasks:
-            self._place_on_best_nodes(group, tasks, decisions)
+            yield from self._place_on_best_nodes(group, tasks, decisions)
         for index in group.replaced:
             self.node_at(index).replaced = 0
         group.shape, group.replaced = shape, ()
@@ -323,7 +326,7 @@ class GroupPlacement(Rankings):
 
     def _place_on_best_nodes(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
-    ) -> int:
+    ) -> Steps[int]:
         """Place tasks with the fastest method that applies. Return how many were placed."""
         is_spread = self.spreads and not group.policy.affinities
         needs_scan = group.full and not (is_spread and limit_levels(group))
@@ -340,7 +343,7 @@ class GroupPlacement(Rankings):
 
     def _place_by_shape(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
-    ) -> int:
+    ) -> Steps[int]:
         """Place tasks with a strategy whose scores are cached by shape. Return how many were
         placed."""
         shape, limit = group.shape, group.max_replicas or NO_LIMIT
@@ -349,7 +352,7 @@ class GroupPlacement(Rankings):
             demand, pool = self._demand(), self._scored_pool(group)
             full: list[tuple[tuple[float, ...], int]] = []
             while placed < len(tasks) and demand == self._demand():
-                self._work += pool.catch_up(group, self.load_changed)
+                yield from pool.catch_up(group, self.load_changed)
                 while (info := pool.top()) is not None and group.count_on(info) >= limit:
                     full.append(pool.set_aside())
                 if info is None or (self._has_plugins and self._has_read_more()):
@@ -384,7 +387,7 @@ class GroupPlacement(Rankings):
 
     def _place_by_score(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
-    ) -> int:
+    ) -> Steps[int]:
         """Place tasks by scoring every node that fits. Return how many were placed."""
 
         def accepts(info: NodeInfo) -> bool:
@@ -393,17 +396,19 @@ class GroupPlacement(Rankings):
         placed = 0
         while True:  # all nodes are scored again when the demand has changed
             demand = self._demand()
-            self._work += 4 * len(self.by_id)
-            ranked = best_nodes(self.score, group, self.nodes, accepts)
+            ranked = yield from best_nodes(self.score, group, self.nodes, accepts)
             for task, info in zip(tasks[placed:], ranked, strict=False):
                 if self._has_read_more() or demand != self._demand():
                     break
                 self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
                 placed += 1
+                yield 4
             if placed == len(tasks) or demand == self._demand():
                 return placed
 
-    def _spread(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> int:
+    def _spread(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> Steps[int]:
         """Place tasks with the strategy ``spread``. Return how many were placed."""
         penalties = self.failures.penalties.get(group.key[:2], NO_PENALTIES)
         placed, shapes = 0, dict.fromkeys((self._unsized(group.shape), group.shape))
@@ -416,8 +421,12 @@ class GroupPlacement(Rankings):
         if levels := limit_levels(group) or group.levels:
             for shape in shapes:
                 if placed < len(tasks):
-                    tree = self._tree(group, shape, levels, penalties, self.freed, None, ())
-                    placed += self._from_tree(tree, None, group, tasks[placed:], decisions)
+                    tree = yield from self._tree(
+                        group, shape, levels, penalties, self.freed, None, ()
+                    )
+                    placed += yield from self._from_tree(
+                        tree, None, group, tasks[placed:], decisions
+                    )
             return placed
         view = self._view(group, penalties)
         for index in group.replaced:
@@ -429,7 +438,7 @@ class GroupPlacement(Rankings):
 
     def _from_scored_tree(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
-    ) -> int:
+    ) -> Steps[int]:
         """Place tasks by scores that are cached in a tree. Return how many were placed."""
         shape, limit = group.shape, group.max_replicas or NO_LIMIT
         penalties = self.failures.penalties.get(group.key[:2], NO_PENALTIES)
@@ -441,10 +450,10 @@ class GroupPlacement(Rankings):
         self._logs_load, placed = True, 0
         while True:  # another demand needs another tree
             demand = self._demand()
-            tree = self._tree(
+            tree = yield from self._tree(
                 group, shape, group.levels, penalties, self.load_changed, score, demand
             )
-            placed += self._from_tree(tree, score, group, tasks[placed:], decisions)
+            placed += yield from self._from_tree(tree, score, group, tasks[placed:], decisions)
             for index in group.replaced:  # their scores hold for this placement only
                 self._note_load_change(self.node_at(index))
             if placed == len(tasks) or demand == self._demand():
@@ -457,7 +466,7 @@ class GroupPlacement(Rankings):
         group: TaskGroup,
         tasks: Sequence[Task],
         decisions: list[Decision],
-    ) -> int:
+    ) -> Steps[int]:
         for index in group.replaced:
             tree.count(index, -1)
         placed, demand, changed = 0, self._demand(), group.replaced
@@ -476,8 +485,10 @@ class GroupPlacement(Rankings):
             self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
             placed += 1
             changed = (info.index,) if score else ()
-            if score and demand != self._demand():
-                break
+            if score:
+                yield 4
+                if demand != self._demand():
+                    break
         for index in group.replaced:
             tree.count(index, 1)
         return placed

@@ -25,12 +25,13 @@ from typing import Any, NamedTuple
 
 from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
-from pyswarm.scheduler.answers import NodeAnswers
+from pyswarm.scheduler.answers import NodeAnswers, search_work
 from pyswarm.scheduler.filters import FILTERS
 from pyswarm.scheduler.group import TaskGroup, is_planned, queued_at
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import GroupPlacement
 from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
+from pyswarm.scheduler.steps import Steps
 from pyswarm.scheduler.strategy import BinPack, Path, count_branches, paths_of
 from pyswarm.scheduler.verdicts import REPLICAS
 
@@ -106,29 +107,32 @@ class Preemption:
         self._packs = type(state.strategy) is BinPack
         self._respects_budgets = True  # whether tasks of planned work avoid protected victims
 
-    def search(self, waiting: Waiting, own_nodes: Sequence[NodeInfo]) -> None:
+    def search(self, waiting: Waiting, own_nodes: Sequence[NodeInfo]) -> Steps[None]:
         """Find room for as many tasks as possible, in their order."""
         self._changed = dict.fromkeys(info.index for info in own_nodes)
-        self._fill(waiting)
+        yield from self._fill(waiting)
         gangs = [victim for victim in self.victims if len(victim.tasks) > 1]
         if len(self.reservations) > 1 and gangs and len(gangs) < len(self.victims):
             # The room that a gang frees may be enough for tasks that chose their victims earlier.
             self.victims, self._stopped = [], {}
             for gang in gangs:
                 self._stop(gang)
-            self._fill(waiting)
+            yield from self._fill(waiting)
         if len(self.reservations) > 1:
             for victim in sorted(self.victims, key=_sparing_order):
                 self._spare_if_possible(victim)
+                yield sum(
+                    search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
+                )
         if self.held_back and waiting[0][0].policy.is_gang:
             # A gang that lacks room even beyond the budgets does not wait for a budget.
             unbounded = Preemption(self._state, self._priority, self._own)
             unbounded._respects_budgets = False
-            unbounded.search(waiting, own_nodes)
+            yield from unbounded.search(waiting, own_nodes)
             if len(unbounded.reservations) < len(waiting):
                 self.held_back = {}
 
-    def _fill(self, waiting: Waiting) -> None:
+    def _fill(self, waiting: Waiting) -> Steps[None]:
         """Find room for each task, first on the node where it has room set aside already."""
         state = self._state
         self.reservations, self._taken, self.held_back = {}, {}, {}
@@ -138,15 +142,16 @@ class Preemption:
             group.counts = self._counts
             state.note_full_labels(group, self.reservations.values())
             info = state.node_set_aside_for(task)
+            yield 1 if info is None else search_work(info)
             room = self._room(info, group, may_preempt=False) if info is not None else None
             if room is not None and self._is_below_replica_limit(room.node, group):
                 self._take(group, task, room)
             else:
                 remaining.setdefault(group, []).append(task)
         for group, tasks in remaining.items():
-            self._fill_group(group, tasks)
+            yield from self._fill_group(group, tasks)
 
-    def _fill_group(self, group: TaskGroup, tasks: Sequence[Task]) -> None:
+    def _fill_group(self, group: TaskGroup, tasks: Sequence[Task]) -> Steps[None]:
         """Give each task the best remaining room, until no node has any."""
         state = self._state
         heaps: dict[Branch, list[tuple[int, Any, int, int, Room]]] = {}
@@ -157,7 +162,6 @@ class Preemption:
         def offer(index: int, room: Room | None) -> None:
             nonlocal offers
             rooms[index] = room
-            state._work += 4
             if room is not None and self._is_below_replica_limit(room.node, group):
                 info, offers = room.node, offers + 1
                 score = state.guarded_strategy.score(info, group)
@@ -169,11 +173,14 @@ class Preemption:
             priority, *rest = heaps[branch][0][:3]
             return priority, [levels.get(path, 0) for path in branch], rest
 
-        for index, room in self._rooms(group, tasks[0].node_id, len(tasks)).items():
+        candidates = yield from self._rooms(group, tasks[0].node_id, len(tasks))
+        for index, room in candidates.items():
             offer(index, room)
+            yield 4
         replaced = state.replaced_by(tasks) if group.levels and not self._own else ()
         levels = count_branches(group, state.nodes, self._counts, replaced)
         for task in tasks:
+            yield len(heaps)
             for branch, heap in list(heaps.items()):
                 while heap and rooms[heap[0][2]] is not heap[0][4]:
                     heappop(heap)
@@ -192,16 +199,16 @@ class Preemption:
                 levels[path] = levels.get(path, 0) + 1
             for index in changed if task is not tasks[-1] else ():
                 offer(index, self._room(state.node_at(index), group))
+                yield search_work(state.node_at(index))
 
-    def _rooms(self, group: TaskGroup, node_id: str, tasks: int) -> dict[int, Room | None]:
+    def _rooms(self, group: TaskGroup, node_id: str, tasks: int) -> Steps[dict[int, Room | None]]:
         """Return the candidate :class:`Room` of each node that may be best for one of the waiting
         tasks, by node index. ``tasks`` is the number of those tasks. For a preassigned task, only
         its node, ``node_id``, is considered."""
         state = self._state
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
-            state._work += sum(len(info.tasks) for info in infos)
-            return {info.index: self._room(info, group) for info in infos}
+            return (yield from self._uncached_rooms(infos, group))
         shared_search = Preemption(state, self._priority)
 
         def evaluate(info: NodeInfo) -> tuple[Room | None, bool]:
@@ -209,7 +216,7 @@ class Preemption:
             return shared_search._room(info, group), not shared_search._is_volatile
 
         answers: NodeAnswers[Room] = state._answers_for("rooms", group)
-        cached = answers.catch_up(state, evaluate)
+        cached = yield from answers.catch_up(state, evaluate)
         has_preferences = (
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
         )
@@ -227,7 +234,16 @@ class Preemption:
                 # all nodes remain candidates.
                 rooms |= cached
             rooms |= {index: cached.get(index) for index in self._counts}
-        return rooms | {index: self._room(state.node_at(index), group) for index in self._changed}
+        return rooms | (yield from self._uncached_rooms(map(state.node_at, self._changed), group))
+
+    def _uncached_rooms(
+        self, infos: Iterable[NodeInfo], group: TaskGroup
+    ) -> Steps[dict[int, Room | None]]:
+        rooms = {}
+        for info in infos:
+            rooms[info.index] = self._room(info, group)
+            yield search_work(info)
+        return rooms
 
     def _is_below_replica_limit(self, info: NodeInfo, group: TaskGroup) -> bool:
         return not group.has_limits or all(limit.check(info, group) for limit in _LIMITS)

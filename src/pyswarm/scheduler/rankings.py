@@ -19,6 +19,7 @@ from pyswarm.scheduler.plugins import Reads
 from pyswarm.scheduler.pools import Pool, ServicePool
 from pyswarm.scheduler.shape import FITS, Level, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
+from pyswarm.scheduler.steps import Steps, batches
 from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import NO_SERVICE, Scorer, Tree
 
@@ -99,7 +100,7 @@ class Rankings(ClusterState):
         for tree in list(self.trees.get(service_id, ())):
             self._lend(tree, NO_SERVICE, {}, {})
 
-    def _filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Shape:
+    def _filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Steps[Shape]:
         """Return the group's shape without the nodes that ``filters`` reject.
 
         The result is valid only if the scope of ``reads`` is still ``NODE`` afterwards.
@@ -108,13 +109,13 @@ class Rankings(ClusterState):
         exclusions = self._exclusions.pop(reads.key(group), None) or Exclusions()
         changed = self._nodes_changed.since(exclusions.position)
         exclusions.position = self._nodes_changed.end
-        self._work += 2 * len(self.nodes if changed is None else changed)
         for index in range(len(self.nodes)) if changed is None else changed:
             info = self.nodes[index]
             if info is None or all(plugin.check(info, group) for plugin in filters):
                 exclusions.nodes.pop(index, None)
             else:
                 exclusions.nodes[index] = None
+            yield 2
         # The filters have read a further attribute of the service.
         if len(reads.service_parts) != parts:
             self._exclusions.clear()
@@ -197,7 +198,7 @@ class Rankings(ClusterState):
         changes: ChangeLog,
         score: Scorer | None,
         demand: Hashable,
-    ) -> Tree:
+    ) -> Steps[Tree]:
         """Return a tree that ranks for this group, and is up to date with ``changes``."""
         service_id, limit = group.service_id, group.max_replicas
         owner = service_id if len(group.counts) > SHARED_TREE_NODES_MAX else ""
@@ -218,9 +219,10 @@ class Rankings(ClusterState):
         if not is_new:
             changed = list(dict.fromkeys(changed + tree.outdated + self._indexes(penalties)))
         tree.outdated = []
-        tree.refresh(changed, score, is_new=is_new)
+        for batch in batches(changed) if score else [changed]:
+            tree.refresh(batch, score, is_new=is_new)
+            yield len(batch) * (3 if score else 1)
         tree.position = changes.end
-        self._work += len(changed) * (3 if score else 1)
         return tree
 
     def _lend(

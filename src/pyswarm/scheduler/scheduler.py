@@ -23,7 +23,7 @@ after a counted amount of work, and the next call continues with the same decisi
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from operator import attrgetter
 
@@ -44,6 +44,7 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
 from pyswarm.scheduler.plugins import Scope
 from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
+from pyswarm.scheduler.steps import Steps, finish
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
 from pyswarm.scheduler.verdicts import (
     LABEL_LIMITS,
@@ -83,9 +84,10 @@ class Scheduler(Contention):
         self.queue: list[Turn] = []
         """The turns of the due groups, in reverse order. Some entries may be out of date."""
         self._lines = JobLines()  # only a swarm's leader parks tasks
-        self._slice_work = self._pause_at = inf
-        self._paused: Generator[None, None, list[Decision]] | None = None
-        """The rest of a call that has done ``_slice_work``. Nothing may be reported meanwhile."""
+        self._slice_work = inf
+        self._paused: tuple[Steps[None], list[Decision]] | None = None
+        """The rest of a call that has done ``_slice_work``, and its decisions so far. Nothing may
+        be reported meanwhile."""
         self._pauses = 0
 
     @property
@@ -195,34 +197,29 @@ class Scheduler(Contention):
         """
         check_type("now", now, float | int, "a number of seconds")
         check_type("limit", limit, float | int, "a number")
-        slices, self._paused = self._paused or self._decide(now, limit, version), None
-        try:
-            next(slices)
-        except StopIteration as end:
-            decisions: list[Decision] = end.value
-            return decisions
-        self._paused = slices
-        return []
-
-    def _is_slice_over(self, decisions: list[Decision]) -> bool:
-        """Count one more group, and return whether to pause before it."""
-        self._work += GROUP_WORK
-        work = self._work + DECISION_WORK * len(decisions)
-        if work < self._pause_at:
-            return False
-        self._pause_at = work + self._slice_work
-        self._pauses += 1
-        return True
+        decisions: list[Decision] = []
+        steps, decisions = self._paused or (self._decide(now, limit, version, decisions), decisions)
+        self._paused = None
+        pause_at = self._work + DECISION_WORK * len(decisions) + self._slice_work
+        for work in steps:
+            self._work += work
+            if self._work + DECISION_WORK * len(decisions) >= pause_at:
+                self._paused = steps, decisions
+                self._pauses += 1
+                return []
+        if self._has_rewritten:
+            self._has_rewritten = False
+            return _merged(decisions)
+        return decisions
 
     def _decide(
-        self, now: float, limit: int, version: int | None
-    ) -> Generator[None, None, list[Decision]]:
-        self._pause_at, self._pauses = self._work + self._slice_work, 0
+        self, now: float, limit: int, version: int | None, decisions: list[Decision]
+    ) -> Steps[None]:
+        self._pauses = 0
         if self._unreported:
             self.infer_policies()
         self.now = now
         self.version = version
-        decisions: list[Decision] = []
         for node_id in self.failures.expire(now):
             self.improve(node_id)
         self._shut_down_waiting(decisions, limit)
@@ -233,7 +230,8 @@ class Scheduler(Contention):
         self._wake_held_back()
         while len(decisions) < limit:
             start = len(decisions) if self.filters else 0
-            limit = yield from self._serve_queue(self._wake(), decisions, limit)
+            preassigned = yield from self._wake()
+            limit = yield from self._serve_queue(preassigned, decisions, limit)
             if self.filters and self.filters_read_tasks and (self.pending or self.preassigned):
                 # A filter may accept a waiting task now that it sees the new ones.
                 self._needs_another_pass |= any(one.placed for one in decisions[start:])
@@ -251,10 +249,6 @@ class Scheduler(Contention):
             self._follow_reads()
         self._trim_rankings()
         self._drop_outdated_answers()
-        if self._has_rewritten:
-            self._has_rewritten = False
-            return _merged(decisions)
-        return decisions
 
     def _shut_down_waiting(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self.to_shut_down.values())[: max(0, limit - len(decisions))]:
@@ -264,23 +258,23 @@ class Scheduler(Contention):
 
     # Which tasks are due
 
-    def _wake(self) -> list[tuple[Turn, str]]:
+    def _wake(self) -> Steps[list[tuple[Turn, str]]]:
         """Queue the groups that a change may have helped. Return the turns and ids of the
         preassigned tasks that are due, in reverse order."""
         is_repeated = self._has_freed_room or self._needs_another_pass
         self._has_freed_room = self._needs_another_pass = False
         if self._has_plugins:
             self._follow_reads()
-            is_repeated |= self._wake_for_filters()
+            is_repeated |= yield from self._wake_for_filters()
         reservations = self.reservations
         if reservations.owners:
             reservations.update_nodes()
         jobs = self.ended_jobs.copy()
         self.ended_jobs.clear()
         if jobs and not is_repeated and self._are_only_change(jobs):
-            self._wake_after_jobs()
+            yield from self._wake_after_jobs()
             return []
-        freed = self._wake_pending(is_repeated)
+        freed = yield from self._wake_pending(is_repeated)
         if reservations.reserved and self._must_lift(freed):
             reservations.must_renew = False
             for task in reservations.lift(reservations.reserved):
@@ -289,13 +283,13 @@ class Scheduler(Contention):
                 else:
                     self.preassigned_due[task.id] = None
             self._first_jobs.clear()
-            self._wake_pending(is_repeated)
+            yield from self._wake_pending(is_repeated)
         elif not reservations.reserved:
             reservations.must_renew, self._last_reserved = False, None
         due = (self.preassigned[task_id] for task_id in self.preassigned_due)
         return sorted(((self.turn_of(task), task.id) for task in due), reverse=True)
 
-    def _wake_for_filters(self) -> bool:
+    def _wake_for_filters(self) -> Steps[bool]:
         """Return whether custom filters must be asked about the pending groups again, because tasks
         have changed or are about to be placed. Those groups are then served at their turn, as in a
         new scheduler."""
@@ -306,7 +300,7 @@ class Scheduler(Contention):
             self.preassigned_due.update(dict.fromkeys(self.preassigned))
             self.reservations.must_renew = True
             for pending in self.pending.values():
-                if self._may_reserve(pending, list(self.by_id.values())):
+                if (yield from self._may_reserve(pending, list(self.by_id.values()))):
                     for group in pending.groups.values():
                         self.make_due(group)
         else:
@@ -324,7 +318,7 @@ class Scheduler(Contention):
             elif (group := self.waiting.get(task_id)) is not None and group.key not in self.due:
                 self.make_due(group)
 
-    def _wake_pending(self, is_repeated: bool) -> Sequence[NodeInfo]:
+    def _wake_pending(self, is_repeated: bool) -> Steps[Sequence[NodeInfo]]:
         """Queue the pending groups that may get room; return the nodes with newly freed room."""
         # A removed node is not among the freed ones, but may have counted for a limit per label.
         may_lift_limit = self.policies and self._seen != self.freed.end
@@ -334,9 +328,10 @@ class Scheduler(Contention):
         # loop is skipped, and `_write_reasons` updates the verdicts later.
         for pending in self.pending.values() if may_fit else ():
             verdicts = pending.verdicts
+            yield 1 + min(self.altered.end - verdicts.position, len(self.nodes))
             if verdicts.catch_up(self.nodes, self.altered, freed_end):
                 pending.stale = True
-            if freed and self._may_reserve(pending, freed):
+            if freed and (yield from self._may_reserve(pending, freed)):
                 for group in pending.groups.values():
                     self.make_due(group)
             if self.policies:
@@ -423,7 +418,7 @@ class Scheduler(Contention):
             for key, group in self.groups.items()
         )
 
-    def _wake_after_jobs(self) -> None:
+    def _wake_after_jobs(self) -> Steps[None]:
         """Queue the groups that are affected by ended job tasks, and lift only their reservations.
 
         An expected end changes no reservation by itself. So only the groups from the first affected
@@ -448,7 +443,7 @@ class Scheduler(Contention):
                 ]
             reservations.lift(id for id in task_ids if id in group.tasks)
             self.make_due(group)
-        self._wake_pending(is_repeated=False)
+        yield from self._wake_pending(is_repeated=False)
         for key in [key for key, group in self.due.items() if group.turn < turn]:
             del self.due[key]
 
@@ -466,7 +461,7 @@ class Scheduler(Contention):
                 if shape.fits(without(info, lambda task: task.id in later)):  # noqa: B023
                     yield first
 
-    def _may_reserve(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> bool:
+    def _may_reserve(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> Steps[bool]:
         """Return whether a group of a pending shape may get a reservation on one of these nodes."""
         shape, groups = pending.verdicts.shape, pending.groups.values()
         if not shape.dynamic and not self.filters:
@@ -479,7 +474,11 @@ class Scheduler(Contention):
         if not may_end and priority <= self.lowest_priority:
             return False
         backfill = Backfill(self, priority, since)
-        return any(backfill.may_gain_room(info, shape) for info in freed)
+        for info in freed:
+            if backfill.may_gain_room(info, shape):
+                return True
+            yield 1 + len(info.tasks)
+        return False
 
     def _must_lift(self, freed: Sequence[NodeInfo]) -> bool:
         """Return whether the reservations may change, or a due task is ahead of one of their owners
@@ -521,22 +520,22 @@ class Scheduler(Contention):
 
     def _serve_queue(
         self, preassigned: list[tuple[Turn, str]], decisions: list[Decision], limit: int
-    ) -> Generator[None, None, int]:
+    ) -> Steps[int]:
         """Serve due tasks in order, until room is freed that an earlier task may want. Return
         ``limit``, which is lowered after long work, since other requests wait for the result."""
         queue, due, parked = self.queue, self.due, self._lines.line_of
         may_pause = self._slice_work < inf
         is_ordinary = not (self.policies or self._has_plugins or self.reservations.owners or parked)
         while (queue or preassigned) and len(decisions) < limit and not self._has_freed_room:
-            if may_pause and self._is_slice_over(decisions):
-                yield
+            if may_pause:
+                yield GROUP_WORK
                 if self._pauses >= SLICES_MAX and decisions:
                     limit = len(decisions)
                     break
             if preassigned and (not queue or preassigned[-1][0] < queue[-1]):
                 task_id = preassigned.pop()[1]
                 self.preassigned_due.pop(task_id, None)
-                self._serve_preassigned(self.preassigned[task_id], decisions, limit)
+                yield from self._serve_preassigned(self.preassigned[task_id], decisions, limit)
             else:
                 turn = queue.pop()
                 group = due.get(turn[3])
@@ -547,7 +546,7 @@ class Scheduler(Contention):
                         continue
                     if self._refused and self._is_refused(group):
                         continue
-                    self._serve_group(group, self._rival_of(group), decisions, limit)
+                    yield from self._serve_group(group, self._rival_of(group), decisions, limit)
                     if parked:
                         self._lines.follow(self, group)
                         self._enqueue()
@@ -576,7 +575,7 @@ class Scheduler(Contention):
 
     # Pending groups
 
-    def _write_reasons(self, decisions: list[Decision], limit: int) -> Iterator[None]:
+    def _write_reasons(self, decisions: list[Decision], limit: int) -> Steps[None]:
         """Write the reasons of pending tasks, where they have changed."""
         freed_end = self.freed.end
         for pending in self.pending.values():
@@ -585,7 +584,7 @@ class Scheduler(Contention):
                 # The reason of a gang also depends on how much of its set-aside room other tasks
                 # leave free.
                 pending.stale |= any(g.policy.is_gang for g in pending.groups.values())
-            self._work += min(self.altered.end - verdicts.position, len(self.nodes))
+            yield min(self.altered.end - verdicts.position, len(self.nodes))
             changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
@@ -602,10 +601,9 @@ class Scheduler(Contention):
             pending.stale = False
             common = ""  # shared by the groups whose reason depends only on the shape
             for group in pending.groups.values():
-                if self._is_slice_over(decisions):
-                    yield
+                yield GROUP_WORK
                 if self.filters or not self._is_plain(group):
-                    text = self.reason(group, verdicts)
+                    text = yield from self._reason(group, verdicts)
                 else:
                     text = common = common or self.reason(group, verdicts)
                 if text == group.text:
@@ -637,16 +635,19 @@ class Scheduler(Contention):
 
     def reason(self, group: TaskGroup, verdicts: Verdicts) -> str:
         """Return Swarm's message for a group that no node can take."""
+        return finish(self._reason(group, verdicts))
+
+    def _reason(self, group: TaskGroup, verdicts: Verdicts) -> Steps[str]:
         own = self.without_own_room(group)
         if self.filters or group.policy.max_replicas_per:
             group.counts = self.counts_of(group.service_id)
             self.note_full_labels(group)
-            self._work += 2 * len(self.by_id)
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self.guarded_filters), 0)
             for info in self.by_id.values():
                 rejected = self.rejected_by(own.get(info.index, info), group)
                 if rejected is not None:
                     counts[rejected] += 1
+                yield 2
             numbers = list(counts.items())
             labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
             numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])

@@ -38,6 +38,7 @@ from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import SLACK
 from pyswarm.scheduler.shape import FITS, Shape
+from pyswarm.scheduler.steps import Steps, batches
 
 Score = tuple[float, ...]
 Path = tuple[str, ...]  # a branch of placement preferences, as the label values that lead to it
@@ -239,13 +240,13 @@ class ScoredPool:
     scores: dict[int, Score] = attrs.Factory(dict)
     position: int = -1
 
-    def catch_up(self, group: TaskGroup, changes: ChangeLog) -> int:
-        """Score the nodes that changed, or all if the log was trimmed. Return their number."""
+    def catch_up(self, group: TaskGroup, changes: ChangeLog) -> Steps[None]:
+        """Score the nodes that changed, or all if the log was trimmed."""
         if self.equivalents is not None:
             self.equivalents.catch_up(self.nodes, changes)
             changes = self.equivalents.changes
         if self.position == changes.end:
-            return 0
+            return
         changed: Collection[int] | None = changes.since(self.position)
         self.position = changes.end
         shape, needs = self.shape, self.shape.needs
@@ -256,25 +257,26 @@ class ScoredPool:
         node_at = self.nodes.__getitem__ if candidates is None else candidates.get
         scores, heap, score_of = self.scores, self.heap, self.strategy.score
         classes, cpus = shape.classes, needs.nano_cpus
-        for index in changed:
-            info = node_at(index)
-            if (
-                info is not None
-                # The next two tests are inlined parts of `admits` and `fits`. They reject most
-                # nodes without the cost of those calls.
-                and classes.get(info.class_id, FITS) == FITS
-                and (cpus <= info.nano_cpus or not cpus)
-                and shape.fits(info)
-                and shape.admits(info)
-            ):
-                score = scores[index] = score_of(info, group)
-                heappush(heap, (score, index))
-            elif index in scores:
-                del scores[index]
+        for batch in batches(changed):
+            for index in batch:
+                info = node_at(index)
+                if (
+                    info is not None
+                    # The next two tests are inlined parts of `admits` and `fits`. They reject most
+                    # nodes without the cost of those calls.
+                    and classes.get(info.class_id, FITS) == FITS
+                    and (cpus <= info.nano_cpus or not cpus)
+                    and shape.fits(info)
+                    and shape.admits(info)
+                ):
+                    score = scores[index] = score_of(info, group)
+                    heappush(heap, (score, index))
+                elif index in scores:
+                    del scores[index]
+            yield 2 * len(batch)
         if len(heap) > 2 * len(scores) + SLACK:
             self.heap = [(score, index) for index, score in scores.items()]
             heapify(self.heap)
-        return len(changed)
 
     def top(self) -> NodeInfo | None:
         """Return the best node that can take one more task; None if there is none."""
@@ -324,14 +326,15 @@ def best_nodes(
     group: TaskGroup,
     nodes: Sequence[NodeInfo | None],
     accepts: Callable[[NodeInfo], bool],
-) -> Iterator[NodeInfo]:
-    """Yield the best node for each next task. The caller must place a task on that node before it
-    asks for another."""
+) -> Steps[Iterator[NodeInfo]]:
+    """Score all nodes, and return an iterator of the best node for each next task. The caller must
+    place a task on that node before it asks for another."""
     levels = count_branches(group, nodes, group.counts, group.replaced)
     leaves: dict[tuple[Path, ...], list[tuple[Score, int]]] = {}  # a heap for each innermost branch
-    for info in nodes:
-        if info is not None and accepts(info):
+    for batch in batches(filter(None, nodes)):
+        for info in filter(accepts, batch):
             leaves.setdefault(paths_of(group, info), []).append((score(info, group), info.index))
+        yield 4 * len(batch)
     for heap in leaves.values():
         heapify(heap)
 
@@ -339,16 +342,19 @@ def best_nodes(
         paths, heap = leaf
         return [levels.get(path, 0) for path in paths], heap[0]
 
-    while leaves:
-        paths, heap = min(leaves.items(), key=rank)
-        info = nodes[heap[0][1]]
-        assert info is not None
-        if accepts(info):
-            yield info
-            heapreplace(heap, (score(info, group), info.index))
-            for path in paths:
-                levels[path] = levels.get(path, 0) + 1
-        else:
-            heappop(heap)
-            if not heap:
-                del leaves[paths]
+    def in_order() -> Iterator[NodeInfo]:
+        while leaves:
+            paths, heap = min(leaves.items(), key=rank)
+            info = nodes[heap[0][1]]
+            assert info is not None
+            if accepts(info):
+                yield info
+                heapreplace(heap, (score(info, group), info.index))
+                for path in paths:
+                    levels[path] = levels.get(path, 0) + 1
+            else:
+                heappop(heap)
+                if not heap:
+                    del leaves[paths]
+
+    return in_order()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import cProfile
 import random
+from functools import partial
 
 import attrs
 import pytest
@@ -14,16 +15,14 @@ from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store
 from pyswarm.model import Service, Task, TaskState
-from pyswarm.scheduler import Scheduler, job_lines, scheduler
+from pyswarm.scheduler import Scheduler, job_lines, scheduler, steps
 from pyswarm.testing.placement import node, service
 
 
 class Queue:
-    def __init__(self, is_leader=True, strategy="spread"):
+    def __init__(self, is_leader=True, **plugins):
         self.store, self.is_leader, self.slices = Store(), is_leader, []
-        placer = place.Placer(
-            self.store, 0, lambda: Scheduler(strategy=strategy), in_steps=is_leader
-        )
+        placer = place.Placer(self.store, 0, lambda: Scheduler(**plugins), in_steps=is_leader)
         list(placer.loading)
         self.reconcilers, self.now = Reconcilers([(placer, Rng(1))]), 0
 
@@ -133,3 +132,44 @@ def test_long_searches_pause_and_take_several_turns(work, monkeypatch):
     assert len(queue.slices) > 1 and queue.slices[0] >= scheduler.SLICES_MAX
     new = [task for task in queue.store.tasks() if task.service_id != "old"]
     assert all(task.node_id or task.reserved_on for task in new)
+
+
+class ByLoad:
+    name, by_shape = "by-load", True
+
+    def score(self, node, group):
+        return node.active_tasks
+
+
+SEARCHES = {  # the plug-ins, and the options of a job; each node has one free CPU
+    "strategy": ({"strategy": ByName()}, {}),
+    "strategy by shape": ({"strategy": ByLoad()}, {}),
+    "affinities": ({}, {"affinities": {"node.labels.rack==1": 5}}),
+    "filter": ({"filters": [lambda node, group: group.service_name == "old"]}, {}),
+    "preemption": ({}, {"cpus": 2, "priority": 1}),
+    "gang": ({}, {"cpus": 2, "priority": 1, "gang": True}),
+    "backfill": ({}, {"cpus": 2}),
+}
+
+
+@pytest.mark.parametrize("search", SEARCHES)
+def test_the_longest_step_of_one_search_grows_less_than_threefold(search, monkeypatch):
+    plugins, options = SEARCHES[search]
+    monkeypatch.setattr(place, "SLICE_WORK", 100)
+    monkeypatch.setattr(steps, "BATCH_NODES", 4)
+
+    def longest_step(nodes):
+        queue, calls = Queue(**plugins), []
+        queue.write(*(node(f"n{n}", cpus=3) for n in range(nodes)), *job("old", nodes, 2))
+        (placer,) = queue.reconcilers
+
+        def counted(reconcile, *args):
+            with cProfile.Profile() as profile:
+                reconcile(*args)
+            calls.append(sum(entry.callcount for entry in profile.getstats()))
+
+        placer.reconcile = partial(counted, placer.reconcile)
+        queue.write(*job("new", nodes // 10, **options))
+        return max(calls)
+
+    assert longest_step(200) < 3 * longest_step(20)

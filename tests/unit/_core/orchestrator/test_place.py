@@ -130,10 +130,10 @@ def test_pending_task_is_not_retried_without_a_relevant_change(
     asked: list[Any] = []
     place = Scheduler._place
 
-    def spy(self: Scheduler, group: Any, *rest: Any) -> None:
+    def spy(self: Scheduler, group: Any, *rest: Any) -> Any:
         if self is swarm.placer.scheduler:  # ignore the rebuilt twin
             asked.append(group.key)
-        place(self, group, *rest)
+        return place(self, group, *rest)
 
     monkeypatch.setattr(Scheduler, "_place", spy)
     swarm.turn()
@@ -305,10 +305,10 @@ def test_task_blocked_by_the_replica_limit_is_retried_when_a_sibling_ends(
     tried: list[Any] = []
     place = Scheduler._place
 
-    def spy(self: Scheduler, group: Any, *rest: Any) -> None:
+    def spy(self: Scheduler, group: Any, *rest: Any) -> Any:
         if self is swarm.placer.scheduler:
             tried.append(group.key)
-        place(self, group, *rest)
+        return place(self, group, *rest)
 
     monkeypatch.setattr(Scheduler, "_place", spy)
     swarm.turn(replace(swarm.task("other"), state=TaskState.COMPLETE))
