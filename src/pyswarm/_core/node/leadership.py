@@ -105,6 +105,7 @@ from pyswarm.model.requests import (
     RecordStatuses,
     RegisterNode,
     RemoveNode,
+    RenewLock,
     RequestScope,
     SetNodeStates,
     Together,
@@ -349,6 +350,7 @@ class Leadership:
                 wants_current=isinstance(body, JoinNode),  # a joining node needs its current role
                 owner="" if scope is None else scope.owner,
                 applies=applied_name(body),
+                renews_lock=isinstance(body, RenewLock),
             )
         )
 
@@ -503,13 +505,14 @@ class Leadership:
         self._now = now
         if self._demotions:
             self._submit_confirmed_demotions()
-        if self._turn is not None or not self.clock.is_set:
+        if (self._turn is not None and not self._supervisor.unbuilt) or not self.clock.is_set:
             return
         if self._awaits_wake or (self.dispatcher is not None and self.dispatcher.is_loading):
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.submit_internal(SetNodeStates(silent))
         if self._supervisor.unbuilt:
+            self._renew_locks(now)
             self._rebuild_reconcilers()
             return
         if self._schedules.are_used:
@@ -528,6 +531,21 @@ class Leadership:
                 continue
             if not self._advance_turn(now):
                 break
+
+    def _renew_locks(self, now: float) -> None:
+        """Decide the waiting renewals while the reconcilers are rebuilt, which in a large swarm
+        can take longer than a lease has left. No reconciler reads what a renewal changes."""
+        replica, members = self._replica, self.members
+        if self._turn or self._solitary or self._membership_index or replica.transferee is not None:
+            return
+        if members is None or members.needs_write(self._store, replica.configuration):
+            return  # a recovery must be recorded first
+        if self._deciding is None and (works := [one for one in self._queue if one.renews_lock]):
+            self._queue = deque(one for one in self._queue if not one.renews_lock)
+            slices = self._decide(works, self.clock.at(now), reconciles=False)
+            self._deciding, self._turn_began_at = _PendingDecision(works, slices), now
+        if self._deciding is not None:
+            self._advance_turn(now)
 
     def on_wake(self, now: float) -> None:
         """Let long work continue. If every input ran a slice of it, the followers' answers would
@@ -577,7 +595,7 @@ class Leadership:
             return True
         self._turn = turn  # set first, so that `close` answers the callers if `propose` raises
         self._propose(turn, entry)
-        if self._queue and self._queue[0].applies:
+        if self._queue and self._queue[0].applies and not self._supervisor.unbuilt:
             self._chained.extend(chain_turns(self._store, turn, self._queue))
             for chained in self._chained:
                 self._propose(chained, self._store.encode(chained.tx))
@@ -600,7 +618,7 @@ class Leadership:
             self._queue.extend(Work(removal, done) for removal in removals)
 
     def _decide(
-        self, works: list[Work], cluster_now: float
+        self, works: list[Work], cluster_now: float, *, reconciles: bool = True
     ) -> Generator[None, None, tuple[Turn, bytes]]:
         """Decide the next turn in slices; return it with its entry."""
         tx = self._store.begin(self._replica.last_index + 1, cluster_now)
@@ -611,6 +629,8 @@ class Leadership:
         answers = yield from run_requests(self._store, tx, works)
         self._queue.extendleft(reversed(works[len(answers) :]))
         del works[len(answers) :]
+        if not reconciles:
+            return Turn(tx, answers), b"" if tx.is_empty else self._store.encode(tx)
         record_role_changes(tx)
         decided = yield from self._supervisor.finish(tx)
         if decided.tx is not tx:  # the reconcilers were replaced

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 class LoadsInSteps:
     """The base of reconcilers that read every task when they are rebuilt. If the constructor gets
-    ``in_steps``, its caller must exhaust :attr:`loading` before the store changes."""
+    ``in_steps``, its caller must exhaust :attr:`loading` before the store changes, except for
+    renewals of locks."""
 
     loading: Iterator[None]
     """Reads one object for each item."""

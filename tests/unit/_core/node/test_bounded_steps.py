@@ -12,7 +12,7 @@ from pyswarm._core.node.turns import reconcilers, supervisor
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, comparison, transaction, watch
 from pyswarm.model import IPAMConfig, IPAMOptions, NetworkSpec, SwarmSpec, TaskState, service_spec
-from pyswarm.model.requests import CreateNetwork, CreateService
+from pyswarm.model.requests import AcquireLock, CreateNetwork, CreateService, RenewLock
 from support.stepped_cluster import SteppedCluster
 
 SCALE = 128
@@ -88,3 +88,18 @@ def longest_step(workers):
 def test_the_longest_step_after_losing_a_zone_and_the_leader_grows_less_than_threefold():
     longest_step(3)  # generates the code that each class gets on first use
     assert longest_step(30) < 3 * longest_step(3)
+
+
+def test_a_new_leader_renews_a_lock_before_it_has_rebuilt_its_reconcilers():
+    cluster = SteppedCluster.formed(3)
+    cluster.ask("m1", CreateService(service_spec("web", image="web", replicas=90)))
+    cluster.ask("m1", AcquireLock("id", "name", 60.0, "node-m1", 1))
+    cluster.crash("m1")
+    cluster.wait_until(cluster.leader)
+    leader = cluster.leader()
+    cluster.send(leader.name, CreateService(service_spec("later", image="web")))
+    cluster.ask(leader.name, RenewLock("id"))
+    assert leader.store.get("lock", "id").renewals == 1
+    assert leader.leadership._supervisor.unbuilt and leader.store.count("service") == 1
+    cluster.wait_until(lambda: leader.store.count("task") > 90)
+    assert leader.store.count("service") == 2

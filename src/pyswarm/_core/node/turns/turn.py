@@ -75,6 +75,7 @@ class Work:
     applies: str = ""
     """For an ``apply``, its object's stored name; see
     :mod:`~pyswarm._core.node.turns.chained_turns`."""
+    renews_lock: bool = False
 
 
 @frozen
