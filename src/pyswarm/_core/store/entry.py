@@ -11,7 +11,7 @@ An entry consists of a magic string, a format number, and one msgpack array with
 A change is an array that begins with the index of its reason, followed by
 
 * for a new object, every field that differs from its default;
-* for a changed object, its id and the fields that changed;
+* for a changed object, its id and the fields that changed (see also ``DROPPED_REVOCATIONS``);
 * for a deleted object, its id.
 
 A reason is ``[code, *args]``. If a request caused the change, the reason also has the fields of the
@@ -29,7 +29,7 @@ import msgpack
 
 from pyswarm._base.machine import Caller, Reason
 from pyswarm._core.store.change import Change
-from pyswarm._core.store.sizes import Fields, written_fields
+from pyswarm._core.store.sizes import DROPPED_REVOCATIONS, Fields, written_fields
 from pyswarm._core.store.snapshot import MALFORMED_CHUNK
 from pyswarm._core.store.task_codec import TaskReader, TaskWriter, interned_service
 from pyswarm.errors import Internal, InvalidArgument, NewerFormat, SwarmError
@@ -221,7 +221,13 @@ class _EntryReader:
         return stamped(obj, self._version, self._stamp, self._stamp)
 
     def _changed(self, kind: str, old: Any, data: dict[int, Any]) -> Any:
-        new = self._tasks.changed(old, data) if kind == "task" else patch(old, data)
+        if kind == "swarm" and DROPPED_REVOCATIONS in data:
+            dropped = frozenset(data.pop(DROPPED_REVOCATIONS))
+            new = patch(old, data)
+            kept = [entry for position, entry in enumerate(old.revoked) if position not in dropped]
+            new.revoked = (*kept, *new.revoked)
+        else:
+            new = self._tasks.changed(old, data) if kind == "task" else patch(old, data)
         new.version = self._version
         new.updated_at = self._stamp
         set_class(new, old.__class__)

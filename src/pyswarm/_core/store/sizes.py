@@ -15,9 +15,9 @@ from pyswarm._core.store.change import Change
 from pyswarm._core.store.indexes import LABEL_BYTES
 from pyswarm._core.store.reader import Reader
 from pyswarm._core.store.task_codec import STAMPS, TaskWriter
-from pyswarm.model.objects import Config, Network, Resource, Secret, Service, Task, Volume
+from pyswarm.model.objects import Config, Network, Resource, Secret, Service, Swarm, Task, Volume
 from pyswarm.model.specs import Replicated, ReplicatedJob
-from pyswarm.model.wire import differ_of, encode, encoder_of, pack
+from pyswarm.model.wire import differ_of, encode, encoder_of, field_number, pack
 
 Fields = dict[int, Any]
 
@@ -25,6 +25,10 @@ CHANGE_BYTES = 64
 """The size of an ordinary change: an id, a reason and a few small fields."""
 
 ITEM_BYTES = 1024  # about what an object, a task or a replica takes in memory, besides its data
+
+DROPPED_REVOCATIONS, DROPPED_FORMAT = -1, 9
+"""This extra field of a changed swarm has the positions that ``Swarm.revoked`` loses. That field
+then has only the new entries, since the whole list of an autoscaled swarm takes megabytes."""
 
 
 class EntrySize:
@@ -60,9 +64,23 @@ def written_fields(old: Any, new: Any) -> Fields:
     """Return the fields that an entry stores for a new or changed object other than a task."""
     if old is None:
         fields: Fields = encoder_of(new.__class__, STAMPS)(new)
+    elif new.__class__ is Swarm and old.format >= DROPPED_FORMAT and old.revoked != new.revoked:
+        fields = differ_of(Swarm, ("version", "updated_at", "revoked"))(old, new)
+        fields |= _changed_revocations(old, new)
     else:
         fields = differ_of(new.__class__, ("version", "updated_at"))(old, new)
     return fields
+
+
+def _changed_revocations(old: Swarm, new: Swarm) -> Fields:
+    kept, dropped = 0, []
+    for position, entry in enumerate(old.revoked):
+        if (entry,) == new.revoked[kept : kept + 1]:
+            kept += 1
+        else:
+            dropped.append(position)
+    added = [encode(entry) for entry in new.revoked[kept:]]
+    return {field_number(Swarm, "revoked"): added, DROPPED_REVOCATIONS: dropped}
 
 
 def _is_ordinary(old: Task | None, new: Task, view: Reader) -> bool:

@@ -6,7 +6,7 @@ from pyswarm._core.node.handlers import nodes
 from pyswarm._core.node.members.rights import record_role_changes
 from pyswarm.model import replace
 from pyswarm.model.requests import RemoveNode, UpdateSwarm
-from pyswarm.model.trust import RootCAState, RootRotation
+from pyswarm.model.trust import RevokedCertificate, RootCAState, RootRotation
 from support.control_harness import WHY, ControlHarness
 
 YEAR_S = 365 * 86_400.0
@@ -61,6 +61,20 @@ def test_a_demotion_covers_a_recent_external_certificate_after_the_key_is_taken_
     harness = swarm_after(EXTERNAL, OWN)
     drop_manager(harness, "old")
     assert harness.store.swarm.demoted[0].covers_until == harness.now
+
+
+@pytest.mark.parametrize("format", [8, 9])
+@pytest.mark.parametrize("added", [(), (RevokedCertificate("new", 1.0),)])
+def test_the_log_has_only_the_changes_of_the_removed_nodes_from_format_9(format, added):
+    harness = ControlHarness(format=format)
+    store, earlier = harness.store, tuple(RevokedCertificate(f"n{n}", 1.0) for n in range(1000))
+    harness.put(replace(store.swarm, revoked=earlier))
+    revoked = (*earlier[2:500], *earlier[501:], *added)
+    tx = store.begin(store.version + 1, harness.now)
+    tx.update(replace(store.swarm, revoked=revoked), WHY)
+    store.apply(tx.version, entry := store.encode(tx))
+    assert store.swarm.revoked == revoked
+    assert (len(entry) < 200) == (format == 9)
 
 
 def test_a_long_list_loses_only_its_oldest_expired_entries(monkeypatch):
