@@ -8,7 +8,7 @@ therefore follows the problems and the changes since the previous check.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from pyswarm._core.orchestrator.diagnosis import node_problem
@@ -32,6 +32,7 @@ class Suspects:
         self._ids["node"] = {}
         self._nodes: list[Node] | None = None  # until a node changes
         self._controlled: dict[str, bool] = {}  # the kinds of which a controller has seen an object
+        self._has_read_objects = False
 
     def on_commit(self, commit: Commit) -> None:
         """Follow a commit that the store has applied."""
@@ -87,9 +88,28 @@ class Suspects:
         self._ids["lock"] = {lock.id: lock.version for lock in locks}
         return locks
 
+    def clear_first_objects(self) -> Iterator[None]:
+        """Spare the first call of :meth:`objects` from reading every object. This yields before
+        each object, and the store may change meanwhile."""
+        suspects, needed = self._ids["resource"], dict[str, bool]()
+        for is_clearing in False, True:  # the first pass finds the kinds that have a controller
+            for id in list(suspects):
+                yield
+                if self._has_read_objects:
+                    return
+                if suspects.get(id) != 0:  # it has changed since
+                    continue
+                resource = self._store.get("resource", id)
+                is_controlled = resource.spec.kind in self._controlled
+                if is_clearing and not (id in needed or _is_suspect(resource, is_controlled)):
+                    del suspects[id]
+                elif resource.observed_generation and not is_controlled:
+                    needed[id] = self._controlled[resource.spec.kind] = True
+
     def objects(self) -> list[Resource]:
         """Return the objects that fail, hang or wait for their controller, oldest first. For each
         kind that a controller has worked on, the result also has an object that shows this."""
+        self._has_read_objects = True
         by_kind: dict[str, list[Resource]] = {kind: [] for kind in self._controlled}
         for id in self._ids["resource"]:
             resource = self._store.get("resource", id)
@@ -107,12 +127,9 @@ class Suspects:
         observed = next((one for one in reversed(objects) if one.observed_generation), None)
         if observed is not None:
             self._controlled[kind] = True
-        return [
-            resource
-            for resource in objects
-            if resource.error
-            or resource.pending_delete
-            or resource.running_since
-            or resource is observed
-            or (observed is not None and resource.observed_generation != resource.generation)
-        ]
+        return [one for one in objects if one is observed or _is_suspect(one, observed is not None)]
+
+
+def _is_suspect(resource: Resource, is_controlled: bool) -> bool:
+    is_waiting = is_controlled and resource.observed_generation != resource.generation
+    return bool(resource.error or resource.pending_delete or resource.running_since or is_waiting)

@@ -8,7 +8,8 @@ also across elections and without a quorum. A check reads only the suspects
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -23,16 +24,20 @@ from pyswarm._api.sdk.admin.health_checks import (
     stored_contents,
 )
 from pyswarm._core.orchestrator.conditions import is_job
+from pyswarm._io.ioutil.clock import simulated_clock
 from pyswarm.errors import exception_text
 from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm._api.sdk.backends.local.member import Member
+    from pyswarm.model import Node, Service, Task
 
 CHECK_EVERY_S = 2.0
 TASKS_PER_SECOND = 2000  # checks that examine more tasks are spaced out accordingly
 TASKS_PER_STEP = 50  # the node's other work continues after the service that reaches this number
+OBJECTS_PER_STEP = 2000
+THREAD_TASKS_MIN = 2000  # a service of this size is examined in a thread, beside the node's loop
 
 STEADY_S = 4.0
 """How long a problem must be present to begin, and absent to end. An election or a restart causes
@@ -142,6 +147,10 @@ async def log_incidents(member: Member) -> None:
 
 async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
     """Return the arguments of :meth:`Incidents.update`, and the number of examined tasks."""
+    if member.suspects is not None:
+        for count, _ in enumerate(member.suspects.clear_first_objects(), 1):
+            if not count % OBJECTS_PER_STEP:
+                await trio.lowlevel.checkpoint()
     status, suspects = member.current_status(counts_tasks=False), member.suspects
     if suspects is None:
         return list(assess(status, None).problems), [], 0
@@ -158,15 +167,18 @@ async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
     for id in ids:
         if (service := store.get("service", id)) is None:
             continue
-        report = examine_service(service, store.select("task", "service", id), contents.now, nodes)
+        tasks = store.select("task", "service", id)
+        examine = partial(_report_and_problems, service, tasks, contents.now, nodes)
+        is_long = len(tasks) >= THREAD_TASKS_MIN and simulated_clock() is None
+        report, found = await trio.to_thread.run_sync(examine) if is_long else examine()
         if report.is_settled:
             settled.append(id)
         elif report.state == "incomplete":
-            starting += problems_of_service(report, nodes)
+            starting += found
         elif _is_queued(report):
-            queued = queued or list(problems_of_service(report, nodes))
+            queued = queued or found
         else:
-            problems += problems_of_service(report, nodes)
+            problems += found
         examined += len(report.tasks) or 1
         if examined >= pause_at:
             pause_at = examined + TASKS_PER_STEP
@@ -177,6 +189,13 @@ async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
         message = f"the job queue has jobs that wait for a node, such as {first.message}"
         problems.append(attrs.evolve(first, message=message))
     return problems, starting, examined
+
+
+def _report_and_problems(
+    service: Service, tasks: Sequence[Task], now: float, nodes: Mapping[str, Node]
+) -> tuple[ServiceReport, list[Problem]]:
+    report = examine_service(service, tasks, now, nodes)
+    return report, list(problems_of_service(report, nodes))
 
 
 def _is_queued(report: ServiceReport) -> bool:
