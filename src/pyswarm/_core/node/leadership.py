@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
-from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -44,9 +43,8 @@ from pyswarm._core.node.coordination.locks import check_fences
 from pyswarm._core.node.coordination.objects import applied_name
 from pyswarm._core.node.handlers import control
 from pyswarm._core.node.handlers.networks import create_predefined
-from pyswarm._core.node.handlers.nodes import drop_replica
 from pyswarm._core.node.handlers.services import admit_automatic_rollback
-from pyswarm._core.node.members import replacement, voters
+from pyswarm._core.node.members import replacement
 from pyswarm._core.node.members.membership import (
     ChangeProposer,
     RaftMembership,
@@ -54,8 +52,8 @@ from pyswarm._core.node.members.membership import (
     demoted_voter,
     is_demotion_confirmed,
     manager_addresses,
-    member_nodes,
 )
+from pyswarm._core.node.members.replica_review import ReplicaReview
 from pyswarm._core.node.members.rights import record_role_changes, role_for
 from pyswarm._core.node.members.succession import Succession
 from pyswarm._core.node.members.upgrade import (
@@ -113,7 +111,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.session import ManagerAddress, OpenSession
 from pyswarm.model.stored_texts import SILENT_MANAGER_MESSAGE as SILENT_MANAGER_MESSAGE
-from pyswarm.raft import Probe, PromoteMember, Replica
+from pyswarm.raft import Probe, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.scheduler.plugins import PluginErrors
@@ -177,8 +175,6 @@ class Leadership:
         undo_window: UndoWindow,
     ) -> None:
         self.term: int = replica.term
-        # The previous leader's member id, and for how many seconds it has been silent.
-        self._former_leader = former_leader
         self._times = times
         self.clock: ClusterClock = clock
         self._config = config
@@ -203,8 +199,9 @@ class Leadership:
         self._chained: deque[Turn] = deque()  # the proposed turns that follow `_turn`
         self._membership_index: int | None = None
         self._role_changes = ChangeProposer(replica, config.tick_s)
-        self._vote_changes = ChangeProposer(replica, config.tick_s)
-        self._stalls = voters.StallDetector()
+        self._review = ReplicaReview(
+            config, replica, store, out, now=now, former_leader=former_leader
+        )
         self._demotions: deque[tuple[Request, Done, Probe]] = deque()
         """The requests that wait for the remaining voters to answer."""
         self.namesake_probes: dict[str, Probe] = {}  # for ``replacement.predecessors``
@@ -216,8 +213,7 @@ class Leadership:
         self._managers = replica.configuration, manager_addresses(replica.configuration)
         # After a reconciler's deadline led to an empty turn, deadlines are ignored for one tick.
         self._quiet_until = float("-inf")
-        self._review_at = float("-inf")  # the earliest time of the next `_review_replicas`
-        self._now = self._started_at = self._turn_began_at = now
+        self._now = self._turn_began_at = now
         self._schedules = Schedules(store.services())
         self.timers: ExpiryTimers = timers
         self.timers.sync_with_store(store, now)
@@ -724,7 +720,7 @@ class Leadership:
     def on_membership_applied(self, index: int) -> None:
         """Send the new managers to the agents, after a membership change was committed."""
         if self._membership_index is not None and index >= self._membership_index:
-            self._membership_index, self._review_at = None, self._now
+            self._membership_index, self._review.due_at = None, self._now
         if self.dispatcher is not None:
             self.dispatcher.managers_changed(self._store, self.managers())
 
@@ -782,52 +778,14 @@ class Leadership:
         return proposed is not None
 
     def _review_replicas(self) -> bool:
-        """Apply the rules of :mod:`~pyswarm._core.node.members.voters`, at most once in a tick.
-        Return whether a membership change or a leadership transfer has begun."""
-        is_due = self._now >= self._review_at or self._vote_changes.probe is not None
-        if not is_due or self.members is None:
+        """Return whether a review has begun a membership change or a leadership transfer."""
+        if self.members is None or not self._review.is_due(self._now):
             return False
-        tick_s, store, replica = self._config.tick_s, self._store, self._replica
-        self._review_at = self._now + tick_s
-        is_needed = self.members.replicas or store.swarm.is_forming
-        if not is_needed or store.swarm.format < voters.REPLICAS_FORMAT:
-            return False
-        members = member_nodes(store, replica.configuration)
-        nodes = {id: node for id, node in members.items() if node.should_be_manager}
-        cluster_now, led_s = self.clock.at(self._now), self._now - self._started_at
-        states = voters.member_states(
-            replica,
-            nodes,
-            cluster_now,
-            led_s=led_s,
-            tick_s=tick_s,
-            stalls=self._stalls,
-            resumed_at=store.swarm.resumed_at,
-            former_leader=self._former_leader,
-        )
-        changes = voters.vote_changes(states, cluster_now)
-        if proposed := self._vote_changes.propose_first(changes, self._now):
-            change, self._membership_index = proposed
-            if isinstance(change, PromoteMember):
-                self._out.observe(
-                    "voter.added", replica=nodes[change.id].id, name=nodes[change.id].hostname
-                )
-            else:
-                self._out.observe(
-                    "voter.removed", replica=nodes[change.id].id, name=nodes[change.id].hostname
-                )
-            return True
-        if any(state.is_leader and state.is_stalled for state in states):
-            with suppress(SwarmError):  # the next leader will move this replica's vote
-                replica.transfer_leadership()
-                return True
-        policy = replica_policy(self._config.description)
-        if store.swarm.is_forming and voters.has_enough_replicas(states, policy):
-            self._queue.appendleft(Work(_end_forming))
-        for node in voters.dead_replicas(states, cluster_now, store.swarm.resumed_at):
-            self._out.observe("replica.removed", replica=node.id, name=node.hostname)
-            self._queue.appendleft(Work(partial(drop_replica, node=node)))
-        return False
+        has_replicas = bool(self.members.replicas)
+        result = self._review.run(self._now, self.clock.at(self._now), has_replicas=has_replicas)
+        self._membership_index = result.membership_index
+        self._queue.extendleft(Work(write) for write in result.writes)
+        return result.membership_index is not None or result.is_transferring
 
     # -- deadlines and shutdown --------------------------------------------------------------
 
@@ -945,10 +903,6 @@ def _finalize(epoch: int, tx: Transaction) -> None:
 def _advance_tokens(token_time: float, tx: Transaction) -> None:
     if token_time > tx.swarm.token_time(tx.now):
         tx.update(replace(tx.swarm, token_floor=token_time), Reason("new-cluster"))
-
-
-def _end_forming(tx: Transaction) -> None:
-    tx.update(replace(tx.swarm, is_forming=False), Reason("formed"))
 
 
 def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
