@@ -38,7 +38,7 @@ from pyswarm._runtime.tls import joining
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm.ca import JoinToken
-from pyswarm.errors import Unavailable
+from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import NodeDescription, Role
 from pyswarm.model.session import ManagerAddress, ToAgent
 
@@ -137,7 +137,7 @@ async def start_workers(
     root, _ = await joining.pinned_root([addr], JoinToken.parse(token))
     workers = [LightWorker(description) for description in descriptions]
     while workers:
-        with suppress(Unavailable):  # the manager is busy, and a retry has the same id
+        with suppress(Unavailable, DeadlineExceeded):  # a retry has the same id
             async with joining.connect_to_manager(addr, joining_context(root)) as manager:
                 for worker in workers[:JOINS_A_CONNECTION]:
                     await worker.join(manager, token)

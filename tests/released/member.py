@@ -94,6 +94,10 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return sorted(node.id for node in await cluster.nodes.list())
         case "exercise":
             return await exercise(cluster)
+        case "peers":  # the tasks on this node's networks, and the removed nodes
+            node = cluster._store_backend.node
+            members = [m for view in node.networks.networks.values() for m in view.members.values()]
+            return sorted(m.id for m in members if m.service_id), node.machine.agent.trust.removed
         case "manages":
             return cluster.is_manager
         case "leads":
