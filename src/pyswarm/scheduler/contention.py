@@ -331,6 +331,8 @@ class Contention(GroupPlacement):
         may_reserve = may_preempt or may_backfill or policy.is_gang or self.reservations.owners
         if not may_reserve and not any(map(self._running_predecessor, groups[0].tasks.values())):
             return False
+        if len(groups[0].tasks) == 1:  # served again with its next tasks, a job would reserve twice
+            self._unpark(groups[0])
         waiting = [(group, task) for group in groups for task in group.in_order().values()]
         if not policy.is_gang:
             waiting = self._needing_room(waiting, max(limit - len(decisions), 1))

@@ -4,6 +4,9 @@ Job tasks with equal needs and priority form a *line*. While one of them finds n
 reservation, those behind it cannot find one either. So the scheduler knows only the front of each
 line, and its work does not grow with the queue. The other tasks are *parked*. They get the front's
 reason when they arrive, and keep it until they reach the front.
+
+A job with rules of its own first waits as a whole (:mod:`~pyswarm.scheduler.parked_jobs`). Unless
+it is a gang, its tasks then form a line without those of other jobs.
 """
 
 from __future__ import annotations
@@ -18,12 +21,16 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.contention import Contention
 from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key
+from pyswarm.scheduler.parked_jobs import ParkedJobs
 from pyswarm.scheduler.placement import Decision
 from pyswarm.scheduler.shape import Needs
+from pyswarm.scheduler.steps import Steps
 
 FRONT_TASKS = 64
+WHOLE_TASKS_MAX = 1024  # a larger job gets its own line at once
 
-Kind = tuple[Needs, int]  # with the priority
+Kind = tuple[Needs, int, tuple[str, int] | None]
+"""The needs and the priority, and the service and spec version of a job with its own rules."""
 Order = tuple[float, str, GroupKey, int, str]  # as in the scheduler's queue; it ends with the id
 
 
@@ -40,37 +47,69 @@ class JobLines:
     """The lines in front of one scheduler, which each method gets as ``state``."""
 
     def __init__(self) -> None:
-        self._lines: dict[Kind, _Line] = {}
+        self._lines: dict[Kind | None, _Line] = {}
         self.line_of: dict[str, _Line] = {}  # by the id of each parked task
+        self.whole: ParkedJobs = ParkedJobs(FRONT_TASKS)
         self.has_work: bool = False
 
     def park(self, state: Contention, task: Task) -> bool:
         """Take a new version of a job's task, or return False if it is for the scheduler."""
-        self.remove(task.id)
-        if (kind := _kind_of(state, task)) is None:
+        self.remove(task)
+        if not _may_park(state, task):
             return False
+        self.has_work = True
+        kind = _kind_of(state, task)
+        if kind is not None and (kind[2] is None or kind in self._lines):
+            self._line_up(task, kind)
+            return True
+        self.whole.add(task)
+        if kind is not None and len(self.whole.jobs[task.service_id].tasks) > WHOLE_TASKS_MAX:
+            self._release(state, self.whole.take(task.service_id))
+        return True
+
+    def _release(self, state: Contention, tasks: list[Task]) -> None:
+        """Take the tasks of a job that no longer waits as a whole."""
+        lines: dict[_Line, None] = {}
+        for task in tasks:
+            if (kind := _kind_of(state, task)) is None:
+                state.upsert_task(task)
+            else:
+                lines[self._line_up(task, kind)] = None
+        for line in lines:
+            self._advance(state, line)
+
+    def _line_up(self, task: Task, kind: Kind) -> _Line:
         line = self.line_of[task.id] = self._lines.setdefault(kind, _Line(kind))
         line.parked[task.id] = task
         insort(line.orders, _order(task))
         if not task.err:
             line.without_reason[task.id] = None
-        self.has_work = True
-        return True
+        return line
 
-    def remove(self, task_id: str) -> None:
+    def remove(self, task: Task) -> None:
+        self.whole.discard(task)
+        self._leave_line(task.id)
+
+    def _leave_line(self, task_id: str) -> None:
         if (line := self.line_of.pop(task_id, None)) is not None:
             del line.orders[bisect_left(line.orders, _order(line.parked.pop(task_id)))]
             line.without_reason.pop(task_id, None)
 
-    def fill_fronts(self, state: Contention) -> None:
+    def fill_fronts(self, state: Contention) -> Steps[None]:
+        for tasks in self.whole.advance(state) if self.whole.is_used else ():
+            self._release(state, tasks)
+            yield 4 + 4 * len(tasks)
         for line in list(self._lines.values()):
+            yield len(line.front)
             self._advance(state, line)
             if not line.front:
                 del self._lines[line.kind]
 
     def follow(self, state: Contention, served: TaskGroup) -> None:
         """Fill the front of a served group's line if nothing holds the line up any more."""
-        line = self._lines.get((served.shape.needs, served.policy.priority))
+        for tasks in self.whole.follow(state, served.service_id):
+            self._release(state, tasks)
+        line = self._lines.get(_kind_of_group(state, served))
         if line is not None and not self._blockers(state, line, 1):
             self._advance(state, line)
         elif line is not None and not state.reservations.owners.keys().isdisjoint(served.tasks):
@@ -78,14 +117,14 @@ class JobLines:
 
     def double(self, state: Contention, group: TaskGroup) -> None:
         """Give a group as many tasks again as it has, if they are next in its line."""
-        line, size = self._lines.get((group.shape.needs, group.policy.priority)), len(group.tasks)
+        line, size = self._lines.get(_kind_of_group(state, group)), len(group.tasks)
         if line is not None and line.orders and line.orders[0][2] == group.key:
             for order in line.orders[:size]:
                 if order[2] == group.key:
                     self._admit(state, line, order)
 
     def write_reasons(self, state: Contention, decisions: list[Decision], limit: int) -> None:
-        self.has_work = False
+        self.has_work = self.whole.is_used and self.whole.write_reasons(state, decisions, limit)
         for line in self._lines.values():
             for first in self._blockers(state, line, 1) if line.without_reason else ():
                 count = max(0, limit - len(decisions)) if first.err else 0
@@ -117,7 +156,7 @@ class JobLines:
     def _admit(self, state: Contention, line: _Line, order: Order) -> bool:
         """Give the scheduler a parked task. Return whether it now holds up the line."""
         task = line.parked[order[-1]]
-        self.remove(task.id)
+        self._leave_line(task.id)
         state.upsert_task(task)
         line.front[task.id] = order
         return _is_blocking(state, task.id, line.kind)  # a new neighbour may have changed its needs
@@ -135,23 +174,30 @@ def _is_blocking(state: Contention, task_id: str, kind: Kind) -> bool:
     group = state.waiting.get(task_id)
     if group is None or task_id in state.reservations.owners or task_id in state._held_back:
         return False
-    has_own_rules = group.has_limits or group.policy.is_gang
-    return not has_own_rules and (group.shape.needs, group.policy.priority) == kind
+    return _kind_of_group(state, group) == kind
+
+
+def _kind_of_group(state: Contention, group: TaskGroup) -> Kind | None:
+    """Return the line of a group's tasks, or None if they cannot wait in one."""
+    if group.policy.is_gang or state.filters_read_tasks:
+        return None
+    job = group.key[:2] if group.has_limits or state.filters else None
+    return group.shape.needs, group.policy.priority, job
 
 
 def _kind_of(state: Contention, task: Task) -> Kind | None:
-    """Return the line of a task that waits for its first node, if only its needs decide whether it
-    gets one."""
+    return _kind_of_group(state, state.new_group(group_key(task), task))
+
+
+def _may_park(state: Contention, task: Task) -> bool:
+    """Return whether a task waits for its first node, and depends on no other service."""
     if task.state is not TaskState.PENDING or task.desired_state is not TaskState.COMPLETE:
-        return None
+        return False
     has_past = task.replaces or task.queued_at or task.failures or task.id in state.waiting
     has_node = task.node_id or task.reserved_on or task.kept_room or task.volume_node
-    policy = state.policy(task.service_id)
-    has_limits = task.spec.placement.max_replicas or policy.max_replicas_per
-    if has_past or has_node or has_limits or policy.is_gang or policy.is_sticky or state.filters:
-        return None
-    needs = state.shape(task).needs
-    return None if needs.party or task.id in state.tasks else (needs, policy.priority)
+    if has_past or has_node or state.policy(task.service_id).is_sticky or state.filters_read_tasks:
+        return False
+    return not (state.shape(task).needs.party or task.id in state.tasks)
 
 
 def _order(task: Task) -> Order:

@@ -226,7 +226,7 @@ class Scheduler(Contention):
         self._lowest_placed = None
         self._refused.clear()
         self.regroup_changed()
-        self._lines.fill_fronts(self)
+        yield from self._lines.fill_fronts(self)
         self._wake_held_back()
         while len(decisions) < limit:
             start = len(decisions) if self.filters else 0
@@ -523,7 +523,8 @@ class Scheduler(Contention):
     ) -> Steps[int]:
         """Serve due tasks in order, until room is freed that an earlier task may want. Return
         ``limit``, which is lowered after long work, since other requests wait for the result."""
-        queue, due, parked = self.queue, self.due, self._lines.line_of
+        queue, due = self.queue, self.due
+        parked = bool(self._lines.line_of or self._lines.whole.jobs)
         may_pause = self._slice_work < inf
         is_ordinary = not (self.policies or self._has_plugins or self.reservations.owners or parked)
         while (queue or preassigned) and len(decisions) < limit and not self._has_freed_room:

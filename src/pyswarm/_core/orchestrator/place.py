@@ -149,7 +149,7 @@ class Placer(LoadsInSteps):
             if new is not None:
                 self._report_task(new)
             else:
-                scheduler._lines.remove(change.old.id)
+                scheduler._lines.remove(change.old)
                 scheduler.remove_task(change.old.id)
         elif kind == "node":
             if new is None:
@@ -171,6 +171,7 @@ class Placer(LoadsInSteps):
                 scheduler.upsert_service(new)
             else:
                 scheduler.remove_service(change.old.id)
+            scheduler._lines.whole.note_change(change.id)
             if parked and scheduler.policy(change.id) != policy:
                 for task in view.tasks_of_service(change.id):
                     if task.id in parked:  # it may belong to another line now

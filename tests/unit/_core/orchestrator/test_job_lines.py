@@ -58,22 +58,39 @@ def job(name, tasks=1, cpus=1, **options):
     return Service(name, spec, spec_version=1), *slots
 
 
+RULES = {  # the plug-ins, and the options of the jobs
+    "plain": ({}, {}),
+    "gangs": ({}, {"gang": True}),
+    "node limit": ({}, {"max_replicas_per_node": 2}),
+    "label limit": ({}, {"max_replicas_per": {"zone": 2}}),
+    "filter": ({"filters": [lambda node, group: node.name != "n25"]}, {}),
+}
+BY_SERVICE = {"filters": [lambda node, group: node.name[-1] != group.service_name[-1]]}, {}
+
+
+@pytest.mark.parametrize("rules", [*RULES, "filter by service"])
 @pytest.mark.parametrize("priorities", [[0], [0, 0, 5]], ids=["equal", "preempting"])
-@pytest.mark.seeds("seed", range(6))
-def test_parking_and_pausing_change_no_placement(seed, priorities, monkeypatch):
+@pytest.mark.seeds("seed", range(4, 10))
+def test_parking_and_pausing_change_no_placement(seed, priorities, rules, monkeypatch):
+    plugins, options = RULES.get(rules, BY_SERVICE)
     monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
     monkeypatch.setattr(place, "SLICE_WORK", 30)
     monkeypatch.setattr(scheduler, "SLICES_MAX", 10**6)
     monkeypatch.setattr(place, "SLICES_MAX", 10**6)
     monkeypatch.setattr(place, "_requeue", lambda *_: None)
-    rng, leader, plain = random.Random(seed), Queue(), Queue(is_leader=False)
+    rng, leader, plain = random.Random(seed), Queue(**plugins), Queue(False, **plugins)
     for step in range(80):
         objects, gone, choice = (), (), rng.random()
         if step % 25 == 0:
-            objects = [node(f"n{step}", cpus=6)]
+            objects = [node(f"n{step}", cpus=6, labels={"zone": str(step % 2)})]
         elif choice < 0.4 or not plain.running():
             size = rng.choice([1, 1, 6]), rng.choice([1, 1, 3])
-            objects = job(f"j{step}", *size, priority=rng.choice(priorities))
+            objects = job(
+                f"j{step}",
+                *size,
+                priority=rng.choice(priorities),
+                **rng.choice([options] * 4 + [{}]),
+            )
         else:
             gone = dict.fromkeys(
                 rng.choices(plain.running() if choice < 0.9 else [*plain.places()], k=2)
@@ -92,15 +109,22 @@ def test_a_parked_job_moves_ahead_when_its_priority_is_raised(monkeypatch):
     assert queue.running() == ["last.0"]
 
 
-@pytest.mark.parametrize("is_one_job", [False, True])
-def test_submitting_ending_and_joining_cost_the_same_in_a_longer_queue(is_one_job, monkeypatch):
+@pytest.mark.parametrize(
+    ("rules", "is_one_job"),
+    [(rules, one) for rules in RULES for one in (False, True) if (rules, one) != ("gangs", True)],
+)
+def test_submitting_ending_and_joining_cost_the_same_in_a_longer_queue(
+    rules, is_one_job, monkeypatch
+):
+    plugins, options = RULES[rules]
     monkeypatch.setattr(job_lines, "FRONT_TASKS", 8)
 
     def costs(size):
-        queue = Queue()
-        jobs = [job("j", size)] if is_one_job else [job(f"j{n}") for n in range(size)]
+        queue, new_job = Queue(**plugins), partial(job, **options)
+        jobs = [new_job("j", size)] if is_one_job else [new_job(f"j{n}") for n in range(size)]
+        joining = node("b", cpus=2, labels={"zone": "b"})
         queue.write(node("a", cpus=2), *(obj for one in jobs for obj in one))
-        for objects, gone in (job("new"), ()), ((), queue.running()), ([node("b", cpus=2)], ()):
+        for objects, gone in (new_job("new"), ()), ((), queue.running()), ([joining], ()):
             with cProfile.Profile() as profile:
                 queue.write(*objects, gone=gone)
             yield sum(entry.callcount for entry in profile.getstats())
