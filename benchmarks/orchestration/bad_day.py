@@ -1,9 +1,10 @@
 """Elections, stalls and traffic of a large swarm during failures and swarm-wide changes.
 
-Five managers with state directories run as processes on loopback, over mutual TLS. Each of three
-zones is a process of light workers, which receive the network's and the mesh's rows but do not
-decode them. There are as many services as workers, with the mixed workload's preferences and
-constraints. All share one overlay network, and every tenth publishes a port.
+Five managers with state directories run as processes on loopback, over mutual TLS, with ``tune_gc``
+as the manual advises for a large state. Each of three zones is a process of light workers, which
+receive the network's and the mesh's rows but do not decode them. There are as many services as
+workers, with the mixed workload's preferences and constraints. All share one overlay network, and
+every tenth publishes a port.
 
 During each event, a follower holds a lock with the default ttl. An event has settled when all live
 nodes are ready and all tasks run their current spec on them. Killing the leader takes one election,
@@ -218,6 +219,7 @@ class Application:
 async def manager(state_dir: str, addr: str, *join: str) -> None:
     logging.disable(logging.WARNING)
     options = {"state_dir": state_dir, "listen_addr": addr, "executor": CallableExecutor({})}
+    options["tune_gc"] = True
     first = {"name": Path(state_dir).name, "availability": "drain", **options}
     if (Path(state_dir) / "state").exists():
         entered = Cluster.open(**options)

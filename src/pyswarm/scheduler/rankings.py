@@ -39,6 +39,7 @@ EXCLUSIONS_MAX = 64  # kinds of services whose custom filters' answers are kept
 FILTERED_SHAPES_MAX = 256  # for each of these kinds
 FEW_SHAPES = 8  # with more, shapes that differ only in size share rankings where they can
 TREE_OVERHEAD = 1024  # the fixed cost of a tree, measured in entries
+LEND_WORK = 32  # the fixed work of lending a tree to a service, and of its first descent
 SHARED_TREE_NODES_MAX = 64  # a service on more nodes gets a tree of its own
 
 
@@ -216,12 +217,13 @@ class Rankings(ClusterState):
         self._cached_trees[key] = tree  # at the end: the dict is in order of use
         if tree.counts is not group.counts or tree.penalties is not penalties:
             self._lend(tree, service_id, group.counts, penalties)
+            yield LEND_WORK + len(group.counts)
         if not is_new:
             changed = list(dict.fromkeys(changed + tree.outdated + self._indexes(penalties)))
         tree.outdated = []
         for batch in batches(changed) if score else [changed]:
             tree.refresh(batch, score, is_new=is_new)
-            yield len(batch) * (3 if score else 1)
+            yield len(batch) * 3
         tree.position = changes.end
         return tree
 
