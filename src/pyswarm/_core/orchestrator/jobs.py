@@ -133,7 +133,11 @@ class Jobs(LoadsInSteps):
         if not is_cached and not self._load_iteration(tx, service):
             return False
         if isinstance(service.spec.mode, ReplicatedJob):
-            return _fill_slots(tx, service, service.spec.mode, self._runs[service.id], rng)
+            run = self._runs[service.id]
+            is_filled = _fill_slots(tx, service, service.spec.mode, run, rng)
+            if len(run) == 1 and not run.under_way and _has_finished(tx, service):
+                del self._runs[service.id]  # a swarm may keep thousands of such jobs
+            return is_filled
         nodes = self._nodes[service.id]
         while (node_id := nodes.first()) is not None:
             if tx.room <= 0:
