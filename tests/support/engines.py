@@ -6,9 +6,8 @@ skipped with the reason. Nothing is pulled from the internet: the only image is 
 
 By default, dockerd runs without its firewall and with the ``vfs`` storage driver, which also works
 inside a container. ``is_stock=True`` restores its defaults. ``PYSWARM_TEST_ENGINES`` changes
-all engines of a run: ``stock`` gives them their default storage, and the default firewall to each
-dockerd that has a network namespace to itself. ``next`` adds the image store and the minimum API
-version of Docker 29, and needs Docker 28.
+all engines of a run: ``stock`` gives them their default storage and firewall. ``next`` adds the
+image store and the minimum API version of Docker 29, and needs Docker 28.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from signal import SIGKILL
 from tempfile import TemporaryDirectory
@@ -158,7 +157,7 @@ class EngineProcess:
         root = self.directory
         storage = () if self.is_stock or PROFILE else ("--storage-driver=vfs",)
         if self.name == "docker":
-            has_firewall = self.is_stock or (self.has_network and PROFILE)
+            has_firewall = self.is_stock or PROFILE
             # dockerd sets the FORWARD policy only if it finds forwarding off, as after a boot.
             boot = 'ip link set lo up; echo 0 > /proc/sys/net/ipv4/ip_forward; exec "$@"'
             return [
@@ -187,8 +186,10 @@ class EngineProcess:
     def ask(self, method: str, path: str, query: object = None, body: object = None) -> object:
         """Send one request, in a new event loop."""
         client = EngineClient(EngineAddress(self.address))
+        # The containerd image store compresses an imported image, which can take minutes.
+        ask = partial(client.ask, method, path, query, body, timeout_s=300)
         with ThreadPoolExecutor(1) as thread:
-            return thread.submit(trio.run, client.ask, method, path, query, body).result()
+            return thread.submit(trio.run, ask).result()
 
     def containers(self) -> list[dict[str, object]]:
         """Return all containers, including stopped ones."""

@@ -7,7 +7,6 @@ The swarm loses one manager, and then its quorum. An engine without a leader blo
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
 
@@ -29,8 +28,9 @@ ANSWER_S = 16
 def managers() -> Iterator[list[EngineProcess]]:
     if reason := missing("docker"):
         pytest.skip(reason)
-    with ExitStack() as stack, ThreadPoolExecutor(3) as pool:
-        found = [*pool.map(lambda _: stack.enter_context(engine("docker")), range(3))]
+    with ExitStack() as stack:
+        # Engines that start at the same time would race to create their firewall's chains.
+        found = [stack.enter_context(engine("docker")) for _ in range(3)]
         first, *others = found
         at = [f"127.0.77.{number}:2377" for number in (1, 2, 3)]
         first.ask("POST", "/swarm/init", None, {"ListenAddr": at[0], "AdvertiseAddr": at[0]})
