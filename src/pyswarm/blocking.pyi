@@ -1163,12 +1163,12 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """
     @property
     def updated_at(self) -> float:
-        """When the spec or labels were last written, in seconds since the epoch. If an earlier
-        release updated them, this is the time of the last change of any kind.
+        """When the spec or labels were last written, in seconds since the epoch. If that was not
+        recorded, this is the time of the last change of any kind.
         """
     @property
     def updated_by(self) -> Caller | None:
-        """Who last wrote the spec or labels; None if an earlier release stored that write."""
+        """Who last wrote the spec or labels; None if that was not recorded."""
     @property
     def version(self) -> int:
         """The log index of the object's last change, including changes of its status. A write that

@@ -35,7 +35,7 @@ from pyswarm.model.states import MountType
 class Support(Enum):
     """How an executor treats a field of a spec.
 
-    The values, which ``str()`` returns, are fixed: released programs compare them, and custom
+    The values, which ``str()`` returns, are fixed: programs compare them, and custom
     executors may declare them as plain strings.
     """
 

@@ -383,7 +383,7 @@ class Task(Serializable):
     service's updates. Until then, it is unavailable as far as the service's budget is concerned."""
     incumbent: str = attrs.field(default="", metadata=since(7))
     """The id of the task that held the slot when this task was created to replace it. It is empty
-    for a slot's first task, and for tasks from before storage format 7."""
+    for a slot's first task, and if it was not recorded."""
     volume_node: str = attrs.field(default="", metadata=since(9))
     """The id of the node on which the slot last ran with one of this task's named local volumes.
     The task is placed there if that node can take it."""
@@ -605,8 +605,8 @@ class Predecessors:
     digests: tuple[bytes, ...] = attrs.field(default=(), repr=False)
     """Keyed digests of their payloads, by which an outdated stack file is recognized."""
     names: tuple[str, ...] = attrs.field(default=(), metadata=since(6))
-    """Their names, oldest first; of more than 100, the first and last 50. It is empty in a record
-    of 0.5.0, for which every lower version number counts."""
+    """Their names, oldest first; of more than 100, the first and last 50. If none were recorded,
+    every lower version number counts."""
 
 
 @value
@@ -636,7 +636,7 @@ class Secret(Serializable):
     """The versions that it replaces, if a rotation created it."""
     has_recorded_origin: bool = attrs.field(default=False, metadata=since(6))
     """Whether ``version_of`` and ``predecessors`` are known to name all its earlier versions.
-    Docker and early releases do not record them."""
+    Docker, for example, does not record them."""
 
 
 @value
@@ -664,7 +664,7 @@ class Config(Serializable):
     """The versions that it replaces, if a rotation created it."""
     has_recorded_origin: bool = attrs.field(default=False, metadata=since(6))
     """Whether ``version_of`` and ``predecessors`` are known to name all its earlier versions.
-    Docker and early releases do not record them."""
+    Docker, for example, does not record them."""
 
 
 @value
@@ -769,8 +769,8 @@ class Swarm(Serializable):
     """The ``superseded_epoch``, if it was replaced at its own backup location. Finding its records
     at a former location then does not reinstate it."""
     state_quota: int = attrs.field(default=0, metadata=since(7))
-    """The size in bytes beyond which callers cannot grow the state. It is 0, and there is no quota,
-    until the swarm has moved to format 7."""
+    """The size in bytes beyond which callers cannot grow the state. It is 0 if the swarm has no
+    quota yet."""
     restarts: tuple[tuple[int, float], ...] = attrs.field(default=(), repr=False, metadata=since(8))
     """The restarts of all managers from which the ``ttl`` of some object counts: for each, its
     version and the seconds for which the swarm ran from then until ``resumed_at``."""
@@ -856,7 +856,7 @@ class Resource(Serializable):
     """When the object's removal began or, if it is not being removed, when its controller began to
     fail. It is 0 if neither applies."""
     edited_at: float = attrs.field(default=0.0, metadata=since(5))
-    """When its spec or labels were last written; 0 if an earlier release wrote them."""
+    """When its spec or labels were last written; 0 if that was not recorded."""
     edited_by: Caller | None = attrs.field(default=None, metadata=since(5))
     """The origin of that write."""
     ttl: float = attrs.field(default=0.0, metadata=since(7))

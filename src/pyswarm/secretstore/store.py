@@ -269,8 +269,8 @@ class SecretStore:
     ) -> SecretStore:
         """Restore a store from the result of :meth:`dump`.
 
-        Dumps in format 1, which earlier releases wrote, have their names and grants in clear text,
-        so an edit to them cannot be detected. ``require_authenticated`` rejects such dumps.
+        An unauthenticated dump (format 1) has its names and grants in clear text, so an edit to
+        them cannot be detected. ``require_authenticated`` rejects such dumps.
 
         Raises ``InvalidArgument`` if ``data`` is not a dump, ``UnknownSealingKey`` if ``sealer``
         lacks its key, and ``PayloadDamaged`` if it was modified.

@@ -237,8 +237,8 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def updated_at(self) -> float:
-        """When the spec or labels were last written, in seconds since the epoch. If an earlier
-        release updated them, this is the time of the last change of any kind."""
+        """When the spec or labels were last written, in seconds since the epoch. If that was not
+        recorded, this is the time of the last change of any kind."""
         resource = self._resource
         if resource.edited_at:
             return resource.edited_at
@@ -246,7 +246,7 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def updated_by(self) -> Caller | None:
-        """Who last wrote the spec or labels; None if an earlier release stored that write."""
+        """Who last wrote the spec or labels; None if that was not recorded."""
         return self._resource.edited_by
 
     @property
