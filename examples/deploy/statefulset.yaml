@@ -121,7 +121,7 @@ spec:
               memory: 256Mi
             limits:
               cpu: "2" # one for the server and one for the node, whose heartbeats must not be throttled
-              memory: 2Gi # four times the state's quota, since every replica keeps the state in memory
+              memory: 2560Mi # five times the state's quota, since every replica keeps the state in memory
           envFrom:
             - configMapRef:
                 name: app-first

@@ -38,7 +38,7 @@ spec:
                   memory: 256Mi
                 limits:
                   cpu: "1"
-                  memory: 2Gi # as much as a replica
+                  memory: 2560Mi # as much as a replica
               volumeMounts:
                 - name: tmp
                   mountPath: /tmp
