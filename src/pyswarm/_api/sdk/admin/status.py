@@ -100,7 +100,7 @@ class Status(Serializable):
     is_catching_up: bool = attrs.field(default=False, metadata=since(6))
     """Whether this manager knows a leader, but may lack changes, so that its reads wait."""
     format: int = attrs.field(default=0, metadata=since(6))
-    """The storage format that the swarm writes; 0 on a worker, or if the node does not report it."""
+    """The storage format that the swarm writes; 0 on a worker, or if it is not reported."""
     format_delay: str = attrs.field(default="", metadata=since(6))
     """What keeps the swarm from moving to the storage format of this node's release: older
     managers, or the time for which an upgrade can be undone. It is "" once the swarm has moved."""
