@@ -44,6 +44,8 @@ from pyswarm.model.session import ManagerAddress, ToAgent
 
 JOINS_A_CONNECTION = 50
 RENEW_AGAIN_S = 5.0
+DIALS = trio.CapacityLimiter(16)
+"""The concurrent handshakes of this process. Hundreds would share one core, and all time out."""
 UNUSED_CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
@@ -82,6 +84,13 @@ class LightWorker:
 
     async def run(self) -> None:
         self._endpoint = self._network.attach(None, lambda: None, self._receive)
+        connect = self._endpoint._connect
+
+        async def connect_in_turn(*args: Any, **options: Any) -> Any:
+            async with DIALS:
+                return await connect(*args, **options)
+
+        self._endpoint._connect = connect_in_turn
         async with self._endpoint.serving(lambda broken: self._step(SessionLost(broken.addr))):
             self._step(ManagersKnown(self._managers))
             while True:

@@ -99,6 +99,7 @@ def describe(number: int) -> NodeDescription:
 
 async def zone(addr: str, token: str, numbers: list[int]) -> None:
     """Run workers, and answer each question with the bytes received since the last one."""
+    os.nice(5)  # real workers do not compete with the managers for a core
     received, open_envelope, kind = 0, wire.open_envelope, wire.kind_of(Assignments)
 
     def counting(data: bytes, *limit: int) -> Any:
