@@ -106,6 +106,14 @@ class Driver:
             except trio.RunFinishedError:
                 self._inbox.clear()
 
+    def overtake(self, input: Any, is_urgent: Callable[[Any], bool]) -> None:
+        """Put an input behind the urgent ones at the front of the inbox, in the driver's thread."""
+        position = 0
+        while position < len(self._inbox) and is_urgent(self._inbox[position]):
+            position += 1
+        self._inbox.insert(position, input)
+        self._wakeup.notify()
+
     @trio.lowlevel.enable_ki_protection
     def act(self, input: Any) -> None:
         """Like :meth:`post`, but if the driver sleeps and the caller is in its thread, the machine

@@ -21,6 +21,7 @@ from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm._runtime.revocations import Revocations
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.model import Sealed
+from pyswarm.model.requests import RenewLock
 from pyswarm.model.session import Assignments, Driven, Plain
 
 
@@ -38,6 +39,21 @@ class AttachedNode(Protocol):
         """Decrypt a sealed payload."""
 
 
+BUSY_INPUTS = 16
+"""With more queued inputs, the followers' answers and renewals of locks overtake them. Behind the
+messages of hundreds of agents, they would cost the leader its quorum, and a holder its lease."""
+
+
+def _has_deadline(message: object) -> bool:
+    if type(message) is ForwardRequest:
+        return type(message.request.body) is RenewLock
+    return type(message) is RaftPacket
+
+
+def _has_overtaken(input: object) -> bool:
+    return type(input) is FromPeer and _has_deadline(input.message)
+
+
 class NodeMessages:
     """Attaches a node to its network, and passes messages in both directions."""
 
@@ -49,6 +65,7 @@ class NodeMessages:
         self.endpoint: Endpoint = network.attach(addr, lambda: node.machine.identity, self._receive)
         if isinstance(self.endpoint, TlsEndpoint):
             self._revocations = Revocations(node.disk, self.endpoint.restrict)
+            self.endpoint.count_nodes = self._count_nodes
             self.follow_revocations()
         elif type(self.endpoint) is not MemoryEndpoint:  # the user's own transport
             name = node.machine.config.description.hostname
@@ -84,6 +101,10 @@ class NodeMessages:
         handler = self._node.message_handlers.get(type(message))
         if handler is not None:
             handler(identity, addr, message)
+        elif BUSY_INPUTS < self._node.driver.waiting < INBOX_MAX and self._may_overtake(
+            identity, message
+        ):
+            self._node.driver.overtake(FromPeer(identity, addr, message), _has_overtaken)
         elif self._node.driver.waiting < INBOX_MAX:  # the protocol tolerates a dropped message
             # Raft messages and a forwarded request delay a commit, so they are handled inline,
             # without a switch to the driver's task. Requests that arrive together are queued, so
@@ -95,6 +116,14 @@ class NodeMessages:
                 is_urgent = self._is_over_sockets and type(message) is RaftPacket
             deliver = self._node.driver.act if is_urgent else self._node.driver.post
             deliver(FromPeer(identity, addr, message))
+
+    def _count_nodes(self) -> int:
+        manager = self._machine.manager
+        return 0 if manager is None else manager.store.count("node")
+
+    def _may_overtake(self, identity: Any, message: object) -> bool:
+        is_follower = self._machine.is_leader and identity is not None and identity.is_manager
+        return is_follower and self._is_over_sockets and _has_deadline(message)
 
     def send(self, node_id: str, addr: str, message: Any) -> None:
         """Send a message of the machine."""

@@ -254,3 +254,13 @@ async def test_the_effects_of_a_long_step_are_performed_in_slices_and_in_order()
     expected = [WAKE, "first", *effects["first"], "second", *effects["second"]]
     assert [one for one in log if one != "other"] == expected, "stopping loses no effect"
     assert "other" in log[log.index(("first", 0)) : log.index(("first", 49))]
+
+
+async def test_urgent_inputs_overtake_the_others_and_keep_their_own_order() -> None:
+    harness = DriverHarness()
+    for input in "a", "stop":
+        harness.driver.post(input)
+    for input in "B", "C":
+        harness.driver.overtake(input, str.isupper)
+    await harness.driver.run()
+    assert harness.machine.taken == [WAKE, "B", "C", "a", "stop"]

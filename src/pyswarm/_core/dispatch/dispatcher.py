@@ -72,6 +72,9 @@ single heartbeat costs the leader more than answering it."""
 RATE_WINDOW_S = 8.0
 RATE_COUNT = 3
 """After the first registration, a node may register this many times more in each window."""
+NODES_PER_ANSWER_PERIOD, ANSWER_PERIODS_MAX = 100, 2
+"""The first heartbeat of a session may take one period for this many nodes, up to the maximum.
+After that, a repeated request shows that the answer was lost."""
 STEP_BYTES_MAX = 8 * 1024 * 1024
 MESSAGE_BYTES = 64 * 1024
 TASK_BYTES = 8 * 1024
@@ -169,9 +172,19 @@ class Dispatcher:
         return True
 
     def is_repeated(self, node_id: str, addr: str, request: OpenSession, now: float) -> bool:
-        """Return whether an equal request is about to be answered. A busy leader gets many, and a
-        second session would end the first just when the agent has accepted it."""
-        if (self.registering.get(node_id) or self._opening.get(node_id)) != (addr, request):
+        """Return whether an equal request is about to be answered, or its answer may still be on
+        its way. A busy leader gets many, and a second session would end the first just when the
+        agent has accepted it. The agent would then ask again, and keep the leader busy for ever."""
+        earlier = self.registering.get(node_id) or self._opening.get(node_id)
+        session = self._sessions.get(node_id)
+        if earlier is None and session is not None and session.opened_by is not None:
+            opening, opened_at = session.opened_by
+            periods = min(len(self._deadline_of) / NODES_PER_ANSWER_PERIOD, ANSWER_PERIODS_MAX)
+            earlier = (session.addr, opening) if now < opened_at + periods * self._period else None
+        if earlier is None or earlier[0] != addr or earlier[1] is None:
+            return False
+        first = earlier[1]  # the digests and a manager's position may differ in a repetition
+        if (first.session_id, first.description) != (request.session_id, request.description):
             return False
         self._set_deadline(node_id, now + GRACE_PERIODS * self._period)
         return True
@@ -206,6 +219,7 @@ class Dispatcher:
         if old is not None:
             self._reports.pop(node.id, None)
         self._sessions[node.id] = session
+        session.opened_by = None if request is None else (request, now)
         self._set_deadline(node.id, session.deadline)
         if request is not None and session.format >= DIGESTS_FORMAT:
             session.tables, session.deny_lists = dict(request.tables), request.deny_lists
@@ -228,6 +242,7 @@ class Dispatcher:
             return
         if (attempts := self._attempts.get(node_id)) is not None:
             attempts.has_worked = True
+        session.opened_by = None
         session.period = self._next_period(now)
         session.deadline = now + GRACE_PERIODS * session.period
         self._set_deadline(node_id, session.deadline)

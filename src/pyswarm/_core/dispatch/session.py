@@ -22,7 +22,7 @@ from pyswarm.model.auth import sealed_auth
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.references import reference_parts, references
 from pyswarm.model.replace import replace
-from pyswarm.model.session import Assignments, Dependency, Driven, NetworkNews, Traffic
+from pyswarm.model.session import Assignments, Dependency, Driven, NetworkNews, OpenSession, Traffic
 from pyswarm.model.specs import Driver
 
 
@@ -81,6 +81,7 @@ class Session:
         "deadline",
         "deny_lists",
         "is_notice_due",
+        "opened_by",
         "tables",
         "format",
         "id",
@@ -113,6 +114,8 @@ class Session:
         self.changes: int = 0
         """The number of ``SessionChanged`` messages sent to the node, for changes to its own object
         or to the list of managers."""
+        self.opened_by: tuple[OpenSession, float] | None = None
+        """The agent's request and the time of its answer, until the first heartbeat."""
         self.is_notice_due: bool = False  # whether another such message is to be sent
         self.deny_lists: int = 0  # the digest of the lists that the node has, if it takes changes
         self.tables: dict[str, int] = {}  # the digests of the tables that the node has

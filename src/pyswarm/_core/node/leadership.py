@@ -154,6 +154,7 @@ class _PendingDecision(NamedTuple):
 
     works: list[Work]
     slices: Generator[None, None, tuple[Turn, bytes]]
+    reconciles: bool = True
 
 
 class Leadership:
@@ -195,6 +196,7 @@ class Leadership:
         self.is_superseded: bool = is_superseded(store, replica)
         self._has_unused_copy = False  # whether that is what the backup location holds
         self._deciding: _PendingDecision | None = None
+        self._was_turn_long = False  # whether the latest turn took several slices
         self._turn: Turn | None = None
         self._chained: deque[Turn] = deque()  # the proposed turns that follow `_turn`
         self._membership_index: int | None = None
@@ -511,6 +513,9 @@ class Leadership:
             self._renew_locks(now)
             self._rebuild_reconcilers()
             return
+        if self._was_turn_long and self._deciding is None:
+            self._was_turn_long = False
+            self._renew_locks(now)
         if self._schedules.are_used:
             self._run_schedules(now)
         if self._undo_window.is_open:
@@ -529,8 +534,9 @@ class Leadership:
                 break
 
     def _renew_locks(self, now: float) -> None:
-        """Decide the waiting renewals while the reconcilers are rebuilt, which in a large swarm
-        can take longer than a lease has left. No reconciler reads what a renewal changes."""
+        """Decide the waiting renewals in a turn of their own. In a large swarm, rebuilding the
+        reconcilers or a few long turns can take longer than a lease has left. No reconciler reads
+        what a renewal changes."""
         replica, members = self._replica, self.members
         if self._turn or self._solitary or self._membership_index or replica.transferee is not None:
             return
@@ -539,7 +545,8 @@ class Leadership:
         if self._deciding is None and (works := [one for one in self._queue if one.renews_lock]):
             self._queue = deque(one for one in self._queue if not one.renews_lock)
             slices = self._decide(works, self.clock.at(now), reconciles=False)
-            self._deciding, self._turn_began_at = _PendingDecision(works, slices), now
+            self._deciding = _PendingDecision(works, slices, reconciles=False)
+            self._turn_began_at = now
         if self._deciding is not None:
             self._advance_turn(now)
 
@@ -582,6 +589,7 @@ class Leadership:
             raise
         else:
             self._deciding, self._awaits_wake = deciding, True
+            self._was_turn_long = deciding.reconciles  # renewals must not keep other work waiting
             return False
         if not entry:
             self._report_bugs(turn)

@@ -75,7 +75,8 @@ BACKOFF_MAX_S = 2.0  # a manager that restarts is connected again within an elec
 
 HANDSHAKES_MAX = 64
 """The limit of concurrent incoming handshakes. Beyond it the oldest handshake is dropped, since
-normal handshakes are short."""
+normal handshakes are short. A manager allows at least one for each node, because all connect at
+once after an election, and would otherwise keep displacing each other."""
 
 ANONYMOUS_PEERS_MAX = 64
 """The limit of concurrent callers without a certificate. Beyond it the oldest caller is dropped."""
@@ -154,6 +155,7 @@ class TlsEndpoint:
         self._by_node: dict[str, PeerLink] = {}
         self._by_addr: dict[str, PeerLink] = {}
         self._anonymous_peers: dict[str, PeerConnection] = {}
+        self.count_nodes: Callable[[], int] = lambda: 0  # those that may connect to this one
         self._handshakes: dict[PeerConnection, trio.CancelScope] = {}
         self._members: dict[PeerConnection, None] = {}
         self._managers: dict[PeerConnection, None] = {}  # those of the members that are managers
@@ -565,7 +567,7 @@ class TlsEndpoint:
         connection.own_chain = self.credentials.chain_pem
         connection.root_pem = self.credentials.root_pem
         scope = trio.CancelScope()
-        if len(self._handshakes) >= HANDSHAKES_MAX:
+        if len(self._handshakes) >= max(HANDSHAKES_MAX, self.count_nodes()):
             self._refuse("crowd")
             self._handshakes.pop(next(iter(self._handshakes))).cancel()
         self._handshakes[connection] = scope

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.dispatch import dispatcher
 from pyswarm._core.node import leadership
 from pyswarm._core.node.turns import supervisor
 from pyswarm._core.orchestrator.order import RECONCILERS
+from pyswarm._core.store import transaction
 from pyswarm.model import NodeState, SwarmSpec, service_spec
-from pyswarm.model.requests import CreateService
+from pyswarm.model.requests import AcquireLock, CreateService, RenewLock
 from pyswarm.model.session import OpenSession, SessionOpened
 from support.stepped_cluster import Packet, SteppedCluster
 
@@ -79,3 +81,25 @@ def test_requests_that_an_agent_repeats_while_the_leader_is_busy_open_one_sessio
     cluster.wire += [Packet("w1", "m1", OpenSession(agent.session_id, agent.description))] * 3
     cluster.pump()
     assert sum(isinstance(packet.message, SessionOpened) for packet in cluster.wire) == 1
+
+
+def test_a_request_that_crosses_its_answer_opens_a_session_only_much_later(monkeypatch) -> None:
+    monkeypatch.setattr(dispatcher, "NODES_PER_ANSWER_PERIOD", 10)  # one second for two nodes
+    cluster = SteppedCluster.formed(1, 1)
+    agent = cluster["w1"].node.agent
+    cluster.is_held = lambda packet: packet.to == "w1"
+    for sessions in 1, 1, 2:
+        cluster.wire.append(Packet("w1", "m1", OpenSession(agent.session_id, agent.description)))
+        cluster.wait(0.7)
+        assert sum(isinstance(packet.message, SessionOpened) for packet in cluster.wire) == sessions
+
+
+def test_a_renewal_does_not_wait_for_a_series_of_long_turns(monkeypatch) -> None:
+    monkeypatch.setattr(transaction, "SLICE_WORK", 40)
+    cluster = SteppedCluster.formed(1)
+    cluster.ask("m1", AcquireLock("id", "name", 60.0, "node-m1", 1))
+    for number in range(20):
+        cluster.send("m1", CreateService(service_spec(f"s{number}", image="web", replicas=4)))
+    cluster.ask("m1", RenewLock("id"))
+    store = cluster["m1"].store
+    assert sum(one.version <= store.get("lock", "id").version for one in store.services()) == 1
