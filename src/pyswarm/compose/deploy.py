@@ -26,7 +26,7 @@ from pyswarm.model.states import FailureAction, RestartCondition, UpdateOrder
 
 
 def _preferences(entry: Entry) -> tuple[Preference, ...]:
-    keys = {"spread": Key(name, "")}
+    keys = {"spread": Key(name)}
     return tuple(Preference(item.fields(keys).get("spread", "")) for item in entry.entries())
 
 
@@ -48,61 +48,48 @@ def memory(entry: Entry) -> int:
 
 
 LIMITS: Keys = {
-    "cpus": Key(cpus, 'a number of CPUs, `"0.5"`'),
-    "memory": Key(memory, "`512M`, or bytes"),
+    "cpus": Key(cpus),
+    "memory": Key(memory),
 }
 RESOURCES: Keys = {
-    "limits": section(
-        "the maximum that a task can use",
-        {**LIMITS, "pids": Key(whole_number, "a number of processes")},
-    ),
+    "limits": section({**LIMITS, "pids": Key(whole_number)}),
     "reservations": section(
-        "the resources that a node must have free",
         {
             **LIMITS,
-            "generic_resources": Key(
-                _generic, "counts of custom resources, such as GPUs", concatenate
-            ),
+            "generic_resources": Key(_generic, concatenate),
             "devices": Ignored("reserve devices with generic_resources"),
-        },
+        }
     ),
 }
 UPDATE_KEYS: Keys = {
-    "parallelism": Key(whole_number, "tasks to replace at once (default 1); 0 means all"),
-    "delay": Key(seconds, "the pause between replacements"),
-    "failure_action": Key(one_of(*map(str, FailureAction)), "`pause`, `continue` or `rollback`"),
-    "monitor": Key(seconds, "how long each new task is monitored"),
-    "max_failure_ratio": Key(ratio, "the fraction of tasks that may fail"),
-    "order": Key(one_of(*map(str, UpdateOrder)), "`stop-first` or `start-first`"),
+    "parallelism": Key(whole_number),
+    "delay": Key(seconds),
+    "failure_action": Key(one_of(*map(str, FailureAction))),
+    "monitor": Key(seconds),
+    "max_failure_ratio": Key(ratio),
+    "order": Key(one_of(*map(str, UpdateOrder))),
 }
 RESTART: Keys = {
-    "condition": Key(one_of(*map(str, RestartCondition)), "`any`, `on-failure` or `none`"),
-    "delay": Key(seconds, "the time before the replacement starts"),
-    "max_attempts": Key(whole_number, "the maximum number of restarts"),
-    "window": Key(seconds, "the period in which restarts are counted"),
+    "condition": Key(one_of(*map(str, RestartCondition))),
+    "delay": Key(seconds),
+    "max_attempts": Key(whole_number),
+    "window": Key(seconds),
 }
 DEPLOY: Keys = {
-    "mode": Key(
-        one_of(*MODE_WORDS.values()), ", ".join(f"`{mode}`" for mode in MODE_WORDS.values())
-    ),
-    "replicas": Key(whole_number, "the number of tasks (default 1), or of a job's completions"),
-    "labels": Key(
-        labels, "service labels; `pyswarm.…` labels are settings", merge_by_name, limit=LABELS
-    ),
-    "endpoint_mode": Key(one_of("vip", "dnsrr"), "`vip` or `dnsrr`"),
-    "resources": section("resource limits and reservations", RESOURCES),
-    "restart_policy": section("when to replace a task that has exited", RESTART),
-    "update_config": section("rolling update settings", UPDATE_KEYS),
-    "rollback_config": section("rollback settings", UPDATE_KEYS),
+    "mode": Key(one_of(*MODE_WORDS.values())),
+    "replicas": Key(whole_number),
+    "labels": Key(labels, merge_by_name, limit=LABELS),
+    "endpoint_mode": Key(one_of("vip", "dnsrr")),
+    "resources": section(RESOURCES),
+    "restart_policy": section(RESTART),
+    "update_config": section(UPDATE_KEYS),
+    "rollback_config": section(UPDATE_KEYS),
     "placement": section(
-        "where tasks may run",
         {
-            "constraints": Key(texts, "`node.role == manager`", concatenate, limit=CONSTRAINTS),
-            "preferences": Key(
-                _preferences, "`spread: node.labels.zone`", concatenate, limit=PREFERENCES
-            ),
-            "max_replicas_per_node": Key(whole_number, "the maximum number of tasks per node"),
-        },
+            "constraints": Key(texts, concatenate, limit=CONSTRAINTS),
+            "preferences": Key(_preferences, concatenate, limit=PREFERENCES),
+            "max_replicas_per_node": Key(whole_number),
+        }
     ),
 }
 

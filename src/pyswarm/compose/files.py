@@ -56,9 +56,9 @@ class Include:
 
 
 INCLUDE: Keys = {
-    "path": Key(one_or_more, "the file, or several that are merged"),
-    "project_directory": Key(name, "the base of its relative paths; the default is its folder"),
-    "env_file": Key(one_or_more, "files with default values for its variables"),
+    "path": Key(one_or_more),
+    "project_directory": Key(name),
+    "env_file": Key(one_or_more),
 }
 
 
@@ -92,14 +92,14 @@ def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]
 
 
 FILE: Keys = {
-    "services": Key(_services, "what runs, by its name: see below", _merged_services, SERVICE),
+    "services": Key(_services, _merged_services, SERVICE),
     "networks": resources.resource_section(resources.NETWORK, "network"),
     "volumes": resources.resource_section(resources.VOLUME, "volume"),
     "secrets": resources.resource_section(resources.SECRET, "secret"),
     "configs": resources.resource_section(resources.CONFIG, "config"),
-    "version": Key(_version, "has no effect; must be 2.x or 3.x if present"),
+    "version": Key(_version),
     "name": IgnoredKey(),
-    "include": Key(_includes, "other compose files whose objects are added", keys=INCLUDE),
+    "include": Key(_includes, keys=INCLUDE),
     "models": RejectedKey("run the model server as a service"),
 }
 

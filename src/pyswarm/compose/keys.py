@@ -1,5 +1,4 @@
-"""The keys of stack files: how each key is read, how its values from several files are merged, and
-what it means.
+"""The keys of stack files: how each key is read, and how its values from several files are merged.
 
 This module defines the classes for the entries of the tables of keys. Each table is defined next to
 the functions that read its keys. The tables hold all facts about a key, and the table in the
@@ -39,10 +38,9 @@ def merge_by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, A
 
 @attrs.frozen
 class Key:
-    """A supported key. ``description`` gives its meaning, and the manual lists its ``keys``."""
+    """A supported key. The manual lists it with its ``keys``."""
 
     read: Callable[[Entry], Any]
-    description: str
     merge: Merge = take_later
     keys: Keys = FrozenDict()
     in_docker: bool = attrs.field(default=True, kw_only=True)
@@ -101,6 +99,6 @@ def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[s
     return result
 
 
-def section(description: str, keys: Keys) -> Key:
+def section(keys: Keys) -> Key:
     """Return a key whose value is a mapping of the nested ``keys``, which are merged one by one."""
-    return Key(lambda entry: entry.fields(keys), description, partial(merge_values, keys), keys)
+    return Key(lambda entry: entry.fields(keys), partial(merge_values, keys), keys)

@@ -55,40 +55,33 @@ def mount_type(entry: Entry) -> str | None:
 
 
 LONG_SYNTAX: Keys = {
-    "type": Key(mount_type, "`volume` (the default), `bind`, `tmpfs`, `npipe` or `cluster`"),
-    "source": Key(text, "a top-level volume, or a path on the node"),
-    "target": Key(name, "the mount point in the task"),
-    "read_only": Key(flag, "whether the mount is read-only"),
-    "consistency": Key(text, "passed on to the executor"),
+    "type": Key(mount_type),
+    "source": Key(text),
+    "target": Key(name),
+    "read_only": Key(flag),
+    "consistency": Key(text),
     "bind": section(
-        "options for a `bind` mount",
         {
-            "propagation": Key(one_of(*PROPAGATIONS), "the propagation mode, as in mount(8)"),
-            "create_host_path": Key(flag, "whether to create a missing source", in_docker=False),
-            "recursive": Key(
-                one_of(*RECURSIVE),
-                "`enabled`, `disabled`, `writable` or `readonly`",
-                in_docker=False,
-            ),
+            "propagation": Key(one_of(*PROPAGATIONS)),
+            "create_host_path": Key(flag, in_docker=False),
+            "recursive": Key(one_of(*RECURSIVE), in_docker=False),
             "selinux": Ignored("label the directory on the nodes"),
-        },
+        }
     ),
     "volume": section(
-        "options for a `volume` mount",
         {
-            "nocopy": Key(flag, "`true` skips copying the image's files into a new volume"),
-            "subpath": Key(text, "the subdirectory of the volume to mount"),
-            "labels": Key(labels, "more labels for a new volume", merge_by_name, in_docker=False),
-        },
+            "nocopy": Key(flag),
+            "subpath": Key(text),
+            "labels": Key(labels, merge_by_name, in_docker=False),
+        }
     ),
     "image": IMAGE_MOUNT,
     "tmpfs": section(
-        "options for a `tmpfs` mount",
         {
-            "size": Key(size, "the size limit, in bytes or as `64M`"),
-            "mode": Key(tmpfs_mode, "the file mode, in octal", in_docker=False),
-            "exec": Key(flag, "whether programs in it can be executed", in_docker=False),
-        },
+            "size": Key(size),
+            "mode": Key(tmpfs_mode, in_docker=False),
+            "exec": Key(flag, in_docker=False),
+        }
     ),
 }
 

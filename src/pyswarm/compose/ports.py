@@ -27,13 +27,13 @@ def _port(entry: Entry) -> int:
 
 
 LONG_SYNTAX: Keys = {
-    "target": Key(_port, "the port that tasks listen on"),
-    "published": Key(_port, "the published port; by default the swarm chooses one"),
-    "protocol": Key(lambda entry: entry.word(*map(str, Protocol)), "`tcp`, `udp` or `sctp`"),
-    "mode": Key(lambda entry: entry.word(*map(str, PublishMode)), "`ingress` or `host`"),
+    "target": Key(_port),
+    "published": Key(_port),
+    "protocol": Key(lambda entry: entry.word(*map(str, Protocol))),
+    "mode": Key(lambda entry: entry.word(*map(str, PublishMode))),
     "name": IgnoredKey(),
     "app_protocol": IgnoredKey(),
-    "host_ip": Key(name, "ignored with a warning; ports are open on all addresses"),
+    "host_ip": Key(name),
 }
 
 

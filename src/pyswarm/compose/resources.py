@@ -38,49 +38,48 @@ def _address(entry: Entry) -> IPAMConfig:
 
 
 IPAM_CONFIG: Keys = {
-    "subnet": Key(name, "`10.20.0.0/24`"),
-    "ip_range": Key(name, "the part of it that tasks get addresses from"),
-    "gateway": Key(name, "its gateway"),
-    "aux_addresses": Key(labels, "addresses that tasks do not get"),
+    "subnet": Key(name),
+    "ip_range": Key(name),
+    "gateway": Key(name),
+    "aux_addresses": Key(labels),
 }
 COMMON_KEYS: Keys = {
-    "name": Key(name, "the name in the swarm; the default is `STACK_KEY`"),
-    "external": Key(_external, "`true` if it already exists in the swarm, under `name` or its key"),
-    "labels": Key(labels, "labels", merge_by_name),
+    "name": Key(name),
+    "external": Key(_external),
+    "labels": Key(labels, merge_by_name),
 }
 NETWORK: Keys = {
     **COMMON_KEYS,
-    "driver": Key(text, f"the network driver; the default is `{DRIVER}`"),
-    "driver_opts": Key(labels, "driver options", merge_by_name),
-    "attachable": Key(flag, "whether standalone containers can attach"),
-    "internal": Key(flag, "whether external access is blocked"),
-    "enable_ipv6": Key(flag, "whether IPv6 is enabled"),
+    "driver": Key(text),
+    "driver_opts": Key(labels, merge_by_name),
+    "attachable": Key(flag),
+    "internal": Key(flag),
+    "enable_ipv6": Key(flag),
     "enable_ipv4": IgnoredKey(),
     "ipam": section(
-        "address management settings",
         {
-            "driver": Key(text, "the IPAM driver"),
-            "config": Key(lambda entry: entry.each(_address), "the subnets"),
-            "options": Key(labels, "driver options", merge_by_name),
-        },
+            "driver": Key(text),
+            "config": Key(lambda entry: entry.each(_address)),
+            "options": Key(labels, merge_by_name),
+        }
     ),
 }
 VOLUME: Keys = {
     **COMMON_KEYS,
-    "driver": Key(text, "the volume driver"),
-    "driver_opts": Key(labels, "driver options", merge_by_name),
+    "driver": Key(text),
+    "driver_opts": Key(labels, merge_by_name),
 }
 CONFIG: Keys = {
     **COMMON_KEYS,
-    "file": Key(name, "a file that holds the content"),
-    "content": Key(text, "the content, inline"),
-    "environment": Key(name, "an environment variable that holds the content"),
-    "template_driver": Key(name, "`golang` if the content is a template"),
+    "file": Key(name),
+    "content": Key(text),
+    "environment": Key(name),
+    "template_driver": Key(name),
 }
 SECRET: Keys = {
     **CONFIG,
-    "driver": Key(name, "a driver that supplies the content"),
-    "driver_opts": Key(labels, "driver options", merge_by_name),
+    "driver": Key(name),
+    "driver_opts": Key(labels, merge_by_name),
 }
 
 
@@ -126,7 +125,7 @@ def resource_section(keys: Keys, kind: str) -> Key:
             result[key] = merge_values(keys, old[key], raw) if is_same_kind else raw
         return result
 
-    return Key(read, f"the {kind}s that services can refer to", merge, keys)
+    return Key(read, merge, keys)
 
 
 def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:

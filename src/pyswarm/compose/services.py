@@ -146,8 +146,8 @@ class ObjectUse:
 
 
 NETWORK_USE: Keys = {
-    "aliases": Key(texts, "additional names for the service on that network"),
-    "driver_opts": Key(labels, "driver options", merge_by_name),
+    "aliases": Key(texts),
+    "driver_opts": Key(labels, merge_by_name),
     "ipv4_address": Ignored("addresses are assigned automatically; use service names"),
     "ipv6_address": Ignored("addresses are assigned automatically; use service names"),
     "link_local_ips": Ignored("addresses are assigned automatically"),
@@ -176,11 +176,11 @@ def _file_mode(entry: Entry) -> int:
 
 
 FILE_USE: Keys = {
-    "source": Key(name, "the top-level key of the secret or config"),
-    "target": Key(name, "the file name in the task; the default is `source`"),
-    "uid": Key(text, "the file's owner"),
-    "gid": Key(text, "the file's group"),
-    "mode": Key(_file_mode, "the file's mode; the default is `0444`"),
+    "source": Key(name),
+    "target": Key(name),
+    "uid": Key(text),
+    "gid": Key(text),
+    "mode": Key(_file_mode),
 }
 
 
@@ -246,27 +246,27 @@ def _merge_logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
 
 
 HEALTHCHECK: Keys = {
-    "test": Key(_health_test, "a shell command, or a list that starts with `CMD`"),
-    "interval": Key(seconds, "the time between checks"),
-    "timeout": Key(seconds, "the time limit for a check"),
-    "retries": Key(whole_number, "consecutive failures before a task is unhealthy"),
-    "start_period": Key(seconds, "the initial period in which failures are ignored"),
-    "start_interval": Key(seconds, "the time between checks in the start period"),
-    "disable": Key(flag, "`true` disables the image's health check"),
+    "test": Key(_health_test),
+    "interval": Key(seconds),
+    "timeout": Key(seconds),
+    "retries": Key(whole_number),
+    "start_period": Key(seconds),
+    "start_interval": Key(seconds),
+    "disable": Key(flag),
 }
 LOGGING: Keys = {
-    "driver": Key(text, "the log driver"),
-    "options": Key(labels, "driver options", merge_by_name),
+    "driver": Key(text),
+    "options": Key(labels, merge_by_name),
 }
 CREDENTIAL_SPEC: Keys = {
-    "config": Key(name, "a top-level config that holds it"),
-    "file": Key(name, "a file on the nodes"),
-    "registry": Key(name, "a Windows registry value on the nodes"),
+    "config": Key(name),
+    "file": Key(name),
+    "registry": Key(name),
 }
 
 EXTENDS: Keys = {
-    "service": Key(name, "the service to inherit from"),
-    "file": Key(name, "the file that defines it; the default is the same file"),
+    "service": Key(name),
+    "file": Key(name),
 }
 
 
@@ -289,101 +289,72 @@ def _size_or_unlimited(entry: Entry) -> int:
     return -1 if entry.value == "-1" else size(entry)
 
 
-def _compose_key(read: Callable[[Entry], Any], description: str, merge: Merge = take_later) -> Key:
+def _compose_key(read: Callable[[Entry], Any], merge: Merge = take_later) -> Key:
     """Return a key that ``docker stack deploy`` rejects."""
-    return Key(read, description, merge, in_docker=False)
-
-
-def _files_key(kind: str) -> Key:
-    """Return the key for a service's secrets or configs."""
-    description = f"{kind} to mount: names, or the long form"
-    return Key(_file_uses, description, _merge_file_uses, FILE_USE, limit=FILES)
+    return Key(read, merge, in_docker=False)
 
 
 UNSUPPORTED_LIMIT = Ignored("use 'cpus' or 'deploy.resources'")
 SERIOUS, HARMLESS = Severity.SERIOUS, Severity.HARMLESS
 
 SERVICE: Keys = {
-    "image": Key(_image, "the image to run"),
-    "command": Key(command, "arguments: a list, or a string that is split into words"),
-    "entrypoint": Key(command, "overrides the image's entrypoint"),
-    "environment": Key(
-        environment,
-        "environment variables: a mapping or a `KEY=VALUE` list",
-        merge_by_name,
-        limit=VARIABLES,
-    ),
-    "env_file": Key(env_files, "files with more environment variables"),
-    "working_dir": Key(text, "the working directory"),
-    "user": Key(text, "the user and group to run as"),
-    "group_add": Key(texts, "supplementary groups", concatenate, in_docker=False),
-    "hostname": Key(text, "the hostname of each task; can be a template"),
-    "init": Key(flag, "whether to run an init process"),
-    "tty": Key(flag, "whether to allocate a terminal"),
-    "stdin_open": Key(flag, "whether to keep standard input open"),
-    "read_only": Key(flag, "whether the root file system is read-only"),
-    "stop_signal": Key(text, "the signal that stops a task"),
-    "stop_grace_period": Key(seconds, "the time between the stop signal and SIGKILL"),
-    "healthcheck": section("the health check", HEALTHCHECK),
-    "labels": Key(
-        labels, "container labels; see also `deploy.labels`", merge_by_name, limit=LABELS
-    ),
-    "ports": Key(ports, 'published ports: `"8080:80"` or the long form', merge_ports, LONG_PORT),
-    "networks": Key(
-        _networks,
-        "the networks to attach; the default is `default`",
-        merge_by_name,
-        NETWORK_USE,
-        limit=NETWORKS,
-    ),
-    "volumes": Key(
-        volume_uses,
-        "mounts: `data:/data:ro` or the long form",
-        merge_uses,
-        LONG_VOLUME,
-        limit=MOUNTS,
-    ),
-    "secrets": _files_key("secrets"),
-    "configs": _files_key("configs"),
-    "deploy": section("replication, placement and update settings", deploy.DEPLOY),
-    "depends_on": Key(depends_on, "services to wait for at the first start", merge_by_name),
-    "logging": Key(lambda entry: entry.fields(LOGGING), "log settings", _merge_logging, LOGGING),
-    "dns": Key(one_or_more, "DNS servers", concatenate),
-    "dns_search": Key(one_or_more, "DNS search domains", concatenate),
-    "extra_hosts": Key(hosts, "additional hosts entries: `NAME:IP`", concatenate),
-    "cap_add": Key(texts, "capabilities to add", concatenate),
-    "cap_drop": Key(texts, "capabilities to drop", concatenate),
-    "sysctls": Key(labels, "kernel parameters", merge_by_name),
-    "ulimits": Key(_ulimits, "resource limits, such as `nofile`", merge_by_name),
-    "oom_score_adj": Key(_oom_score, "the OOM killer's bias, from -1000 (last) to 1000 (first)"),
-    "isolation": Key(text, "the isolation technology on Windows"),
-    "credential_spec": section("the managed service account on Windows", CREDENTIAL_SPEC),
-    "restart": Key(_restart, "used if `deploy.restart_policy` is not set"),
-    "extends": Key(_extends, "inherits the keys of another service", take_later, EXTENDS),
-    "profiles": Key(texts, "the service is deployed only if one of these is active", concatenate),
-    "scale": Key(whole_number, "the same as `deploy.replicas`"),
-    "cpus": Key(cpus, "the same as `deploy.resources.limits.cpus`"),
-    "cpu_quota": Key(limit, "the CPU limit, in microseconds per `cpu_period`"),
-    "cpu_period": Key(whole_number, "the period for `cpu_quota`; the default is 100000"),
-    "mem_limit": Key(size, "the same as `deploy.resources.limits.memory`"),
-    "mem_reservation": Key(size, "the same as `deploy.resources.reservations.memory`"),
-    "pids_limit": Key(limit, "the same as `deploy.resources.limits.pids`"),
-    "memswap_limit": _compose_key(_size_or_unlimited, "the limit of memory plus swap, or -1"),
-    "mem_swappiness": _compose_key(lambda entry: entry.number(100), "from 0 to 100"),
-    "tmpfs": Key(tmpfs_uses, "tmpfs mounts: `/run` or `/run:size=64m,mode=1777`", merge_uses),
-    "shm_size": Key(size, "the size of `/dev/shm`, which becomes a tmpfs mount"),
-    "volumes_from": Key(
-        texts, "services whose named volumes and binds are mounted too", concatenate
-    ),
-    "volume_driver": _compose_key(name, "the driver of volumes that name none"),
-    "dns_opt": _compose_key(texts, "options for the resolver", concatenate),
-    "network_mode": Key(text, "`host`, `none` or a network; `service:…` is rejected"),
-    "links": Key(_links, "`SERVICE:ALIAS` adds an alias on the shared networks", concatenate),
-    "security_opt": Key(
-        security_options, "`no-new-privileges`, `seccomp`, `apparmor` and `label`", concatenate
-    ),
-    "platform": _compose_key(_platform, "the platform that a node must have: `linux/arm64`"),
-    "label_file": Key(env_files, "files with more labels, in the format of `env_file`"),
+    "image": Key(_image),
+    "command": Key(command),
+    "entrypoint": Key(command),
+    "environment": Key(environment, merge_by_name, limit=VARIABLES),
+    "env_file": Key(env_files),
+    "working_dir": Key(text),
+    "user": Key(text),
+    "group_add": Key(texts, concatenate, in_docker=False),
+    "hostname": Key(text),
+    "init": Key(flag),
+    "tty": Key(flag),
+    "stdin_open": Key(flag),
+    "read_only": Key(flag),
+    "stop_signal": Key(text),
+    "stop_grace_period": Key(seconds),
+    "healthcheck": section(HEALTHCHECK),
+    "labels": Key(labels, merge_by_name, limit=LABELS),
+    "ports": Key(ports, merge_ports, LONG_PORT),
+    "networks": Key(_networks, merge_by_name, NETWORK_USE, limit=NETWORKS),
+    "volumes": Key(volume_uses, merge_uses, LONG_VOLUME, limit=MOUNTS),
+    "secrets": Key(_file_uses, _merge_file_uses, FILE_USE, limit=FILES),
+    "configs": Key(_file_uses, _merge_file_uses, FILE_USE, limit=FILES),
+    "deploy": section(deploy.DEPLOY),
+    "depends_on": Key(depends_on, merge_by_name),
+    "logging": Key(lambda entry: entry.fields(LOGGING), _merge_logging, LOGGING),
+    "dns": Key(one_or_more, concatenate),
+    "dns_search": Key(one_or_more, concatenate),
+    "extra_hosts": Key(hosts, concatenate),
+    "cap_add": Key(texts, concatenate),
+    "cap_drop": Key(texts, concatenate),
+    "sysctls": Key(labels, merge_by_name),
+    "ulimits": Key(_ulimits, merge_by_name),
+    "oom_score_adj": Key(_oom_score),
+    "isolation": Key(text),
+    "credential_spec": section(CREDENTIAL_SPEC),
+    "restart": Key(_restart),
+    "extends": Key(_extends, take_later, EXTENDS),
+    "profiles": Key(texts, concatenate),
+    "scale": Key(whole_number),
+    "cpus": Key(cpus),
+    "cpu_quota": Key(limit),
+    "cpu_period": Key(whole_number),
+    "mem_limit": Key(size),
+    "mem_reservation": Key(size),
+    "pids_limit": Key(limit),
+    "memswap_limit": _compose_key(_size_or_unlimited),
+    "mem_swappiness": _compose_key(lambda entry: entry.number(100)),
+    "tmpfs": Key(tmpfs_uses, merge_uses),
+    "shm_size": Key(size),
+    "volumes_from": Key(texts, concatenate),
+    "volume_driver": _compose_key(name),
+    "dns_opt": _compose_key(texts, concatenate),
+    "network_mode": Key(text),
+    "links": Key(_links, concatenate),
+    "security_opt": Key(security_options, concatenate),
+    "platform": _compose_key(_platform),
+    "label_file": Key(env_files),
     "build": Ignored("build and push the image first"),
     "container_name": Ignored("tasks are named SERVICE.SLOT.ID", HARMLESS),
     "expose": Ignored("services on one network reach all of each other's ports", HARMLESS),
