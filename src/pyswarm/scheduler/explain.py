@@ -140,7 +140,7 @@ class Explanations(tuple[Explanation, ...]):
     def __str__(self) -> str:
         return (
             "\n".join(f"{one.task_name or one.task_id}: {one}" for one in self)
-            or "no task is wanted"
+            or "no task should be running; the service's task list shows how earlier ones ended"
         )
 
     def _repr_html_(self) -> str:

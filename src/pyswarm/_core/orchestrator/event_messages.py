@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyswarm._base.machine import Reason
-from pyswarm._core.orchestrator.reasons import plain_sentence, sentence
+from pyswarm._core.orchestrator.reasons import CODES, plain_sentence, sentence
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.backoff import exited_early, retry_note
 from pyswarm.model.objects import UNHEALTHY_REASON
@@ -147,7 +147,8 @@ def describe_event(kind: str, name: str, old: Any, new: Any, because: Reason) ->
     elif text := describe_change(old, new, because, {}):
         return f"{kind} {text}" + (f": {because.args[-1]}" if because.code == "scaled" else "")
     action = "created" if old is None else "removed" if new is None else "updated"
-    return f"{kind} {name} was {action}: {plain_sentence(because)}"
+    why = f": {plain_sentence(because)}" if because.code in CODES else ""
+    return f"{kind} {name} was {action}{why}"
 
 
 def _describe_task_change(

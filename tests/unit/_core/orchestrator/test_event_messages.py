@@ -148,3 +148,8 @@ def test_an_event_shows_no_id_and_no_plural_for_one() -> None:
     ):
         described = describe_event("task", "web.2.t", _task(), _task(), reason)
         assert described == f"task web.2 was updated: {text}"
+
+
+def test_event_shows_no_code_of_a_reason_that_has_no_sentence() -> None:
+    described = describe_event("secret", "key", None, object(), Reason("create-secret", ("key",)))
+    assert described == "secret key was created"

@@ -410,7 +410,7 @@ def _failed_update(view: Reader, service: Service, reason: str, spec_version: in
         t for t in view.tasks_of_service(service.id) if t.err and t.spec_version == spec_version
     ]
     tasks.sort(key=lambda task: not ended_by_itself(task))
-    cause = f": {_error_message(tasks[0])}" if tasks else ""
+    cause = f'; a new task had the error "{_error_message(tasks[0])}"' if tasks else ""
     return Failed(service, reason + cause, tuple(tasks))
 
 

@@ -168,3 +168,14 @@ def test_attempts_of_a_job_on_different_nodes_count_together() -> None:
     first = task(0, **ended, node_id="other")
     second = task(0, **ended, origin=TaskOrigin.RESTARTED, created_at=1.0)
     assert isinstance(ConvergenceWatcher(job).check(store_of(job, first, second)), Failed)
+
+
+def test_failed_update_sets_the_error_of_its_task_apart_from_the_rollback() -> None:
+    back = service(1, update_status=status(UpdateState.ROLLBACK_COMPLETED, "rollback completed"))
+    ended = {"state": TaskState.FAILED, "desired_state": TaskState.SHUTDOWN}
+    failed = Task("f", "s", NEW, spec_version=7, slot=1, err="task: non-zero exit (1)", **ended)
+    watcher = ConvergenceWatcher(Service("s", back.spec, spec_version=7))
+    assert watcher.check(store_of(back, task(1), failed)).reason == (
+        "the update was undone: rollback completed; "
+        'a new task had the error "task: non-zero exit (1)"'
+    )
