@@ -28,6 +28,7 @@ from pyswarm.model.session import (
     NetworkService,
     is_loopback,
 )
+from pyswarm.model.stored_texts import NODE_LEFT
 from pyswarm.templating import TemplateError, expand, task_context
 
 LOCAL_PORTS = range(10_000, 30_000, 2)
@@ -82,7 +83,7 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
             ports = tuple([port for port in task.port_status if not port.published_port])
             host, vxlan_port = tunnel_endpoint(node, view)
             # Outside its service, the task loses the connections that it has got from a virtual IP.
-            is_lost = _is_down(node) and not task.takes_traffic
+            is_lost = is_node_lost(node) and not task.takes_traffic
             is_early = task.state >= TaskState.STARTING and task.desired_state <= TaskState.COMPLETE
             return NetworkMember(
                 task.id,
@@ -110,8 +111,10 @@ def task_host_names(task: Task, node: Node | None) -> list[str]:
     return [*names, hostname] if (hostname := _host_name(task, node)) else names
 
 
-def _is_down(node: Node | None) -> bool:
-    return node is None or node.state is NodeState.DOWN
+def is_node_lost(node: Node | None) -> bool:
+    """Return whether a node cannot close the connections of its tasks. A node that leaves the swarm
+    is down at once, but its tasks still have their grace periods."""
+    return node is None or (node.state is NodeState.DOWN and node.message != NODE_LEFT)
 
 
 def _host_name(task: Task, node: Node | None) -> str:

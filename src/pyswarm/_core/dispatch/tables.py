@@ -6,10 +6,10 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from pyswarm._core.dispatch.network_table import NetworkTable, tunnel_endpoint
+from pyswarm._core.dispatch.network_table import NetworkTable, is_node_lost, tunnel_endpoint
 from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable, traffic_addr
 from pyswarm._core.store import Reader
-from pyswarm.model import Node, NodeState, Task
+from pyswarm.model import Node, Task
 from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.session import DIGESTS_FORMAT, MESH_TABLE, NetworkNews, Traffic
@@ -147,4 +147,4 @@ def _shown_in_tasks(node: Node | None, view: Reader) -> object:
     description = node.description
     in_templates = description and (description.hostname, description.platform)
     places = traffic_addr(node), tunnel_endpoint(node, view)
-    return places, format_of(description), in_templates, node.state is NodeState.DOWN
+    return places, format_of(description), in_templates, is_node_lost(node)

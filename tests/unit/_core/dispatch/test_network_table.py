@@ -6,7 +6,8 @@ import pytest
 
 from pyswarm._core.agent.context import own_addresses
 from pyswarm._core.dispatch.network_table import task_on
-from pyswarm.model import NetworkAttachment, Task, TaskState, service_spec
+from pyswarm.model import NetworkAttachment, NodeState, Task, TaskState, replace, service_spec
+from pyswarm.model.requests import LeaveNode
 from support.control_harness import ControlHarness
 
 CONTAINER = "0123456789ab" + "f" * 52
@@ -52,3 +53,13 @@ def test_a_host_name_is_a_name_on_the_task_s_networks(container_id, hostname, na
 
 def test_a_task_s_own_addresses_are_not_those_of_ingress():
     assert own_addresses(task()) == ["10.0.1.3", "10.0.2.3"]
+
+
+@pytest.mark.parametrize("state", [*NodeState, "left"])
+def test_a_stopping_task_stays_in_its_service_unless_its_node_is_lost(state):
+    harness = ControlHarness()
+    harness.node("w", NodeState.READY if state == "left" else state)
+    if state == "left":
+        harness.ask(LeaveNode("w"))
+    member = task_on("back", replace(task(), desired_state=TaskState.SHUTDOWN), harness.store)
+    assert member.service_id == ("" if state is NodeState.DOWN else "s1")

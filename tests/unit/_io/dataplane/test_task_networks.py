@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,7 +15,7 @@ import trio.testing
 from pyswarm._core.agent import NetworksChanged
 from pyswarm._core.network import NetworksView
 from pyswarm._core.network.overlay import Segment
-from pyswarm._io.dataplane.overlay import TaskNetworks
+from pyswarm._io.dataplane.overlay import TaskNetworks, task_networks
 from pyswarm.errors import TaskRejected
 from pyswarm.model import ContainerSpec, Network, NetworkAttachment, NetworkSpec, Task, TaskSpec
 from pyswarm.model.objects import VXLAN_OPTION
@@ -211,3 +212,32 @@ async def test_a_node_that_stops_while_its_fabric_is_created_removes_it(monkeypa
         await trio.to_thread.run_sync(began.wait)
         may_end.set()
     assert closed == [True]
+
+
+@pytest.mark.parametrize(
+    ("node_id", "service_ids", "is_aborted"),
+    [
+        pytest.param("there", ["db", "", ""], True, id="lost"),
+        pytest.param("there", ["db", "db", None], False, id="stopped"),
+        pytest.param("there", ["", ""], False, id="stand-alone"),
+        pytest.param("here", ["db", ""], False, id="local"),
+    ],
+)
+async def test_only_connections_to_a_lost_task_on_another_node_are_aborted(
+    node_id, service_ids, is_aborted, monkeypatch
+):
+    aborted, view = [], NetworksView()
+    monkeypatch.setattr(task_networks, "abort_connections", aborted.extend)
+    monkeypatch.setattr(task_networks.namespaces, "inside", nullcontext)
+    networks = TaskNetworks(SimpleNamespace(node_id="here"), view, print)
+    networks._attached = dict.fromkeys(["client", "unrelated"], SimpleNamespace(namespace=0))
+    try:
+        for service_id in service_ids:
+            members = (NetworkMember("client", "here"),)
+            if service_id is not None:
+                members += (NetworkMember("db", node_id, "", ("10.0.1.3",), service_id=service_id),)
+            news = NetworkNews("net", Network("net", NetworkSpec("net")), members=members)
+            await networks._disconnect_lost_tasks(view.learn([news]))
+    finally:
+        networks._thread.stop()
+    assert aborted == ["10.0.1.3"] * is_aborted
