@@ -32,6 +32,7 @@ from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.ioutil.time_limit import time_left
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, TaskSpec, UpdateState
+from pyswarm.model.deferred_updates import is_update_deferred
 from pyswarm.model.references import (
     Reference,
     names_in,
@@ -220,7 +221,8 @@ async def _migrate_service(
         for old_id, new in successors.items():
             spec = with_new_version(spec, [old_id], new)
         if spec == current.spec:
-            return None
+            # A deferred update that drops the old version leaves it in use until its turn.
+            return current if is_update_deferred(current) else None
         written: Service = await backend.request(UpdateService(current.id, current.version, spec))
         return written
 

@@ -161,6 +161,20 @@ async def test_a_waiting_update_keeps_the_old_ports_networks_and_secrets():
         await other.wait_converged(timeout=10, check=True)
 
 
+@pytest.mark.parametrize("migration", ["2", "bad"])
+async def test_a_rotation_waits_for_a_deferred_update_that_drops_the_secret(migration):
+    async with running() as (_, cluster, done):
+        await cluster.secrets.create("key", "1")
+        await converge(cluster, "1", "1", secrets=["key"])
+        await deploy(cluster, migration, "2")
+        if migration == "bad":
+            with pytest.raises(FailedPrecondition, match="shop_migrate"):
+                await cluster.secrets.rotate("key", "2")
+        else:
+            await cluster.secrets.rotate("key", "2")
+            assert done[-1] == "app 2" and await names(cluster.secrets) == ["key_v2"]
+
+
 @pytest.mark.parametrize("roles", [("manager", "worker"), ("worker", "manager")])
 async def test_a_global_service_keeps_its_nodes_while_its_update_waits(roles):
     old, new = (
