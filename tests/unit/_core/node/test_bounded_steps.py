@@ -13,7 +13,7 @@ from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, comparison, transaction, watch
 from pyswarm.model import IPAMConfig, IPAMOptions, NetworkSpec, SwarmSpec, TaskState, service_spec
 from pyswarm.model.requests import AcquireLock, CreateNetwork, CreateService, RenewLock
-from support.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster, is_append
 
 SCALE = 128
 REPLICAS = 8  # the two swarms then stand for 3,000 and 30,000 tasks
@@ -103,3 +103,59 @@ def test_a_new_leader_renews_a_lock_before_it_has_rebuilt_its_reconcilers():
     assert leader.leadership._supervisor.unbuilt and leader.store.count("service") == 1
     cluster.wait_until(lambda: leader.store.count("task") > 90)
     assert leader.store.count("service") == 2
+
+
+def swarm_with_lock(managers):
+    cluster = SteppedCluster.formed(managers)
+    cluster.ask("m1", CreateService(service_spec("web", image="web", replicas=40)))
+    cluster.ask("m1", AcquireLock("id", "name", 60.0, "node-m1", 1))
+    return cluster
+
+
+def test_an_early_renewal_waits_for_the_commit_of_the_previous_one():
+    cluster = swarm_with_lock(3)
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    cluster.ask(leader.name, RenewLock("id"))
+    cluster.is_held, calls = is_append, []
+    for _ in range(2):
+        calls.append(cluster.send(leader.name, RenewLock("id")))
+        cluster.tick()
+    assert leader.leadership._supervisor.unbuilt and leader.replies.keys().isdisjoint(calls)
+    cluster.heal()
+    assert [cluster.answer(leader.name, call)[0].renewals for call in calls] == [2, 3]
+
+
+def test_an_early_renewal_waits_until_a_restart_is_recorded():
+    cluster = swarm_with_lock(1)
+    host = cluster["m1"]
+    cluster.crash("m1")
+    cluster.now += 10
+    restarted_at = cluster.wall(host)
+    cluster.start("m1")
+    cluster.wait_until(cluster.leader)
+    renewed = cluster.ask("m1", RenewLock("id"))
+    assert restarted_at <= host.store.swarm.resumed_at <= renewed.updated_at
+
+
+def test_an_early_renewal_waits_until_the_members_are_recorded(monkeypatch):
+    cluster = swarm_with_lock(3)
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    unbuilt = leader.leadership._supervisor.unbuilt
+    monkeypatch.setattr(leadership.RaftMembership, "needs_write", lambda *_: bool(unbuilt))
+    assert unbuilt
+    cluster.ask(leader.name, RenewLock("id"))
+    assert not unbuilt
+
+
+def test_an_early_renewal_waits_during_a_leadership_transfer():
+    cluster = swarm_with_lock(3)
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    cluster.ask(leader.name, RenewLock("id"))
+    cluster.is_held = lambda packet: True
+    leader.node.manager.replica.transfer_leadership()
+    call = cluster.send(leader.name, RenewLock("id"))
+    cluster.tick()
+    assert leader.leadership._supervisor.unbuilt and call not in leader.replies
