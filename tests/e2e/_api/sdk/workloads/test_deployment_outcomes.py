@@ -14,11 +14,12 @@ from pyswarm import (
     InvalidArgument,
     NotConverged,
 )
-from pyswarm._core.dispatch.network_table import service_on
+from pyswarm._core.dispatch.tables import Tables
 from pyswarm._runtime import bootstrap
 from pyswarm.compose import load_stack
 from pyswarm.model.formats import fits
 from pyswarm.model.requests import UpdateService
+from pyswarm.model.session import NetworkService
 from pyswarm.testing import LocalSwarm
 
 
@@ -146,7 +147,9 @@ async def test_a_waiting_update_keeps_the_old_ports_networks_and_secrets():
         assert done == ["migrated 1", "app 1", "app 1"]
         assert (await cluster.services.get("shop_app")).value.endpoint == endpoint
         network_id = (await cluster.networks.get("shop_a")).id
-        assert service_on(network_id, app.value).address
+        tables = Tables(store := cluster._store_backend.store)  # as a new leader builds them
+        assert tables.catch_up(store)
+        assert tables._networks[network_id].get(NetworkService, app.id).address
         with pytest.raises(InvalidArgument, match="in use"):
             await key.remove()
         for port in ("80:80", "81:81"):
@@ -433,6 +436,16 @@ async def test_rolling_back_another_change_keeps_a_good_rotation(change):
         assert done[-1] == b"22" and len(await proxy.running()) == 1
         assert await names(payloads) == ["crt_v2", "key_v2"]
         assert not list(cluster._store_backend.store.all("resource"))
+
+
+async def test_the_old_version_stays_only_briefly_for_a_service_without_tasks():
+    async with running() as (swarm, cluster, _):
+        payloads, proxy = await with_pair(cluster)
+        await payloads.rotate("key", "2")
+        await proxy.scale(0)
+        for seconds, records in (1, 1), (35, 0):
+            await swarm.advance(seconds)
+            assert cluster._store_backend.store.count("resource") == records
 
 
 async def test_an_update_that_is_not_the_rotation_s_does_not_keep_the_old_version():

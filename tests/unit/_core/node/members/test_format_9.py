@@ -36,6 +36,14 @@ def test_a_task_is_marked_as_timed_out_from_format_9(format):
     assert tx.task("task").is_timed_out == (format == 9)
 
 
+def test_a_task_that_never_becomes_healthy_is_marked_as_timed_out():
+    states = {"state": TaskState.STARTING, "desired_state": TaskState.COMPLETE}
+    task = Task("task", "dump", JOB.task, service_labels=JOB.labels, timed_since=1.0, **states)
+    tx = State(task, format=9).begin()
+    TimeLimits(tx, tx.now).reconcile(tx, (), tx.now, Rng("limits"))
+    assert tx.task("task").is_timed_out
+
+
 @pytest.mark.parametrize("format", [8, 9])
 def test_the_first_report_of_a_start_begins_the_time_limit_from_format_9(format):
     fields = {"service_id": "dump", "spec": JOB.task, "service_labels": JOB.labels}
