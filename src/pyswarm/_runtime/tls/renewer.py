@@ -111,9 +111,10 @@ class Renewer:
         clock, renewal = self._node.clock, self._renewal
         idle_s = 0.0
         while True:
-            await trio.sleep(POLL_S)
+            earliest = trio.current_time() + POLL_S
             with trio.move_on_after(idle_s):
                 await self._node.changed.wait()
+            await trio.sleep_until(earliest)
             idle_s = 0.0
             if self._node.halted is not None:
                 continue
@@ -124,7 +125,7 @@ class Renewer:
                 forced = is_unusable or self._must_renew_early()
                 if not forced and clock.realtime() < renewal.at:
                     self._check.clear_failure()
-                    idle_s = max(0.0, min(IDLE_S, renewal.at - clock.realtime() - POLL_S))
+                    idle_s = max(0.0, min(IDLE_S, renewal.at - clock.realtime()))
                 if not renewal.is_due(clock.realtime(), forced=forced):
                     continue
                 if is_unusable:

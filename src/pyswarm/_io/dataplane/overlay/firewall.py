@@ -100,8 +100,7 @@ class Firewall:
 
     def _count_connections(self) -> tuple[int, int]:
         """Return the counts of connections. This starts no program while the link is idle."""
-        statistics = Path("/proc/thread-self/net/dev").read_bytes().splitlines()
-        state = self._version, [line for line in statistics if self._link.encode() in line]
+        state = self._version, _received_packets(self._link)
         if state != self._counted[0]:
             self._counted = state, filters.count_connections(self._link)
         return self._counted[1]
@@ -125,6 +124,19 @@ class Firewall:
         lost = [name for name in self._records if NAME not in tables.get(f"ip {name}", "")]
         filters.apply("".join(map(filters.no_routing, lost)))
         return bool(lost)
+
+
+def _received_packets(link: str) -> int:
+    """Count a link's packets except those of IPv6, in which even idle tasks look for routers."""
+
+    def read(file: str, label: str) -> int:
+        with suppress(FileNotFoundError):  # the host has no IPv6
+            text = Path("/proc/thread-self/net", file).read_bytes()
+            if match := re.search(rf"{label}\s+(\d+)".encode(), text):
+                return int(match[1])
+        return 0
+
+    return read("dev", rf"{link}:\s*\d+") - read(f"dev_snmp6/{link}", "Ip6InReceives")
 
 
 def _obstacle(tables: Mapping[str, str], has_iptables: bool) -> tuple[str, str] | None:

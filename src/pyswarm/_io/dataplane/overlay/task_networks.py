@@ -393,6 +393,8 @@ class TaskNetworks:
             if tracker.lost != lost_before:
                 self._observe("networks.reach", "warning", {"lost": sorted(tracker.lost)})
                 self._touch(self.view.lose(tracker.lost))
+            if not nodes and len(self.view.nodes()) <= 1:
+                await self._applied.wait()  # a peer can only appear with a change of the view
 
     async def _ensure_kernel(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
