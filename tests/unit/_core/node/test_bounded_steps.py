@@ -12,7 +12,13 @@ from pyswarm._core.node.turns import reconcilers, supervisor
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, comparison, transaction, watch
 from pyswarm.model import IPAMConfig, IPAMOptions, NetworkSpec, SwarmSpec, TaskState, service_spec
-from pyswarm.model.requests import AcquireLock, CreateNetwork, CreateService, RenewLock
+from pyswarm.model.requests import (
+    AcquireLock,
+    CreateNetwork,
+    CreateObject,
+    CreateService,
+    RenewLock,
+)
 from support.stepped_cluster import SteppedCluster, is_append
 
 SCALE = 128
@@ -159,3 +165,31 @@ def test_an_early_renewal_waits_during_a_leadership_transfer():
     call = cluster.send(leader.name, RenewLock("id"))
     cluster.tick()
     assert leader.leadership._supervisor.unbuilt and call not in leader.replies
+
+
+def test_no_other_write_shares_the_turn_of_an_early_renewal():
+    cluster = swarm_with_lock(3)
+    cluster.ask("m1", CreateObject("Key", "a", b"1"))
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    cluster.ask(leader.name, RenewLock("id"))
+    leader.leadership._queue.clear()  # only a request at the front could be chained
+    leader.leadership._supervisor.finish = lambda tx: pytest.fail("reconcilers ran")
+    cluster.send(leader.name, CreateObject("Key", "a", b"2", known_fields="null"))
+    cluster.ask(leader.name, RenewLock("id"))
+    assert [one.spec.payload for one in leader.store.all("resource")] == [b"1"]
+
+
+def test_a_long_series_of_renewals_does_not_hold_up_other_requests(monkeypatch):
+    cluster = swarm_with_lock(1)
+    monkeypatch.setattr(transaction, "SLICE_WORK", 1)
+    cluster["m1"].is_disk_held = True
+    cluster.send("m1", RenewLock("id"))
+    cluster.pump()
+    call = cluster.send("m1", CreateObject("Key", "a", b"1"))
+    for _ in range(6):  # another renewal waits whenever a turn ends
+        cluster.send("m1", RenewLock("id"))
+        cluster.wait_until(lambda: cluster["m1"].unsynced)
+        cluster.sync("m1")
+        cluster.pump()
+    assert call in cluster["m1"].replies

@@ -492,3 +492,15 @@ async def test_only_an_ordered_deployment_moves_a_swarm_from_format_8(monkeypatc
         assert all(fits(one, 8) for one in (*store.services(), *store.tasks()))
         await deploy(cluster, "3", "3")
         assert store.swarm.format > 8
+
+
+async def test_the_latest_old_version_stays_the_target_of_a_rollback():
+    async with running() as (swarm, cluster, done):
+        payloads, proxy = await with_pair(cluster, delay=10)
+        for payload in "2", "bad":
+            await payloads.rotate("key", payload)
+        await proxy.scale(2)
+        await swarm.advance(12)
+        await proxy.rollback()
+        await proxy.wait_converged(timeout=60, check=True)
+        assert done[-1] == b"21"
