@@ -204,6 +204,9 @@ class Application:
         self._start_for_each(services, update_one)
 
     async def rotate(self) -> None:
+        for node in await self._cluster.nodes.list():
+            if node.state is NodeState.DOWN:  # a rotation would wait for the lost zone
+                await node.remove(force=True)
         await self._cluster.rotate_ca()
 
     def _start_for_each(self, count: int, call: Any) -> None:

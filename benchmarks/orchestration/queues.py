@@ -68,7 +68,7 @@ async def costs(kind: str, waiting: int) -> dict[str, float]:
             async with cluster.transaction() as tx:
                 for number in range(first, first + BATCH):
                     tx.services.create(f"job-{number}", **options)
-        await trio.sleep(3)
+        await trio.sleep(30)  # snapshots and comparisons of the state follow the bulk writes
         result = {
             "submit": await seconds(lambda n: cluster.services.create(f"new-{n}", **options)),
             "end": await seconds(end),
