@@ -13,6 +13,9 @@ import pytest
 
 from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
 
+# A pid would not do, because runs in different PID namespaces share the names of network ones.
+PREFIX = f"pyswarm-{os.urandom(4).hex()}"
+
 NEEDS_HOSTS = pytest.mark.skipif(
     shutil.which("ip") is None or not can_make_namespaces(),
     reason="hosts are made by root, with iproute2",
@@ -26,7 +29,7 @@ def ip(*words: str) -> None:
 @contextmanager
 def hosts() -> Iterator[tuple[str, str]]:
     """Two hosts, 10.99.0.1 and 10.99.0.2."""
-    names = f"pyswarm-{os.getpid()}-a", f"pyswarm-{os.getpid()}-b"
+    names = f"{PREFIX}-a", f"{PREFIX}-b"
     try:
         for name in names:
             ip("netns", "add", name)
@@ -45,8 +48,8 @@ def hosts() -> Iterator[tuple[str, str]]:
 def switched(count: int) -> Iterator[tuple[str, list[str]]]:
     """A switch, and hosts at 10.99.0.1, 10.99.0.2, … that it connects. The switch has
     the other ends of their cables, ``host1``, ``host2``, …: set one down to cut its host off."""
-    switch = f"pyswarm-{os.getpid()}-switch"
-    names = [f"pyswarm-{os.getpid()}-{number}" for number in range(1, count + 1)]
+    switch = f"{PREFIX}-switch"
+    names = [f"{PREFIX}-{number}" for number in range(1, count + 1)]
     try:
         for name in (switch, *names):
             ip("netns", "add", name)

@@ -26,13 +26,26 @@ while True:
     clients.append(listener.accept()[0])
     clients[-1].send(b"x")
 """
+FINISH_WHEN_STOPPED = """
+import signal, sys, time
+def finish(*_):
+    time.sleep(3)
+    for client in clients:
+        try:
+            client.send(b"y")
+        except OSError:
+            pass
+    time.sleep(1)
+    sys.exit()
+signal.signal(signal.SIGTERM, finish)
+"""
 SILENT_CLIENT = """
 import socket, sys, time
 host, port, *prefix = sys.argv[1:]
 server = socket.create_connection(("".join(prefix) + socket.gethostbyname(host), port))
 print(server.recv(1))
 try:
-    server.recv(1)
+    print(server.recv(1))
 except ConnectionError:
     print("reset at", time.monotonic())
 time.sleep(600)
@@ -81,6 +94,20 @@ def test_silent_clients_of_a_dead_host_are_reset_within_ten_seconds(swarm):
     assert last_line(clients.pop()) == "b'x'"
     for client in clients:
         assert float(last_line(client).removeprefix("reset at")) - down_at < 10
+
+
+def test_the_tasks_of_a_leaving_node_finish_their_requests(swarm):
+    cluster, python = swarm.cluster, [sys.executable, "-uSc"]
+    here, there = ["node.hostname==host1"], ["node.hostname==host3"]
+    start(cluster, "db", [*python, FINISH_WHEN_STOPPED + SERVER], ready="tcp:80", constraints=there)
+    clients = [
+        start(cluster, name, [*python, SILENT_CLIENT, host, "80"], constraints=here)
+        for name, host in {"virtual": "db", "direct": "tasks.db"}.items()
+    ]
+    until(lambda: all(last_line(client) == "b'x'" for client in clients))
+    swarm.connect("host3").leave(force=True)
+    until(lambda: all(last_line(client) != "b'x'" for client in clients))
+    assert [last_line(client) for client in clients] == ["b'y'", "b'y'"]
 
 
 @pytest.mark.skipif(not shutil.which("etcdctl"), reason="needs etcd")
