@@ -30,7 +30,6 @@ JOBS: dict[str, dict[str, Any]] = {
     "filter": {},
 }
 BATCH, ROUNDS = 100, 7
-PAUSE_S = 2.9  # so that periodic work, such as hashing the state, falls into few rounds
 
 
 async def seconds(action: Callable[[int], Awaitable[object]]) -> float:
@@ -40,7 +39,6 @@ async def seconds(action: Callable[[int], Awaitable[object]]) -> float:
         await action(number)
         await trio.sleep(0.2)
         times.append(process_time() - began)
-        await trio.sleep(PAUSE_S)
     return median(times)
 
 
@@ -63,6 +61,7 @@ async def costs(kind: str, waiting: int) -> dict[str, float]:
 
     plugins = {"filters": [is_allowed]} if kind == "filter" else {}
     async with LocalSwarm(1, 1, executor=executor, virtual_time=True, **plugins) as swarm:
+        swarm._world.stop_checking()  # only a test swarm checks its whole state after commits
         cluster = await swarm.leader()
         if kind == "replicas":
             await cluster.services.create("large", replicas=waiting, **options)
@@ -71,6 +70,8 @@ async def costs(kind: str, waiting: int) -> dict[str, float]:
                 for number in range(first, first + BATCH):
                     tx.services.create(f"job-{number}", **options)
         await trio.sleep(3)
+        for number in range(BATCH):  # each commit compresses a part of the bulk writes' history
+            await cluster.configs.create(f"filler-{number}", b"x")
         result = {
             "submit": await seconds(lambda n: cluster.services.create(f"new-{n}", **options)),
             "end": await seconds(end),
