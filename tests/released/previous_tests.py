@@ -36,9 +36,9 @@ def public_tests() -> Iterator[str]:
                 yield str(path)
 
 
-def listed_differences() -> list[str]:
+def listed_differences(reasons: tuple[str, ...] = REASONS) -> list[str]:
     table = tomllib.loads((ROOT / "tests/released/differences.toml").read_text(encoding="utf-8"))
-    return [test for reason in REASONS for test in table.get(NEWEST, {}).get(reason, ())]
+    return [entry for reason in reasons for entry in table.get(NEWEST, {}).get(reason, ())]
 
 
 def problems(has_failed: Mapping[str, bool], listed: list[str]) -> Iterator[str]:
@@ -56,9 +56,13 @@ def problems(has_failed: Mapping[str, bool], listed: list[str]) -> Iterator[str]
 class Results:
     def __init__(self) -> None:
         self.has_failed: dict[str, bool] = {}
+        self._in_teardown = listed_differences(("in-teardown",))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:
-        if report.failed or (report.passed and report.when == "call"):
+        if report.failed and report.when == "teardown":
+            if not any(text in report.longreprtext for text in self._in_teardown):
+                self.has_failed[report.nodeid] = True
+        elif report.failed or (report.passed and report.when == "call"):
             self.has_failed[report.nodeid] = report.failed
 
     pytest_collectreport = pytest_runtest_logreport
