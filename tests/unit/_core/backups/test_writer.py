@@ -190,6 +190,18 @@ def test_nothing_after_a_new_unlock_key_is_written_under_the_old_one():
             leader.is_backed_up(unlock_key=key)
 
 
+def test_a_secret_that_was_used_twice_opens_both_periods_in_any_order():
+    leader, there = backed_up("se")
+    for former, secret in (b"secret", b"other"), (b"other", b"secret"), (b"secret", b"last"):
+        leader.elect(secret, former_seeds=[there.codec(former).seed])
+        leader.write()
+        assert leader.sync().is_backed_up(secret)
+    reader = there.reader(b"last")
+    sequences = range(1, there.run(reader.head()).sequence + 1)
+    for sequence in (*sequences, *reversed(sequences)):
+        assert there.run(reader.read(sequence)).record.sequence == sequence
+
+
 def test_a_new_secret_opens_the_whole_history_and_the_old_one_nothing_later():
     leader, there = backed_up("se")
     old = there.codec().decode(2, there[name(2)])
@@ -278,6 +290,16 @@ def test_a_writer_that_was_silent_looks_for_a_successor_beyond_expired_records(p
 def small_segments(monkeypatch):
     monkeypatch.setattr(writer, "SEGMENT_BYTES_MIN", 1000)
     monkeypatch.setattr(writer, "SEGMENT_BYTES_MAX", 4000)
+
+
+@pytest.mark.usefixtures("small_segments")
+def test_after_a_long_silence_no_large_record_is_written_before_a_listing():
+    leader, there = backed_up()
+    leader.write(2000)
+    there.once(Create, lambda: there.answer(Pause(writer.SILENCE_S)))
+    leader.append(after=3)
+    assert (len(there.sent(Create)), there.head.index) == (1, 1)
+    assert leader.sync().is_backed_up()
 
 
 @pytest.mark.usefixtures("small_segments")
