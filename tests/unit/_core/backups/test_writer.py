@@ -293,6 +293,15 @@ def small_segments(monkeypatch):
 
 
 @pytest.mark.usefixtures("small_segments")
+def test_a_flush_writes_as_many_records_as_it_takes():
+    leader, _ = backed_up()
+    for _ in range(20):
+        leader.write(900)
+    leader.flush()
+    assert leader.is_backed_up()
+
+
+@pytest.mark.usefixtures("small_segments")
 def test_after_a_long_silence_no_large_record_is_written_before_a_listing():
     leader, there = backed_up()
     leader.write(2000)
@@ -714,3 +723,23 @@ def test_entries_that_are_collected_during_a_record_stay_for_the_next():
     leader.append(after=8)
     leader.append()
     assert leader.is_backed_up()
+
+
+@pytest.mark.parametrize(("has_changed", "lag"), [(False, 1), (True, 13)])
+def test_the_lag_counts_from_the_state_of_a_head_that_another_writer_has_added(has_changed, lag):
+    leader, there = backed_up("se")
+    leader.append(after=2)
+    leader.write()
+    there.now += 1
+    if has_changed:
+        there.forge(3, like=1)
+    there.run(leader.writer._read_head())
+    assert leader.writer.lag_s == lag
+
+
+def test_no_record_continues_the_state_of_another_owner():
+    leader, there = backed_up("se")
+    there.forge(3, like=2, owner="another")
+    leader.writer.head = there.head
+    there.run(leader.writer._append(is_closed=False))
+    assert there.numbers() == [1, 2, 3]

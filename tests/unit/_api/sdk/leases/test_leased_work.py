@@ -362,3 +362,36 @@ def test_a_clean_up_may_take_its_time_only_under_a_valid_lease(has_expired):
     lease = Mock(_has_expired=lambda: has_expired)
     callback = callbacks.Callback(None, lease, "job", stop=None, on_late_error=None)
     assert callback.is_protected() != has_expired
+
+
+async def test_a_partition_that_fails_after_the_expiry_loses_what_it_has_started(caplog):
+    started = []
+
+    async def fail_late(lease):
+        started.append(await lease.cluster.lock("inner").start())
+        expire(lease._parent)
+        raise KeyError("late")
+
+    async with running(Work(fail_late), 1):
+        assert "late" in caplog.text and "retry_s" not in caplog.text
+        with pytest.raises(LeaseLost):
+            await started[0].release()
+
+
+@pytest.mark.parametrize("failures", [0, 3])
+async def test_a_share_is_logged_unless_it_changes_because_of_failures(failures, caplog):
+    caplog.set_level("INFO", "pyswarm")
+    async with running(Work(*[fail] * failures), 1):
+        await trio.sleep(2)
+        assert caplog.text.count("partitions.assigned") == 1
+
+
+async def test_the_pause_of_partitions_starts_over_after_a_time_without_failures(monkeypatch):
+    async def release_later(lease):
+        await trio.sleep(3)
+        await lease.release()
+
+    monkeypatch.setattr(partitions, "BACKOFF_MAX_S", 1)
+    async with running(work := Work(fail, fail, release_later, fail), 1):
+        await trio.sleep(5)
+        assert pauses(work.calls)[3] == 0.1
