@@ -108,6 +108,21 @@ def test_entries_that_are_written_during_an_upload_follow_its_snapshot():
     assert leader.is_backed_up()
 
 
+def test_a_heartbeat_between_the_entries_during_an_upload_repeats_none_of_them():
+    leader, there = backed_up("se")
+    there.run(leader.writer._upload_part())
+    upload, leader.writer._upload = leader.writer._upload, None
+    for has_entry in True, False, True:
+        if has_entry:
+            leader.write()
+        leader.append(after=10)
+    leader.writer._upload = upload
+    leader.log.clear()
+    leader.append()
+    assert (there.head.snapshot.sequence, there.head.segments) == (3, ((3, 3), (5, 5)))
+    assert leader.is_backed_up()
+
+
 @pytest.mark.parametrize("case", ["newer", "emptied", "other snapshot", "other key"])
 def test_an_upload_that_the_head_has_left_behind_is_not_used(case):
     leader, there = backed_up("se")
