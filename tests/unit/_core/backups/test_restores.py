@@ -11,6 +11,7 @@ from pyswarm._core.backups.founding import Empty, Founder, InUse
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.requests import BackupUnavailable, Create
 from pyswarm._core.backups.revocations import Access
+from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm._core.node.coordination import credentials
 from pyswarm._core.node.formation import Join, PeerState
 from pyswarm._core.node.handlers import stack_record
@@ -269,3 +270,26 @@ def test_an_earlier_state_names_the_access_that_it_revives():
     assert unlocked.revival(locked := Access.of(leader.store)) == ""
     assert "former unlock key" in locked.revival(unlocked)
     assert "the credential ci" in locked.revival(Access.of(Leader().store))
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        ({"root_ca": RootCAState(manager_token="new")}, "former manager join token"),
+        ({"root_ca": RootCAState(cert=b"new")}, "former root CA"),
+        ({"keys_version": 9}, "former sealing and network keys"),
+    ],
+)
+def test_each_replaced_key_is_named_as_revived(change, named):
+    leader = Leader()
+    earlier = Access.of(leader.store)
+    leader.change_swarm(**change)
+    assert named in earlier.revival(Access.of(leader.store))
+
+
+def test_a_restore_raises_the_token_floor_in_the_first_format_that_has_one():
+    there = Leader(format=CHECKS_FORMAT, leaders=()).sync().location
+    found = there.restore().restored
+    _, log = found.as_sole_manager("new:1", Rng("node"))
+    store = attrs.evolve(found.state, entries=[*log.entries]).replay()
+    assert store.swarm.token_floor >= START + 3600

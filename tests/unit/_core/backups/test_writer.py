@@ -215,6 +215,7 @@ def test_a_secret_that_was_used_twice_opens_both_periods_in_any_order():
     sequences = range(1, there.run(reader.head()).sequence + 1)
     for sequence in (*sequences, *reversed(sequences)):
         assert there.run(reader.read(sequence)).record.sequence == sequence
+    assert there.run(history.has_used(reader, there.codec(b"other")))
 
 
 def test_a_new_secret_opens_the_whole_history_and_the_old_one_nothing_later():
@@ -758,3 +759,31 @@ def test_no_record_continues_the_state_of_another_owner():
     leader.writer.head = there.head
     there.run(leader.writer._append(is_closed=False))
     assert there.numbers() == [1, 2, 3]
+
+
+def test_entries_that_were_compacted_unseen_are_not_replaced_by_earlier_ones():
+    leader, _ = backed_up("s")
+    leader.write()
+    leader.writer.collect()
+    leader.write()
+    leader.log.clear()
+    leader.write()
+    leader.writer.collect()
+    assert leader.writer._entry(3) is None
+    assert leader.sync().is_backed_up()
+
+
+def test_the_backup_of_another_swarm_does_not_stop_this_ones_writes():
+    _, there = backed_up("se")
+    there.forge(2, has_data=True)
+    stranger = Leader(there, id="another")
+    with pytest.raises(FailedPrecondition, match="another swarm"):
+        stranger.append()
+    assert (stranger.told, there.numbers()) == ([], [1, 2])
+
+
+def test_the_key_without_a_seed_depends_only_on_the_first_sealing_key():
+    swarm = Leader().store.swarm
+    rotated = attrs.evolve(swarm, sealing_keys=swarm.sealing_keys * 2)
+    assert layout.backup_key(rotated) == layout.backup_key(swarm)
+    assert layout.backup_key(rotated, b"seed") != layout.backup_key(swarm, b"seed")
