@@ -1799,7 +1799,8 @@ class ServiceHandle(Handle[Service]):
         the swarm is changed. With ``monitored``, every task must also have run for 5 s or the
         service's ``update_monitor``, and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
-        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
+        timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         """
     @overload
     def wait_converged(
@@ -1815,7 +1816,8 @@ class ServiceHandle(Handle[Service]):
         the swarm is changed. With ``monitored``, every task must also have run for 5 s or the
         service's ``update_monitor``, and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
-        With ``check``, any outcome but ``Converged`` raises ``NotConverged``.
+        With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
+        timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
