@@ -24,6 +24,8 @@ from pyswarm.model.states import Protocol
 from support.published_ports import ask_until
 from support.swarms import free_ports, until
 
+pytestmark = pytest.mark.long
+
 PROGRAM = """
 import os, socket
 host = os.environ.get("HOST", "")

@@ -38,6 +38,8 @@ from released.stored import (
 )
 from support.swarms import WAIT_S, until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(params=COMMITS)
 def commit(request: pytest.FixtureRequest) -> str:
@@ -184,7 +186,6 @@ async def test_stored_credentials_and_partitions_keep_working(stored: Path) -> N
             assert min(tokens) > known(stored, "partition token")
 
 
-@pytest.mark.long
 async def test_stored_replicas_rejoin_their_swarm(stored: Path) -> None:
     """The replicas find each other again, and do not found a new swarm."""
     if not (stored / "formed-0").exists():

@@ -12,6 +12,8 @@ import trio
 from pyswarm.model import NodeState
 from support.failing_plugins import FAULTS, ROWS, Fault
 
+pytestmark = pytest.mark.long
+
 TARGETS = {"leader": "node-1", "follower": "node-2", "worker": "node-4"}
 QUICK = ("storage-raises-worker-steady", "transport-raises-leader-steady")
 

@@ -17,6 +17,8 @@ from pyswarm._base.exports import defining_module
 from tidy import import_rules
 from tidy.signatures import PUBLIC_MODULES, mentions
 
+pytestmark = pytest.mark.long
+
 
 def classes() -> dict[type, list[str]]:
     return {cls: at for cls, at in mentions().items() if inspect.isclass(cls) and cls is not Any}
@@ -52,7 +54,6 @@ def test_pickles_name_the_public_module_and_older_ones_still_load() -> None:
     assert pickle.loads(data) == pickle.loads(released) == position
 
 
-@pytest.mark.long
 def test_the_names_of_pyswarm_need_no_extra() -> None:
     code = f"import sys; sys.modules.update(dict.fromkeys({sorted(import_rules.OPTIONAL)}))\n"
     code += "from pyswarm import *; import pydoc; pydoc.render_doc('pyswarm')"

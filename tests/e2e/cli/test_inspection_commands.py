@@ -18,7 +18,10 @@ from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import Unavailable
 from support.swarms import until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +58,6 @@ def run(line: str, **env: str) -> Result:
     return CliRunner().invoke(pyswarm, line.split(), env=env)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("socket", ["control.sock", "docker.sock"])
 def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_path: Path) -> None:
     def say(line: str) -> Any:
@@ -88,7 +90,6 @@ def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_pa
     assert "node.labels.rack==3" in text and "replicas: 2" in text
 
 
-@pytest.mark.long
 def test_a_node_that_runs_processes_explains_an_unknown_image(folder: Path) -> None:
     done = run(f"run --on {folder} --image nginx true")
     assert done.exit_code == 1
@@ -126,7 +127,6 @@ def test_health_check_output_is_shown_in_explanations_but_not_in_docker_ps(folde
     trio.run(see)
 
 
-@pytest.mark.long
 def test_example_reports_the_effect_of_losing_a_node(folder: Path) -> None:
     example = Path(__file__).parents[3] / "examples" / "existing_swarm.py"
     command = [sys.executable, str(example), f"unix://{folder}/docker.sock"]

@@ -20,6 +20,8 @@ from pyswarm.cli.commands import pyswarm
 from support.commands import daemons, data, home as home, run
 from support.swarms import until
 
+pytestmark = pytest.mark.long
+
 FAST = "--update-monitor 10ms --rollback-monitor 10ms"
 
 
@@ -122,7 +124,6 @@ async def test_an_operator_lists_and_releases_a_lock(tmp_path: Path) -> None:
         assert "nobody holds" in (await run("lock release migrate", 1)).stderr
 
 
-@pytest.mark.long
 async def test_stack_object_and_event_commands(tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     async with daemons("pyswarm"):

@@ -13,7 +13,10 @@ import pytest
 from support import documented
 from support.documented import ROOT, Program, programs, released_marks, run
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux"),
+]
 
 
 def test_output_promised_by_a_comment_is_checked(tmp_path: Path) -> None:

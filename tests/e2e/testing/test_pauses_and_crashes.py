@@ -13,6 +13,8 @@ from pyswarm.errors import FailedPrecondition, LeaseLost
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 from support.swarms import until
 
+pytestmark = pytest.mark.long
+
 
 def run(library, main, *, virtual_time=True):
     if library is trio:
@@ -130,7 +132,6 @@ def test_a_pause_ends_early_with_its_node_its_caller_or_its_swarm(ending):
     run(asyncio, main)
 
 
-@pytest.mark.long
 @both_libraries
 def test_a_pause_in_real_time_holds_the_node_and_its_application(library):
     steps = []

@@ -9,6 +9,8 @@ import trio
 
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
+pytestmark = pytest.mark.long
+
 
 def run_in_virtual_loop(test):
     with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:

@@ -114,7 +114,6 @@ async def story(seed, seconds=20):
     return swarm.history, seen
 
 
-@pytest.mark.long
 def test_a_seed_repeats_exactly_even_later_in_the_same_loop():
     async def main():
         other = await story(3, 1)
@@ -392,7 +391,7 @@ async def test_unmarked():
 """
 
 UNDER_ANYIO = """
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.long, pytest.mark.anyio]
 
 @pytest.mark.swarm_faults(seeds=1)
 async def test_each_backend(anyio_backend):

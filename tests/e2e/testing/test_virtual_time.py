@@ -23,6 +23,8 @@ from pyswarm._core.sim.logdisk import LogDisk
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from pyswarm.testing import LocalSwarm, placement
 
+pytestmark = pytest.mark.long
+
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
 
@@ -51,7 +53,6 @@ async def story(seed, seconds=30):
     return swarm.history, seen
 
 
-@pytest.mark.long
 def test_a_seed_repeats_its_history_and_another_seed_does_not():
     history, seen = trio.run(story, 2)
     assert any(" crash " in line for line in history) and seen
@@ -59,7 +60,6 @@ def test_a_seed_repeats_its_history_and_another_seed_does_not():
     assert trio.run(story, 3, 1)[0][:20] != history[:20]
 
 
-@pytest.mark.long
 def test_a_seed_repeats_its_history_in_other_processes():
     program = f"import runpy, trio; print(trio.run(runpy.run_path({__file__!r})['story'], 5, 90))"
     outputs = {
@@ -276,7 +276,6 @@ def test_real_io_is_refused_under_a_jumping_mock_clock(tmp_path):
     assert not (tmp_path / "state").exists()
 
 
-@pytest.mark.long
 @pytest.mark.swarm_faults(seeds=6)
 async def test_a_service_survives_random_faults():
     async with LocalSwarm(images={"sleeper": sleeper}) as swarm:
@@ -295,7 +294,6 @@ def test_the_example_tests_the_database_operator_in_twenty_lines():
     subprocess.run([sys.executable, "-m", "pytest", *options, example], check=True)
 
 
-@pytest.mark.long
 def test_controllers_and_filters_repeat_for_a_seed():
     operator = runpy.run_path(str(EXAMPLES / "database_operator.py"))
 
@@ -340,7 +338,6 @@ async def test_calm(local_swarm):
 """
 
 
-@pytest.mark.long
 def test_the_marker_runs_each_seed_and_prints_a_command_that_replays_a_failure(tmp_path):
     def run(command):
         env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

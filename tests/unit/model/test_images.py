@@ -103,6 +103,7 @@ def test_printed_reference_parses_to_the_same_image(text: str) -> None:
     assert len(str(image)) <= len(image.full)
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(st.text(alphabet="aA0./:@-_[]é \n", max_size=20) | st.text(max_size=20))
 def test_any_text_is_a_reference_or_refused(text: str) -> None:

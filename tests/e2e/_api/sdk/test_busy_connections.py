@@ -19,6 +19,8 @@ from support.credentials import Report, manager_and_task
 from support.replicas import connect, running
 from support.swarms import WAIT_S, until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(params=["unix", "network"])
 def served(request, tmp_path):
@@ -43,7 +45,6 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(server, "REQUESTS_BYTES_MAX", 25_000)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("small_limits")
 async def test_calls_beyond_the_limits_wait_for_their_turn(served):
     async with served() as client, client() as cluster:
@@ -107,7 +108,6 @@ async def test_a_server_refuses_a_client_that_does_not_queue():
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("small_limits")
 async def test_queued_writes_are_applied_once_across_a_failover(tmp_path):
     async with running(tmp_path, 3) as swarm, connect(*swarm.addrs) as client:

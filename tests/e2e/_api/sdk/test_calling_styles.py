@@ -23,6 +23,8 @@ from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSeque
 from support.calling_styles import Caller, caller as caller, daemon, done, entered, executor, first
 from support.swarms import WAIT_S
 
+pytestmark = pytest.mark.long
+
 
 @attrs.frozen
 class Session:

@@ -9,6 +9,8 @@ import pytest
 
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
+pytestmark = pytest.mark.long
+
 PROGRAM = """
 import asyncio, os, signal, sys, threading, time
 from dataclasses import dataclass

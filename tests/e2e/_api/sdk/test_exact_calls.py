@@ -18,6 +18,8 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.testing import LocalSwarm
 from support.swarms import executor, free_ports, one_node
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_short_name_never_selects_by_the_beginning_of_an_id(tmp_path: Path) -> None:
     async with one_node() as cluster:

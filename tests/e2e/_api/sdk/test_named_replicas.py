@@ -10,6 +10,8 @@ from pyswarm.model import TaskState, UpdateState
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES
 
+pytestmark = pytest.mark.long
+
 
 def local_swarm(managers: int = 1, workers: int = 1) -> LocalSwarm:
     return LocalSwarm(managers, workers, images=IMAGES, virtual_time=True)

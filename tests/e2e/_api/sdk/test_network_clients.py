@@ -29,6 +29,8 @@ from support.lazy_imports import MACHINERY
 from support.replicas import SECRET, connect, dial, running, until_voters
 from support.swarms import WAIT_S, executor, free_ports, until
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Counter:
@@ -109,7 +111,6 @@ async def test_asyncio_and_blocking_programs_connect(tmp_path):
         assert await trio.to_thread.run_sync(from_thread, url) == Counter(1)
 
 
-@pytest.mark.long
 async def test_no_call_fails_while_the_serving_replicas_stop_and_crash(tmp_path):
     async with running(tmp_path, 3) as swarm, connect(*swarm.addrs) as client:
         counters, created = client.objects(Counter), []
@@ -136,7 +137,6 @@ async def test_no_call_fails_while_the_serving_replicas_stop_and_crash(tmp_path)
         assert len(await counters.list()) == len(created)
 
 
-@pytest.mark.long
 async def test_waiting_calls_and_locks_outlast_the_demotion_of_the_serving_replica(tmp_path):
     async with running(tmp_path, 3) as swarm, connect(swarm.addrs[0]) as client:
         await until_voters(other := swarm.running[1], 3)
@@ -148,7 +148,6 @@ async def test_waiting_calls_and_locks_outlast_the_demotion_of_the_serving_repli
             await other.objects(Counter).apply("runs", Counter(1))
 
 
-@pytest.mark.long
 async def test_a_call_waits_for_the_election_after_its_replica_crashed_as_the_leader(tmp_path):
     async with running(tmp_path, 3) as swarm:
         await until(lambda: any(one.is_leader for one in swarm.running.values()))
@@ -159,7 +158,6 @@ async def test_a_call_waits_for_the_election_after_its_replica_crashed_as_the_le
             assert client.addr != leader.addr
 
 
-@pytest.mark.long
 async def test_a_write_whose_answer_is_lost_is_applied_once(tmp_path, monkeypatch):
     monkeypatch.setattr(failover, "SEARCH_AFTER_S", 1.5)
     is_passing = True
@@ -178,7 +176,6 @@ async def test_a_write_whose_answer_is_lost_is_applied_once(tmp_path, monkeypatc
             ]
 
 
-@pytest.mark.long
 async def test_a_client_leaves_a_replica_that_is_cut_off_from_the_others(tmp_path, monkeypatch):
     async with running(tmp_path, 3) as swarm, connect(*swarm.addrs) as client:
         endpoint = swarm.running[swarm.addrs.index(cut_off := client.addr)]._backend.node.endpoint
@@ -188,7 +185,6 @@ async def test_a_client_leaves_a_replica_that_is_cut_off_from_the_others(tmp_pat
         assert client.addr != cut_off
 
 
-@pytest.mark.long
 async def test_without_a_quorum_a_client_gets_the_status_and_the_replicas_error(tmp_path):
     async with running(tmp_path, 2) as swarm:
         await swarm.stop(1)
@@ -264,7 +260,6 @@ async def test_a_server_without_the_secret_gets_no_call():
     assert received == [None]
 
 
-@pytest.mark.long
 async def test_peers_without_the_secret_get_nothing_and_keep_no_client_out(tmp_path):
     async with running(tmp_path, 1) as swarm, AsyncExitStack() as stack:
         for frame in ([MAGIC, VERSION], [bytes(2000)]):
@@ -359,7 +354,6 @@ async def run_python(*args, **environment):
     return done.returncode, (done.stdout + done.stderr).decode()
 
 
-@pytest.mark.long
 async def test_a_client_loads_none_of_the_nodes_code(tmp_path):
     async with running(tmp_path, 1) as swarm:
         url = f"pyswarm://{swarm.addrs[0]}"
@@ -368,7 +362,6 @@ async def test_a_client_loads_none_of_the_nodes_code(tmp_path):
     assert not set(output.split()) & MACHINERY
 
 
-@pytest.mark.long
 async def test_the_command_reads_the_secret_from_the_environment_or_a_file(tmp_path):
     file = tmp_path / "secret"
     file.write_bytes(f"{pyswarm.new_secret()}\r\n{SECRET}\r\n\r\n".encode("utf-16"))

@@ -30,6 +30,8 @@ from pyswarm.errors import (
 from pyswarm.model.requests import ReleaseLock
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Text:

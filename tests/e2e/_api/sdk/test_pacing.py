@@ -9,6 +9,8 @@ from pyswarm import Grants, ResourceExhausted
 from pyswarm._api.control import guard, pacing, permissions, server
 from support.credentials import Flag, Report, limited_to, manager, manager_and_task
 
+pytestmark = pytest.mark.long
+
 
 async def fill(cluster, prefix, count):
     async with cluster.transaction() as tx:

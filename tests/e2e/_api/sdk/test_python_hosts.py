@@ -22,6 +22,8 @@ from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
 from pyswarm.executors import CallableExecutor
 from support.swarms import WAIT_S, free_ports
 
+pytestmark = pytest.mark.long
+
 APACHE, MODULES = "/usr/sbin/apache2", "/usr/lib/apache2/modules"
 SYSTEM_PYTHON = Path("/usr/bin/python3")  # the one that the distribution's servers embed
 SAME_VERSION = pytest.mark.skipif(

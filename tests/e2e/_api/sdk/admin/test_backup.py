@@ -37,6 +37,8 @@ from pyswarm.storage.staging import MARK
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
+pytestmark = pytest.mark.long
+
 
 async def run(*arguments: object) -> tuple[int, str]:
     """Run the command line in a thread, because it starts its own event loop."""
@@ -111,7 +113,6 @@ async def test_swarm_is_restored_from_a_hot_backup(tmp_path: Path, autolock: boo
         assert not await again.check()
 
 
-@pytest.mark.long
 async def test_backup_without_a_leader_contains_only_local_state(tmp_path: Path) -> None:
     async with LocalSwarm(3, 0, images=IMAGES) as swarm:
         last = swarm.managers[-1]

@@ -16,6 +16,8 @@ from pyswarm.model import Grants
 from pyswarm.testing import LocalSwarm
 from support.swarms import free_ports, until
 
+pytestmark = pytest.mark.long
+
 
 async def health_with(cluster: Cluster, code: str) -> Health:
     with trio.fail_after(120):
@@ -86,7 +88,6 @@ async def test_a_manager_is_ready_only_once_it_has_caught_up() -> None:
         assert len(await follower.configs.list(stale=True)) == 20
 
 
-@pytest.mark.long
 async def test_health_answers_while_the_process_of_the_node_is_frozen(tmp_path) -> None:
     before = set(psutil.Process().children(recursive=True))
     async with Cluster.open_or_init(tmp_path, own_process=True) as cluster:
@@ -198,7 +199,6 @@ async def test_a_task_leaves_a_manager_with_a_full_disk() -> None:
         disk.is_full = False
 
 
-@pytest.mark.long
 async def test_health_answers_through_every_connection_to_a_frozen_daemon(tmp_path, monkeypatch):
     control, engine = f"unix://{tmp_path}/control.sock", f"unix://{tmp_path}/engine.sock"
     command = [sys.executable, "-m", "pyswarm", "daemon", "--state-dir", tmp_path, "-H", engine]

@@ -21,6 +21,8 @@ from pyswarm.secretstore import UnlockKey
 from support.recovery import SECRET, Note, notes, replicas, write
 from support.swarms import WAIT_S, executor
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_client_recovers_diskless_replicas_and_keeps_its_connection(caplog):
     async with replicas(None, 3) as group, Cluster.connect(group.url, secret=SECRET) as client:

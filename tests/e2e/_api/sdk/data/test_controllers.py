@@ -24,6 +24,8 @@ from pyswarm import (
 )
 from support.swarms import WAIT_S
 
+pytestmark = pytest.mark.long
+
 
 @attrs.frozen
 class Database:
@@ -338,7 +340,6 @@ def test_a_blocking_call_is_asked_to_stop_and_keeps_the_lock_until_it_has() -> N
         assert [one.name for one in cluster.configs.list()] == ["last-words"]
 
 
-@pytest.mark.long
 def test_a_blocking_call_that_ignores_its_timeout_holds_up_only_its_own_object() -> None:
     calls, may_end = [], threading.Event()
 
@@ -406,7 +407,6 @@ async def test_a_requeue_without_a_delay_does_not_spin(cluster, databases) -> No
 # -- back-off
 
 
-@pytest.mark.long
 @with_cluster
 async def test_a_failed_task_ends_a_back_off_that_own_writes_do_not(cluster, databases) -> None:
     times = []
@@ -435,7 +435,6 @@ class Team:
     databases: list[str]
 
 
-@pytest.mark.long
 @with_cluster
 async def test_watches_cause_calls_for_the_objects_that_they_name(cluster, databases) -> None:
     calls = []
@@ -529,7 +528,6 @@ async def test_waiting_for_a_predecessor_is_not_part_of_the_timeout(cluster, dat
     assert calls == ["begin 1", "end 1", "begin 3", "end 3"]
 
 
-@pytest.mark.long
 def test_a_new_object_waits_for_the_thread_of_its_predecessor() -> None:
     calls, may_end = [], threading.Event()
 

@@ -24,6 +24,8 @@ from support.calling_styles import caller as caller, done, entered
 from support.object_caches import Flag, follower_of, virtual
 from support.swarms import executor
 
+pytestmark = pytest.mark.long
+
 
 @pyswarm.kind("Flag", version=2, upgrade=lambda stored, _: {"text": str(stored["value"])})
 @dataclass

@@ -16,6 +16,8 @@ from support.credentials import Report, limited_to, manager, send
 from support.object_caches import Flag, follower_of, virtual
 from support.object_filters import change_some, check_lists, names, some_filter
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("granted", [None, ["b*", "b/*", "a", "a/z", "é x*"]])
 async def test_every_filter_selects_what_a_scan_would(granted, monkeypatch):

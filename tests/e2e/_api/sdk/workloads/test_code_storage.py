@@ -40,6 +40,8 @@ from pyswarm.executors.code import checked_archive
 from pyswarm.model.code import parts_of
 from support.swarms import IMAGES
 
+pytestmark = pytest.mark.long
+
 KEEP_S = 20  # in place of ten minutes, whose heartbeats take long to simulate
 COLLECTED = 2 * KEEP_S + 1  # a part is protected for one period, and found within another
 STACK = "services: {web: {image: sleeper}, %s}"
@@ -362,7 +364,6 @@ async def test_a_full_state_refuses_new_code_whole_and_still_renews_stored_code(
         await cluster.services.apply("web", image="sleeper", code=[shop])
 
 
-@pytest.mark.long
 async def test_a_job_with_code_waits_for_a_leader_like_any_other(shop):
     async with swarm(managers=2) as (local, leader), trio.open_nursery() as nursery:
         cluster = next(node for node in local.managers if node is not leader)

@@ -22,6 +22,8 @@ from pyswarm.model.requests import UpdateService
 from pyswarm.model.session import NetworkService
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long
+
 
 @asynccontextmanager
 async def running(managers=1):
@@ -87,7 +89,6 @@ async def test_only_an_ordered_update_waits_for_its_migration(ordered):
         assert done[2:] == ["migrated 2", "app 2"][:: 1 if ordered else -1]
 
 
-@pytest.mark.long
 async def test_the_order_survives_the_leader_and_includes_new_services():
     async with running(managers=3) as (swarm, cluster, done):
         await converge(cluster, "1", "1")
@@ -225,7 +226,6 @@ async def test_running_a_rolled_back_job_again_does_not_start_the_update(change)
         assert done[-1] == "migrated 1" and "app 2" not in done
 
 
-@pytest.mark.long
 async def test_a_stack_is_rolled_back_after_a_failed_migration():
     async with running() as (_, cluster, done):
         await converge(cluster, "1", "1")
@@ -236,7 +236,6 @@ async def test_a_stack_is_rolled_back_after_a_failed_migration():
         assert done == ["migrated 1", "app 1", "migrated 1"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("change", ["scale", "update", "autoscale"])
 async def test_a_change_that_keeps_the_previous_spec_does_not_split_a_rollback(change):
     async with running() as (swarm, cluster, _):
@@ -273,7 +272,6 @@ async def test_a_rolled_back_dependency_says_why_and_holds_its_dependents(fixed)
         assert done[-1] == "app front 2"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("versions", [("bad", "1"), ("1", "bad")])
 async def test_a_stack_does_not_wait_for_ever_on_crashing_tasks(versions):
     async with running() as (_, cluster, _):
@@ -457,7 +455,6 @@ async def test_an_update_that_is_not_the_rotation_s_does_not_keep_the_old_versio
         assert await names(payloads) == ["crt", "key_v2"]
 
 
-@pytest.mark.long
 async def test_a_new_leader_brings_the_old_version_back():
     async with running(managers=3) as (swarm, cluster, _):
         await (await cluster.nodes.get(cluster.node_id)).drain()

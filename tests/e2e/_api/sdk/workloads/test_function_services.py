@@ -7,6 +7,8 @@ import pytest
 from pyswarm import Converged, Failed, InvalidArgument, blocking, service_spec
 from support.swarms import WAIT_S
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def cluster():

@@ -7,6 +7,8 @@ from pyswarm.errors import DeadlineExceeded, FailedPrecondition
 from pyswarm.model import Availability
 from support.planned_work import converged, running
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     "budget, order, rolls_back", [(1, "stop-first", False), (0, "start-first", True)]

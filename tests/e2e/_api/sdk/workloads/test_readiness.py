@@ -26,6 +26,8 @@ from pyswarm.executors.probes import NetworkProbes
 from pyswarm.model import Healthcheck
 from support.swarms import WAIT_S, free_ports
 
+pytestmark = pytest.mark.long
+
 SERVER = """
 import os, socket, time
 time.sleep(0.2)
@@ -157,7 +159,6 @@ def wait_for_reason(service, *words: str) -> None:
     assert not service.running()
 
 
-@pytest.mark.long
 def test_a_task_that_clients_cannot_reach_is_not_ready(monkeypatch) -> None:
     monkeypatch.setenv("PYSWARM_HOST_NETWORK", "1")
     target, same, other, behind, taken = free_ports(5)

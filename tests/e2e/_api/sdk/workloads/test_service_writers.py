@@ -11,6 +11,8 @@ import trio
 from pyswarm import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class App:
