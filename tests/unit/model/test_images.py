@@ -88,6 +88,7 @@ REFERENCES = st.builds(
 
 
 @pytest.mark.long
+@pytest.mark.long  # in a new clone, Hypothesis first builds its Unicode tables
 @settings(max_examples=200)
 @given(REFERENCES)
 @example("my_registry.local/app")
