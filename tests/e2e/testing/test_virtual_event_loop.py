@@ -25,6 +25,8 @@ from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.testing import LocalSwarm, VirtualEventLoop, placement
 from pyswarm.testing.virtual import event_loop
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[3]
 
 
@@ -114,6 +116,7 @@ async def story(seed, seconds=20):
     return swarm.history, seen
 
 
+@pytest.mark.long
 def test_a_seed_repeats_exactly_even_later_in_the_same_loop():
     async def main():
         other = await story(3, 1)
@@ -391,7 +394,7 @@ async def test_unmarked():
 """
 
 UNDER_ANYIO = """
-pytestmark = [pytest.mark.long, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 @pytest.mark.swarm_faults(seeds=1)
 async def test_each_backend(anyio_backend):
