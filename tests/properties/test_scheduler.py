@@ -308,6 +308,8 @@ def test_scheduler_matches_the_reference_with_tiny_caches(data: st.DataObject) -
         mock.patch.object(rankings_module, "CLASSES_SLACK", 0),
         mock.patch.object(journal_module, "ENTRIES_MIN", -10),
         mock.patch.object(pools_module, "SLACK", 0),
+        mock.patch("pyswarm.scheduler.steps.CORRECTIONS_MAX", 1),
+        mock.patch("pyswarm.scheduler.steps.BATCH_NODES", 1),
     ):
         world = World(data.draw)
         for _ in steps(world):

@@ -13,6 +13,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Needs
+from pyswarm.scheduler.steps import Steps
 
 LOG_FACTOR = 16
 """The change log of first nodes may be this many times longer than the other change logs. Most
@@ -47,12 +48,13 @@ class EquivalentNodes:
         nothing left of the first kind are omitted."""
         return self._with_free.get(needs.generic[0].kind, {}) if needs.generic else self.first
 
-    def catch_up(self, nodes: Sequence[NodeInfo | None], load_changed: ChangeLog) -> None:
+    def catch_up(self, nodes: Sequence[NodeInfo | None], load_changed: ChangeLog) -> Steps[None]:
         """Move the nodes that changed to their new sets."""
         if self._position == load_changed.end:
             return
         changed = load_changed.since(self._position)
         self._position = load_changed.end
+        is_long = changed is None or len(changed) > 1  # usually one task was placed
         touched: dict[Hashable, None] = {}
         for index in range(len(nodes)) if changed is None else changed:
             if (old := self._keys.pop(index, None)) is not None:
@@ -67,7 +69,11 @@ class EquivalentNodes:
                     self._demote(members[0])
                 insort(members, index)
                 touched[new] = None
+            if is_long:
+                yield 2
         for key in touched:
+            if is_long:
+                yield 1
             if not (members := self._sets[key]):
                 del self._sets[key]
             elif members[0] not in self.first and (info := nodes[members[0]]) is not None:

@@ -14,6 +14,7 @@ rank, if it passes the filters.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from functools import partial
 from heapq import heappop, heappush
 from typing import Any, NamedTuple, cast
 
@@ -32,7 +33,7 @@ from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.reservations import KEPT, is_reservation, without
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
-from pyswarm.scheduler.steps import Steps
+from pyswarm.scheduler.steps import Steps, resumed
 from pyswarm.scheduler.strategy import (
     BinPack,
     CheckedStrategy,
@@ -240,9 +241,9 @@ class GroupPlacement(Rankings):
         if penalties and key[:2] in penalties:
             return False
         ranked = self._unsized(shape) if shape.dynamic else shape
-        info = self._pool(ranked).top()
+        info = self._quick_top(ranked)
         if ranked is not shape and info is not None and not shape.fits(info):
-            info = self._pool(shape).top()
+            info = self._quick_top(shape)
         if info is None:
             return False
         counts = self.services.get(key[0])
@@ -414,7 +415,9 @@ class GroupPlacement(Rankings):
         placed, shapes = 0, dict.fromkeys((self._unsized(group.shape), group.shape))
         if not (group.levels or penalties or group.full or view_key(group) in self.views):
             for shape in [group.shape] if group.replaced else shapes:
-                count, is_final = self._from_pool(group, shape, tasks[placed:], decisions)
+                count, is_final = yield from self._from_pool(
+                    group, shape, tasks[placed:], decisions
+                )
                 placed += count
                 if is_final:
                     return placed
@@ -428,10 +431,10 @@ class GroupPlacement(Rankings):
                         tree, None, group, tasks[placed:], decisions
                     )
             return placed
-        view = self._view(group, penalties)
+        view = yield from self._view(group, penalties)
         for index in group.replaced:
             view.refresh(index)
-        while placed < len(tasks) and (info := view.top()) is not None:
+        while placed < len(tasks) and (info := (yield from resumed(view.top))) is not None:
             self._assign(tasks[placed], info, group.shape, MESSAGE_ASSIGNED, decisions)
             placed += 1
         return placed
@@ -475,9 +478,11 @@ class GroupPlacement(Rankings):
                 tree.refresh(changed, score)
             if group.full or not group.levels:
                 full = [value for _, value in group.full]
-                info = tree.top_outside(full, spreads=bool(group.levels))
+                info = yield from resumed(
+                    partial(tree.top_outside, full, spreads=bool(group.levels))
+                )
             else:
-                info = tree.top()
+                info = yield from resumed(tree.top)
             if info is None or (self._has_plugins and self._has_read_more()):
                 break
             if tree.shape is not group.shape and not group.shape.fits(info):
@@ -495,17 +500,17 @@ class GroupPlacement(Rankings):
 
     def _from_pool(
         self, group: TaskGroup, ranked: Shape, tasks: Sequence[Task], decisions: list[Decision]
-    ) -> tuple[int, bool]:
+    ) -> Steps[tuple[int, bool]]:
         """Place tasks on nodes that have no tasks of the service. Return how many were placed, and
         whether that result is final. If it is not, the service needs another pool for the rest."""
         shape = group.shape
-        pool, counts = self._pool(ranked), group.counts
+        pool, counts = (yield from self._pool(ranked)), group.counts
         heap = pool.heap
         skipped: list[int] = []
         vacated = self._vacated_ranks(group, pool) if group.replaced else []
         placed, wanted = 0, len(tasks)
         while placed < wanted:
-            info = pool.top()
+            info = yield from resumed(pool.top)
             if vacated and (info is None or vacated[-1] < heap[0]):
                 info = self.node_at(vacated.pop() & INDEX_MASK)
             elif info is None or len(skipped) > SKIPPED_MAX:

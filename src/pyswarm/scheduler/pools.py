@@ -31,6 +31,7 @@ import attrs
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import FITS, Shape
+from pyswarm.scheduler.steps import Corrections, Steps, batches
 
 INDEX_BITS = 24  # 16 million nodes in one leader's term
 INDEX_MASK = (1 << INDEX_BITS) - 1
@@ -47,6 +48,7 @@ class Pool:
 
     nodes: Nodes
     shape: Shape
+    corrections: Corrections = attrs.field(kw_only=True, factory=Corrections)
     heap: list[int] = attrs.field(init=False, factory=list)
     dead: dict[int, None] = attrs.field(init=False, factory=dict)  # nodes with invalid heap entries
     position: int = attrs.field(init=False, default=-1)  # in the change log; -1 until it is filled
@@ -56,27 +58,28 @@ class Pool:
     def __attrs_post_init__(self) -> None:
         self.dynamic = self.shape.dynamic
 
-    def fill(self, candidates: Iterable[NodeInfo | None], position: int) -> None:
+    def fill(self, candidates: Iterable[NodeInfo | None], position: int) -> Steps[None]:
         """Rebuild the pool from the ``candidates`` that the shape admits."""
-        shape, classes = self.shape, self.shape.classes
+        shape, classes, heap = self.shape, self.shape.classes, []
         plain = not shape.node_constraints and not shape.excluded
-        admitted = [
-            info
-            for info in candidates
-            if info is not None
-            and info.ready
-            and classes.get(info.class_id, FITS) == FITS
-            and ((plain and info.class_id in classes) or shape.admits(info))
-        ]
-        self.fill_with(admitted)
-        self.position = position
+        for batch in batches(candidates):
+            heap += [
+                self.rank(info)
+                for info in batch
+                if info is not None
+                and info.ready
+                and classes.get(info.class_id, FITS) == FITS
+                and ((plain and info.class_id in classes) or shape.admits(info))
+            ]
+            yield len(batch)
+        heapify(heap)
+        self.heap, self.dead, self.members, self.position = heap, {}, len(heap), position
 
-    def fill_with(self, admitted: list[NodeInfo]) -> None:
-        """Rebuild the pool from these nodes."""
-        self.heap = [self.rank(info) for info in admitted]
-        heapify(self.heap)
-        self.dead = {}
-        self.members = len(self.heap)
+    def add(self, admitted: list[NodeInfo]) -> None:
+        """Add nodes that the pool does not have yet."""
+        for info in admitted:
+            heappush(self.heap, self.rank(info))
+        self.members += len(admitted)
 
     def rank(self, info: NodeInfo) -> int:
         """Return the node's rank, with its index: the smallest is best."""
@@ -86,16 +89,17 @@ class Pool:
         """Return whether an admitted node can take one more task."""
         return not self.shape.dynamic or self.shape.fits(info)
 
-    def catch_up(self, changes: ChangeLog) -> bool:
+    def catch_up(self, changes: ChangeLog) -> Steps[bool]:
         """Apply the logged changes. Return False if the log was trimmed and a rebuild is needed."""
         if self.position == changes.end:
             return True
         changed = changes.since(self.position)
         if changed is None:
             return False
-        self.position = changes.end
         for index in changed:
             self.refresh(index)
+            yield 1
+        self.position = changes.end
         self.sweep()
         return True
 
@@ -108,19 +112,21 @@ class Pool:
             self.dead.pop(index, None)
             heappush(self.heap, self.rank(info))
 
-    def live(self) -> list[NodeInfo]:
-        """Return the nodes still in the heap, each once."""
-        indexes = dict.fromkeys(entry & INDEX_MASK for entry in self.heap)
-        infos = (self.nodes[index] for index in indexes if index not in self.dead)
-        return [info for info in infos if info is not None]
+    def live(self) -> list[int]:
+        """Return the indexes of the nodes still in the heap, each once."""
+        indexes = dict.fromkeys([entry & INDEX_MASK for entry in self.heap])
+        return [index for index in indexes if index not in self.dead]
 
     def sweep(self) -> None:
         """Remove duplicates and dropped nodes, if many have accumulated."""
         if len(self.heap) > 2 * self.members + SLACK:
-            self.fill_with(self.live())
+            smallest = {entry & INDEX_MASK: entry for entry in sorted(self.heap, reverse=True)}
+            self.heap = sorted([smallest[index] for index in smallest if index not in self.dead])
+            self.dead, self.members = {}, len(self.heap)
 
     def top(self) -> NodeInfo | None:
-        """Return the best node that can take one more task; None if there is none."""
+        """Return the best node that can take one more task; None if there is none. Raises
+        ``Interrupted``."""
         heap, nodes, dead, dynamic = self.heap, self.nodes, self.dead, self.dynamic
         while heap:
             entry = heap[0]
@@ -128,9 +134,7 @@ class Pool:
             info = nodes[index]
             if info is None or index in dead:
                 heappop(heap)
-                continue
-            rank = self.rank(info)
-            if rank > entry:
+            elif (rank := self.rank(info)) > entry:
                 heapreplace(heap, rank)
                 while heap[0] == entry:  # duplicates would be corrected again and again
                     heappop(heap)
@@ -138,6 +142,7 @@ class Pool:
                 return info
             else:
                 heappop(heap)
+            self.corrections.count()
         return None
 
 
@@ -169,3 +174,7 @@ class ServicePool(Pool):
     def best(self) -> tuple[int] | None:
         """Return the key of the best node, as a leaf of a tree."""
         return None if self.top() is None else (self.heap[0],)
+
+    def bound(self) -> tuple[int] | None:
+        """Return a key that is at most that of the best node."""
+        return (self.heap[0],) if self.heap else None

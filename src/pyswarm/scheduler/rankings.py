@@ -19,7 +19,7 @@ from pyswarm.scheduler.plugins import Reads
 from pyswarm.scheduler.pools import Pool, ServicePool
 from pyswarm.scheduler.shape import FITS, Level, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
-from pyswarm.scheduler.steps import Steps, batches
+from pyswarm.scheduler.steps import CORRECTIONS_MAX, Interrupted, Steps, batches
 from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import NO_SERVICE, Scorer, Tree
 
@@ -40,6 +40,7 @@ FILTERED_SHAPES_MAX = 256  # for each of these kinds
 FEW_SHAPES = 8  # with more, shapes that differ only in size share rankings where they can
 TREE_OVERHEAD = 1024  # the fixed cost of a tree, measured in entries
 LEND_WORK = 32  # the fixed work of lending a tree to a service, and of its first descent
+QUICK_CHANGES_MAX = 32  # changes that a pool may apply without a pause
 SHARED_TREE_NODES_MAX = 64  # a service on more nodes gets a tree of its own
 
 
@@ -130,7 +131,7 @@ class Rankings(ClusterState):
             exclusions.shapes[needs] = Shape(needs, exclusions.nodes)
         return exclusions.shapes[needs]
 
-    def _candidates(self, shape: Shape) -> Iterable[NodeInfo | None]:
+    def _candidates(self, shape: Shape) -> Steps[Iterable[NodeInfo | None]]:
         """Return the nodes to check: the nodes that a constraint names, or else all nodes of the
         classes that fit."""
         for constraint in shape.node_constraints:
@@ -144,6 +145,7 @@ class Rankings(ClusterState):
             sample = self.nodes[next(iter(members))]
             if sample is not None and shape.class_fit(sample) == FITS:
                 candidates += [self.nodes[index] for index in members]
+            yield 1
         return candidates
 
     def _unsized(self, shape: Shape) -> Shape:
@@ -160,33 +162,42 @@ class Rankings(ClusterState):
             )
         return self.shapes.get(needs) or self.shapes.setdefault(needs, Shape(needs))
 
-    def _pool(self, shape: Shape) -> Pool:
-        pool = self.pools.get(shape)
-        if pool is not None and pool is self.last_pool and pool.position == self.freed.end:
-            return pool
-        self.pools.pop(shape, None)  # move it to the end: the dict is in order of use
-        pool = pool or Pool(self.nodes, shape)
-        self._work += min(self.freed.end - pool.position, len(self.nodes)) // 2
-        if not pool.catch_up(self.freed):
-            pool.fill(self._candidates(shape), self.freed.end)
-        self.pools[shape] = self.last_pool = pool
+    def _pool(self, shape: Shape) -> Steps[Pool]:
+        pool = self.pools.pop(shape, None) or Pool(self.nodes, shape)
+        if not (yield from pool.catch_up(self.freed)):
+            yield from pool.fill((yield from self._candidates(shape)), self.freed.end)
+        self.pools[shape] = self.last_pool = pool  # at the end: the dict is in order of use
         return pool
 
-    def _view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool:
+    def _quick_top(self, shape: Shape) -> NodeInfo | None:
+        """Return the best node for a shape, or None unless one is found without a pause."""
+        pool = self.pools.get(shape)
+        if pool is None or (behind := self.freed.end - pool.position) > QUICK_CHANGES_MAX:
+            return None
+        if behind:
+            self._work += sum(self._pool(shape))
+        elif pool is not self.last_pool:
+            self.pools[shape] = self.last_pool = self.pools.pop(shape)
+        try:
+            return pool.top()
+        except Interrupted:
+            self._work += CORRECTIONS_MAX
+            return None
+
+    def _view(self, group: TaskGroup, penalties: dict[str, int]) -> Steps[ServicePool]:
         """Return the pool for this group alone, created or brought up to date."""
         view = self.views.pop(key := view_key(group), None)
         shape, counts = group.shape, group.counts
-        self._work += min(self.freed.end - (view.position if view else 0), len(self.nodes)) // 2
         if not (
             view is not None
             and view.shape is shape
             and view.counts is counts
             and view.penalties is penalties
-            and view.catch_up(self.freed)
+            and (yield from view.catch_up(self.freed))
         ):
             view = ServicePool(self.nodes, shape, counts, penalties, group.max_replicas)
-            view.fill_with(self._pool(shape).live())
-            view.position = self.freed.end
+            pool = yield from self._pool(shape)
+            yield from view.fill(map(self.nodes.__getitem__, pool.live()), self.freed.end)
         self.views[key] = view
         return view
 
@@ -210,7 +221,7 @@ class Rankings(ClusterState):
         if tree is None or changed is None:
             if tree is not None:
                 self._take_back(tree)
-            changed = [info.index for info in self._pool(shape).live()]
+            changed = (yield from self._pool(shape)).live()
             tree = Tree(self.nodes, shape, levels, limit, bool(score), self.layout, len(changed))
             self.trees.setdefault(tree.service_id, []).append(tree)
         self._cached_trees.pop(key, None)
@@ -221,7 +232,7 @@ class Rankings(ClusterState):
         if not is_new:
             changed = list(dict.fromkeys(changed + tree.outdated + self._indexes(penalties)))
         tree.outdated = []
-        for batch in batches(changed) if score else [changed]:
+        for batch in batches(changed):
             tree.refresh(batch, score, is_new=is_new)
             yield len(batch) * 3
         tree.position = changes.end

@@ -181,7 +181,7 @@ class Scheduler(Contention):
     def warm(self) -> None:
         """Rank the nodes for tasks without needs in advance, so that the first placement is
         fast."""
-        self._pool(self.plain)
+        finish(self._pool(self.plain))
 
     def schedule(
         self, now: float, limit: int = NO_LIMIT, *, version: int | None = None
@@ -328,8 +328,8 @@ class Scheduler(Contention):
         # loop is skipped, and `_write_reasons` updates the verdicts later.
         for pending in self.pending.values() if may_fit else ():
             verdicts = pending.verdicts
-            yield 1 + min(self.altered.end - verdicts.position, len(self.nodes))
-            if verdicts.catch_up(self.nodes, self.altered, freed_end):
+            yield 1
+            if (yield from verdicts.catch_up(self.nodes, self.altered, freed_end)):
                 pending.stale = True
             if freed and (yield from self._may_reserve(pending, freed)):
                 for group in pending.groups.values():
@@ -585,8 +585,7 @@ class Scheduler(Contention):
                 # The reason of a gang also depends on how much of its set-aside room other tasks
                 # leave free.
                 pending.stale |= any(g.policy.is_gang for g in pending.groups.values())
-            yield min(self.altered.end - verdicts.position, len(self.nodes))
-            changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
+            changed = yield from verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
                 # A task that was just placed may satisfy these groups' constraints on neighbours.

@@ -7,7 +7,7 @@ changes no decision.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import TypeVar
 
@@ -16,6 +16,37 @@ T = TypeVar("T")
 Steps = Generator[int, None, T]
 
 BATCH_NODES = 32
+CORRECTIONS_MAX = 128
+
+
+class Interrupted(Exception):
+    """The search for the top of a lazy heap has done its share of work. The heap is valid, and the
+    same call continues the search."""
+
+
+class Corrections:
+    """Counts the corrected entries of lazy heaps. A search usually corrects one or two, which is
+    too little work to pay for a generator, but it can meet an outdated entry for every node."""
+
+    __slots__ = ("_count",)
+
+    def __init__(self) -> None:
+        self._count = 0
+
+    def count(self) -> None:
+        self._count += 1
+        if not self._count % CORRECTIONS_MAX:
+            raise Interrupted
+
+
+def resumed(search: Callable[[], T]) -> Steps[T]:
+    """Return the result of a search, with a pause wherever it is :class:`Interrupted`."""
+    while True:
+        try:
+            return search()
+        except Interrupted:
+            pass
+        yield CORRECTIONS_MAX
 
 
 def batches(items: Iterable[T]) -> Iterator[list[T]]:

@@ -243,7 +243,7 @@ class ScoredPool:
     def catch_up(self, group: TaskGroup, changes: ChangeLog) -> Steps[None]:
         """Score the nodes that changed, or all if the log was trimmed."""
         if self.equivalents is not None:
-            self.equivalents.catch_up(self.nodes, changes)
+            yield from self.equivalents.catch_up(self.nodes, changes)
             changes = self.equivalents.changes
         if self.position == changes.end:
             return

@@ -31,6 +31,7 @@ import attrs
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import INDEX_MASK, SLACK, Nodes, ServicePool
 from pyswarm.scheduler.shape import Level, Shape
+from pyswarm.scheduler.steps import Corrections
 
 NO_SERVICE = "(none)"  # has the trees that are not lent
 
@@ -63,6 +64,8 @@ class ScoredLeaf:
             heappop(heap)
         return heap[0] if heap else None
 
+    bound = best
+
 
 @attrs.define(eq=False)
 class Branch:
@@ -76,7 +79,13 @@ class Branch:
     by_order: list[Branch] = attrs.Factory(list)  # the children again
     heap: list[tuple[Key, int]] = attrs.Factory(list)
 
-    def best(self) -> Key | None:
+    def bound(self) -> Key | None:
+        """Return a key that is at most that of :meth:`best`, without ranking any node."""
+        if self.pool is not None:
+            return self.pool.bound()
+        return self.heap[0][0] if self.heap else None
+
+    def best(self, corrections: Corrections) -> Key | None:
         """Return the key of the best node that can take a task, without this branch's own count."""
         if self.pool is not None:
             return self.pool.best()
@@ -86,18 +95,19 @@ class Branch:
             child = self.by_order[order]
             if child.entry is not heap[0]:
                 heappop(heap)
-            elif (below := child.best()) is None:
+            elif (below := child.best(corrections)) is None:
                 child.entry = None  # it is offered again when a node fits
             elif (current := (child.tasks, *below)) == key:
                 return key
             else:
                 child.entry = current, order
                 heapreplace(heap, child.entry)
+            corrections.count()
         return None
 
     def offer(self, child: Branch) -> None:
         """Add a child whose key may have shrunk."""
-        if (below := child.best()) is None:
+        if (below := child.bound()) is None:
             return
         entry = (child.tasks, *below), child.order
         if child.entry is None or entry < child.entry:
@@ -126,6 +136,7 @@ class Tree:
     root: Branch = attrs.Factory(Branch)
     _paths_by_class: dict[int, list[Branch]] = attrs.Factory(dict)
     _pools: list[ServicePool] = attrs.Factory(list)
+    _corrections: Corrections = attrs.Factory(Corrections)
 
     def lend(self, service_id: str, counts: dict[int, int], penalties: Mapping[str, int]) -> None:
         """Rank for another service, once the tasks of the previous one are no longer counted."""
@@ -158,7 +169,12 @@ class Tree:
             child.pool = ScoredLeaf()
         elif is_leaf:
             child.pool = ServicePool(
-                self.nodes, self.shape, self.counts, self.penalties, self.max_replicas
+                self.nodes,
+                self.shape,
+                self.counts,
+                self.penalties,
+                self.max_replicas,
+                corrections=self._corrections,
             )
             self._pools.append(child.pool)
         return child
@@ -187,7 +203,7 @@ class Tree:
                 for info in infos:
                     pool.put(info.index, score(info))
             elif is_new:
-                pool.fill_with(infos)
+                pool.add(infos)
             else:
                 for info in infos:
                     pool.refresh(info.index)
@@ -199,8 +215,9 @@ class Tree:
                 parent.offer(branch)
 
     def top(self) -> NodeInfo | None:
-        """Return the best node that can take one more task; None if there is none."""
-        key = self.root.best()
+        """Return the best node that can take one more task; None if there is none. Raises
+        ``Interrupted``, as does :meth:`top_outside`."""
+        key = self.root.best(self._corrections)
         if key is None:
             return None
         return self.nodes[int(key[-1]) & INDEX_MASK]
@@ -211,7 +228,7 @@ class Tree:
         keys = (
             (child.tasks * spreads, *below)
             for value, child in self.root.children.items()
-            if value not in values and (below := child.best()) is not None
+            if value not in values and (below := child.best(self._corrections)) is not None
         )
         key = min(keys, default=None)
         return None if key is None else self.nodes[int(key[-1]) & INDEX_MASK]

@@ -18,6 +18,7 @@ from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.filters import FILTERS, Filter, ShapeFilter
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.steps import Steps, batches
 
 READY, RESOURCES = 0, 1  # indexes in FILTERS
 PASSES = len(FILTERS)  # the verdict if no filter rejects a node: one past the last index
@@ -52,7 +53,9 @@ class Verdicts:
         self._freed = -1  # the end of the change log `freed` at the last update
         self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
-    def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog, freed: int) -> bool:
+    def catch_up(
+        self, nodes: Sequence[NodeInfo | None], altered: ChangeLog, freed: int
+    ) -> Steps[bool]:
         """Update the verdicts on the nodes in the change log ``altered``, and return whether the
         reason of the pending tasks may have changed.
 
@@ -70,18 +73,21 @@ class Verdicts:
         changed = altered.since(self.position)
         self.position, self._freed = altered.end, freed
         if not self.by_node:
-            self._judge_all(nodes)
+            yield from self._judge_all(nodes)
             return True
         affects_reason = changed is None
         for index in range(len(nodes)) if changed is None else changed:
             before = self.by_node.get(index)
             self._judge(index, nodes[index])
             affects_reason = affects_reason or before == PASSES or before != self.by_node.get(index)
+            yield 1
         return affects_reason
 
-    def _judge_all(self, nodes: Sequence[NodeInfo | None]) -> None:
+    def _judge_all(self, nodes: Sequence[NodeInfo | None]) -> Steps[None]:
         shape = self.shape
-        self.by_node = {info.index: first_rejection(info, shape) for info in nodes if info}
+        for batch in batches(filter(None, nodes)):
+            self.by_node |= {info.index: first_rejection(info, shape) for info in batch}
+            yield len(batch)
         for verdict, count in Counter(self.by_node.values()).items():
             self.counts[verdict] = count
         self.newly_fits = self.newly_fits or self.passing > 0

@@ -82,7 +82,8 @@ class Placer(LoadsInSteps):
             yield
         for node_id in self.scheduler.failures.expire(now):
             self.scheduler.improve(node_id)
-        self.scheduler.warm()
+        for _ in self.scheduler._pool(self.scheduler.plain):  # `warm()`, in steps
+            yield
 
     @staticmethod
     def must_see(obj: object) -> bool:
