@@ -28,6 +28,8 @@ JOBS: dict[str, dict[str, Any]] = {
     "gangs": {"gang": True, "replicas": 2},
     "limits": {"max_replicas_per_node": 1, "replicas": 2},
     "filter": {},
+    "task-filter": {},
+    "neighbours": {"constraints": ["services!=db"]},
 }
 BATCH, ROUNDS = 100, 7
 
@@ -59,7 +61,7 @@ async def costs(kind: str, waiting: int) -> dict[str, float]:
     def executor(name: str) -> CallableExecutor:
         return CallableExecutor({"job": job}, hostname=name, cpus=4)
 
-    plugins = {"filters": [is_allowed]} if kind == "filter" else {}
+    plugins = {"filters": {"filter": [is_allowed], "task-filter": [is_alone]}.get(kind, [])}
     async with LocalSwarm(1, 1, executor=executor, virtual_time=True, **plugins) as swarm:
         swarm._world.stop_checking()  # only a test swarm checks its whole state after commits
         cluster = await swarm.leader()
@@ -79,6 +81,10 @@ async def costs(kind: str, waiting: int) -> dict[str, float]:
         }
         assert len(started) > 4 * ROUNDS, "the queue has not moved"
         return result
+
+
+def is_alone(node: Any, group: Any) -> bool:
+    return all(task.service_name != group.service_name for task in node.tasks.values())
 
 
 def is_allowed(node: Any, group: Any) -> bool:

@@ -99,6 +99,7 @@ class TaskGroup:
         "full",
         "replaced",
         "_name",
+        "_is_refused_by_filter",
     )
 
     def __init__(
@@ -131,6 +132,8 @@ class TaskGroup:
         """The earliest :func:`queue_time` of the tasks."""
         self.oldest: int = 1  # the number of tasks with that time
         self._name = task.service_name
+        self._is_refused_by_filter = False
+        """Whether, at its last turn, a custom filter rejected room that was otherwise suitable."""
         self.keeps_reservations: bool = False
         """Whether each reservation of the tasks stays as it is until its own node changes."""
         self.text: str | None = None

@@ -7,6 +7,9 @@ reason when they arrive, and keep it until they reach the front.
 
 A job with rules of its own first waits as a whole (:mod:`~pyswarm.scheduler.parked_jobs`). Unless
 it is a gang, its tasks then form a line without those of other jobs.
+
+A placement can make a node suitable, as with ``services==cache``. The front then gets that node, as
+it does whenever a leader's turn ends after that placement.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from pyswarm.scheduler.contention import Contention
 from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key
 from pyswarm.scheduler.parked_jobs import ParkedJobs
 from pyswarm.scheduler.placement import Decision
+from pyswarm.scheduler.plugins import Scope
 from pyswarm.scheduler.shape import Needs
 from pyswarm.scheduler.steps import Steps
 
@@ -105,10 +109,11 @@ class JobLines:
             if not line.front:
                 del self._lines[line.kind]
 
-    def follow(self, state: Contention, served: TaskGroup) -> None:
+    def follow(self, state: Contention, served: TaskGroup) -> Steps[None]:
         """Fill the front of a served group's line if nothing holds the line up any more."""
         for tasks in self.whole.follow(state, served.service_id):
             self._release(state, tasks)
+            yield 4 + 4 * len(tasks)
         line = self._lines.get(_kind_of_group(state, served))
         if line is not None and not self._blockers(state, line, 1):
             self._advance(state, line)
@@ -174,14 +179,16 @@ def _is_blocking(state: Contention, task_id: str, kind: Kind) -> bool:
     group = state.waiting.get(task_id)
     if group is None or task_id in state.reservations.owners or task_id in state._held_back:
         return False
+    if group._is_refused_by_filter and state._filter_reads.scope is Scope.TASK:
+        return False  # the filter may accept the next task
     return _kind_of_group(state, group) == kind
 
 
 def _kind_of_group(state: Contention, group: TaskGroup) -> Kind | None:
     """Return the line of a group's tasks, or None if they cannot wait in one."""
-    if group.policy.is_gang or state.filters_read_tasks:
+    if group.policy.is_gang:
         return None
-    job = group.key[:2] if group.has_limits or state.filters else None
+    job = group.key[:2] if group.has_limits or group.shape.party or state.filters else None
     return group.shape.needs, group.policy.priority, job
 
 
@@ -190,14 +197,14 @@ def _kind_of(state: Contention, task: Task) -> Kind | None:
 
 
 def _may_park(state: Contention, task: Task) -> bool:
-    """Return whether a task waits for its first node, and depends on no other service."""
+    """Return whether a task waits for its first node."""
     if task.state is not TaskState.PENDING or task.desired_state is not TaskState.COMPLETE:
         return False
     has_past = task.replaces or task.queued_at or task.failures or task.id in state.waiting
     has_node = task.node_id or task.reserved_on or task.kept_room or task.volume_node
-    if has_past or has_node or state.policy(task.service_id).is_sticky or state.filters_read_tasks:
+    if has_past or has_node or state.policy(task.service_id).is_sticky:
         return False
-    return not (state.shape(task).needs.party or task.id in state.tasks)
+    return task.id not in state.tasks
 
 
 def _order(task: Task) -> Order:

@@ -101,14 +101,13 @@ class ConstrainedService:
         return not self.unmet(node, listed) and self.avoided_by(node, listed) is None
 
 
-def may_mean(constraints: tuple[str, ...], name: str) -> bool:
-    """Return whether one of ``constraints`` may refer to the service ``name``, in some stack."""
+def mentions(constraints: tuple[str, ...], name: str) -> Iterator[tuple[str, int, str]]:
+    """Yield each way in which ``constraints`` may refer to the service ``name``: the constraint,
+    the position of its alternative, and the stack in which it does, or "" for every stack."""
     parts = name.split("_")
-    names = ["_".join(parts[start:]) for start in range(len(parts))]
-    return any(
-        alternative.folded_key == "services"
-        and alternative.test is not None
-        and any(map(alternative.test.holds, names))
-        for constraint in on_neighbours(constraints)
-        for alternative in (constraint, *constraint.others)
-    )
+    for constraint in on_neighbours(constraints):
+        for position, alternative in enumerate((constraint, *constraint.others)):
+            if alternative.folded_key == "services" and alternative.test is not None:
+                for start in range(len(parts)):
+                    if alternative.test.holds("_".join(parts[start:])):
+                        yield str(constraint), position, "_".join(parts[:start])

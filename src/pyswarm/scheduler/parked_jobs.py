@@ -1,8 +1,11 @@
-"""Parks whole jobs whose tasks have rules of their own: gangs, limits of replicas, or filters.
+"""Parks whole jobs whose tasks have rules of their own: gangs, limits, neighbours or filters.
 
 One waiting task of such a job says nothing about other jobs, since its siblings may be the
 obstacle. But while a job has neither a node nor a reservation for any task, an equal job behind it
 cannot get one either. :mod:`~pyswarm.scheduler.job_lines` gets each job when it nears the front.
+
+Custom filters do not matter while a job lacks room anyway. Once they refuse it, it holds up only
+the jobs that agree with it in everything that the filters read, and those get a line of their own.
 """
 
 from __future__ import annotations
@@ -16,10 +19,12 @@ import attrs
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
 from pyswarm.scheduler.contention import Contention
+from pyswarm.scheduler.group import group_key
+from pyswarm.scheduler.neighbours import mentions
 from pyswarm.scheduler.placement import Decision
 from pyswarm.scheduler.plugins import Scope
 
-_COMPARED_PARTS = frozenset({"service_labels", "shape", "max_replicas"})  # by `_kind_of`
+_UNIQUE_PARTS = frozenset({"service_id", "service_name", "task.service_id", "task.service_name"})
 
 Order = tuple[float, str, str]  # as in the scheduler's queue; it ends with the service's id
 
@@ -27,6 +32,7 @@ Order = tuple[float, str, str]  # as in the scheduler's queue; it ends with the 
 @attrs.define(eq=False)
 class _Line:
     kind: Hashable
+    inputs: Hashable  # what the filters read of its jobs, or () if that may differ
     front: dict[str, _Job] = attrs.Factory(dict)
     orders: list[Order] = attrs.Factory(list)  # of the parked jobs, sorted
 
@@ -88,12 +94,17 @@ class ParkedJobs:
         for id in list(self._changed):
             job = self.jobs[id]
             batches = {(t.created_at, t.spec_version): t for t in job.tasks.values()}
-            if len(batches) != 1 or id in known or id in self._in_front or state.counts_of(id):
+            if (
+                len(batches) != 1
+                or id in known
+                or id in self._in_front
+                or _has_placed_tasks(state, id)
+            ):
                 yield self.take(id)
                 continue
             (task,) = batches.values()
             kind = _kind_of(state, task, len(job.tasks))
-            job.line = self._lines.setdefault(kind, _Line(kind))
+            job.line = self._lines.setdefault((kind, ()), _Line(kind, ()))
             job.order = task.created_at, task.service_name, id
             insort(job.line.orders, job.order)
             if not all(task.err for task in job.tasks.values()):
@@ -106,12 +117,20 @@ class ParkedJobs:
                     del line.front[id], self._in_front[id]
             yield from self._fill(state, line, self._front_tasks)
             if not line.front:
-                del self._lines[line.kind]
+                del self._lines[line.kind, line.inputs]
 
     def follow(self, state: Contention, service_id: str) -> Iterator[list[Task]]:
         """Yield the next job if nothing holds up the line of a job that was just served."""
-        if service_id in self._in_front:
-            yield from self._fill(state, self._in_front[service_id], 1)
+        if (line := self._in_front.get(service_id)) is None:
+            return
+        job = line.front[service_id]
+        if _is_refused(state, job) and (inputs := _inputs_of(state, job)) not in (
+            None,
+            line.inputs,
+        ):
+            own = self._lines.setdefault((line.kind, inputs), _Line(line.kind, inputs))
+            own.front[service_id], self._in_front[service_id] = line.front.pop(service_id), own
+        yield from self._fill(state, line, 1)
 
     def write_reasons(self, state: Contention, decisions: list[Decision], limit: int) -> bool:
         """Give new jobs the reason of their front. Return whether any work is left."""
@@ -130,37 +149,68 @@ class ParkedJobs:
         missing = wanted - len(list(islice(_blockers(state, line), wanted)))
         while missing > 0 and line.orders:
             id = line.orders[0][-1]
-            job = line.front[id] = self.jobs[id]
-            self._in_front[id] = line
+            job = self.jobs[id]
+            own = self._lines.get((line.kind, _inputs_of(state, job)), line)
+            if own is not line and any(_blockers_before(state, own, job.order)):
+                job.line = own
+                insort(own.orders, line.orders.pop(0))
+                yield []
+                continue
+            line.front[id], self._in_front[id] = job, line
             yield self.take(id)
-            missing -= len(_blocking_tasks(state, job, line.kind))
+            missing -= len(_blocking_tasks(state, job, line))
 
 
 def _blockers(state: Contention, line: _Line) -> Iterator[Task]:
-    for job in reversed(line.front.values()) if line.orders else ():
-        if job.order < line.orders[0]:
-            yield from _blocking_tasks(state, job, line.kind)
+    return _blockers_before(state, line, line.orders[0]) if line.orders else iter(())
 
 
-def _blocking_tasks(state: Contention, job: _Job, kind: Hashable) -> list[Task]:
-    """Return the waiting tasks of a job if they hold up all later jobs of this kind."""
-    reads, owners = state._filter_reads, state.reservations.owners
-    if reads.scope is not Scope.NODE or not _COMPARED_PARTS.issuperset(reads.service_parts):
-        return []
+def _blockers_before(state: Contention, line: _Line, order: Order) -> Iterator[Task]:
+    for job in reversed(line.front.values()):
+        if job.order < order:
+            yield from _blocking_tasks(state, job, line)
+
+
+def _blocking_tasks(state: Contention, job: _Job, line: _Line) -> list[Task]:
+    """Return the waiting tasks of a job if they hold up all later jobs of this line."""
     tasks = [state.waiting[id].tasks[id] for id in job.tasks if id in state.waiting]
-    if not tasks or state.counts_of(tasks[0].service_id) or state.shape(tasks[0]).needs.party:
+    if not tasks or _has_placed_tasks(state, tasks[0].service_id):
         return []
-    if any(task.id in owners or task.id in state._held_back for task in tasks):
+    if any(task.id in state.reservations.owners or task.id in state._held_back for task in tasks):
         return []
-    service_id = tasks[0].service_id
-    if state.policy(service_id).max_replicas_per and any(state.tasks_of(service_id)):
-        return []  # stopping tasks count for this limit
-    return tasks if _kind_of(state, tasks[0], len(tasks)) == kind else []
+    if _is_refused(state, job) and _inputs_of(state, job) != line.inputs:
+        return []
+    return tasks if _kind_of(state, tasks[0], len(tasks)) == line.kind else []
+
+
+def _has_placed_tasks(state: Contention, service_id: str) -> bool:
+    """Return whether a job's own tasks set it apart. Some rules also count stopping tasks."""
+    counts_stopping = state.on_neighbours or state.policy(service_id).max_replicas_per
+    if counts_stopping and state.stopping:
+        return any(state.tasks_of(service_id))
+    return bool(state.counts_of(service_id))
+
+
+def _is_refused(state: Contention, job: _Job) -> bool:
+    groups = filter(None, map(state.waiting.get, job.tasks))
+    return bool(state.filters) and any(group._is_refused_by_filter for group in groups)
+
+
+def _inputs_of(state: Contention, job: _Job) -> Hashable:
+    """Return what the custom filters read of a job, or None if no other job can agree with it."""
+    reads, task = state._filter_reads, next(iter(job.tasks.values()))
+    if reads.scope is Scope.TASK or not _UNIQUE_PARTS.isdisjoint(reads.service_parts):
+        return None
+    return reads.key(state.new_group(group_key(task), task)) if reads.service_parts else ()
 
 
 def _kind_of(state: Contention, task: Task, count: int) -> Hashable:
-    """Return everything that decides whether a job with ``count`` such tasks can start."""
-    policy = state.policy(task.service_id)
-    labels = state.cluster.service_labels(task) if state.filters else None
+    """Return everything but the custom filters' inputs that decides whether a job with ``count``
+    such tasks can start."""
+    policy, needs = state.policy(task.service_id), state.shape(task).needs
+    role: Hashable = None
+    if party := needs.party:  # the job's name matters only where a constraint mentions it
+        found = (one for texts in state.on_neighbours for one in mentions(texts, party.name))
+        role, needs = (party.stack, *sorted(found)), attrs.evolve(needs, party=None)
     limit, size = task.spec.placement.max_replicas, count if policy.is_gang else 1
-    return state.shape(task).needs, policy, limit, size, labels
+    return needs, role, policy, limit, size, state.filters and task.spec_version

@@ -33,7 +33,7 @@ from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.reservations import KEPT, is_reservation, without
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
-from pyswarm.scheduler.steps import Steps, resumed
+from pyswarm.scheduler.steps import Steps, batches, resumed
 from pyswarm.scheduler.strategy import (
     BinPack,
     CheckedStrategy,
@@ -125,6 +125,7 @@ class GroupPlacement(Rankings):
         self.by_shape: bool = self.guarded_strategy.by_shape or self._follows_demand
         self._has_plugins = bool(self.filters) or self.guarded_strategy is not self.strategy
         self._watches_load = False  # whether a plug-in's answer can change when a task is placed
+        self._has_filter_refused = False  # in this turn; see `TaskGroup._is_refused_by_filter`
         self._logs_load = not self.spreads
         self.load_changed: ChangeLog = ChangeLog()
         """Nodes that changed or whose load changed, for strategies with scores."""
@@ -154,15 +155,19 @@ class GroupPlacement(Rankings):
             return FILTERS[REPLICAS]
         if group.full and not FILTERS[LABEL_LIMITS].check(info, group):
             return FILTERS[LABEL_LIMITS]
+        return self._refusing_filter(info, group) if self.filters else None
+
+    def _refusing_filter(self, info: NodeInfo, group: TaskGroup) -> Filter | None:
         for plugin in self.guarded_filters:
             if not plugin.check(info, group):
+                self._has_filter_refused = True
                 return plugin
         return None
 
     def has_room(self, info: NodeInfo, group: TaskGroup) -> bool:
         """Return whether a node passes all filters but the limits of replicas."""
         passes = first_rejection(info, group.shape) == PASSES
-        return passes and all(plugin.check(info, group) for plugin in self.guarded_filters)
+        return passes and self._refusing_filter(info, group) is None
 
     def preference(self, info: NodeInfo, group: TaskGroup) -> tuple[int, int]:
         """Return the part of a node's score that comes before any strategy: first the service's
@@ -289,6 +294,8 @@ class GroupPlacement(Rankings):
             yield from self._place_on_best_nodes(group, tasks, decisions)
         for index in group.replaced:
             self.node_at(index).replaced = 0
+        if group.shape.excluded and len(decisions) < wanted:
+            yield from self._note_refused_room(shape, group.shape.excluded)
         group.shape, group.replaced = shape, ()
         if not group.counts:
             del self.services[group.key[0]]
@@ -297,6 +304,13 @@ class GroupPlacement(Rankings):
         elif len(decisions) < wanted:
             del self.due[group.key]
             self._keep_pending(group)
+
+    def _note_refused_room(self, shape: Shape, excluded: Iterable[int]) -> Steps[None]:
+        for batch in batches(filter(None, map(self.nodes.__getitem__, excluded))):
+            yield len(batch)
+            if any(first_rejection(info, shape) == PASSES for info in batch):
+                self._has_filter_refused = True
+                return
 
     def _has_active_incumbent(self, task: Task) -> bool:
         old = self.tasks.get(task.incumbent)

@@ -547,9 +547,14 @@ class Scheduler(Contention):
                         continue
                     if self._refused and self._is_refused(group):
                         continue
+                    self._has_filter_refused = False
                     yield from self._serve_group(group, self._rival_of(group), decisions, limit)
+                    if self.filters:
+                        is_gang = group.policy.is_gang
+                        for served in self._groups_of(group.service_id) if is_gang else [group]:
+                            served._is_refused_by_filter = self._has_filter_refused
                     if parked:
-                        self._lines.follow(self, group)
+                        yield from self._lines.follow(self, group)
                         self._enqueue()
                 if turn[3] in due:
                     _insert(queue, due[turn[3]].turn)

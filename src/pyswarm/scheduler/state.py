@@ -26,7 +26,7 @@ from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import fold
 from pyswarm.scheduler.failures import Failures, is_failure
 from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key, queue_time, single_key
-from pyswarm.scheduler.neighbours import ConstrainedService, may_mean, on_neighbours
+from pyswarm.scheduler.neighbours import ConstrainedService, mentions, on_neighbours
 from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
 from pyswarm.scheduler.reservations import Reservations
 from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
@@ -809,7 +809,7 @@ class ClusterState:
         """Add the service to the needs if it constrains neighbours or is named by them."""
         name = task.service_name or task.service_id
         if on_neighbours(needs.constraints) or any(
-            may_mean(constraints, name) for constraints in self.on_neighbours
+            any(mentions(constraints, name)) for constraints in self.on_neighbours
         ):
             return attrs.evolve(needs, party=ConstrainedService.of(task))
         return needs

@@ -116,7 +116,6 @@ async def story(seed, seconds=20):
     return swarm.history, seen
 
 
-@pytest.mark.long
 def test_a_seed_repeats_exactly_even_later_in_the_same_loop():
     async def main():
         other = await story(3, 1)

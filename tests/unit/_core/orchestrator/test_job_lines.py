@@ -58,21 +58,33 @@ def job(name, tasks=1, cpus=1, **options):
     return Service(name, spec, spec_version=1), *slots
 
 
+def has_small_task_or_is_not_n25(node, group):
+    return group.task.spec.resources.reservations.nano_cpus <= 10**9 or node.name != "n25"
+
+
 RULES = {  # the plug-ins, and the options of the jobs
     "plain": ({}, {}),
     "gangs": ({}, {"gang": True}),
     "node limit": ({}, {"max_replicas_per_node": 2}),
     "label limit": ({}, {"max_replicas_per": {"zone": 2}}),
     "filter": ({"filters": [lambda node, group: node.name != "n25"]}, {}),
+    "filter by load": ({"filters": [lambda node, group: len(node.tasks) < 4]}, {}),
+    "filter by spec": ({"filters": [has_small_task_or_is_not_n25]}, {}),
+    "filter by name": ({"filters": [lambda n, group: n.name[-1] != group.service_name[-1]]}, {}),
+    "filter by slot": ({"filters": [lambda n, group: n.name != "n25" or group.slot % 2 == 0]}, {}),
+    "neighbours": ({}, {"constraints": ["services!=j7", "services!=j12", "services!=j21"]}),
 }
-BY_SERVICE = {"filters": [lambda node, group: node.name[-1] != group.service_name[-1]]}, {}
 
 
-@pytest.mark.parametrize("rules", [*RULES, "filter by service"])
-@pytest.mark.parametrize("priorities", [[0], [0, 0, 5]], ids=["equal", "preempting"])
-@pytest.mark.seeds("seed", range(4, 10))
+@pytest.mark.parametrize("rules", RULES)
+@pytest.mark.parametrize(
+    "priorities",
+    [pytest.param([0], marks=pytest.mark.long), [0, 0, 5]],
+    ids=["equal", "preempting"],
+)
+@pytest.mark.seeds("seed", range(4, 10), others=pytest.mark.release)
 def test_parking_and_pausing_change_no_placement(seed, priorities, rules, monkeypatch):
-    plugins, options = RULES.get(rules, BY_SERVICE)
+    plugins, options = RULES[rules]
     monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
     monkeypatch.setattr(place, "SLICE_WORK", 30)
     monkeypatch.setattr(scheduler, "SLICES_MAX", 10**6)
@@ -99,6 +111,26 @@ def test_parking_and_pausing_change_no_placement(seed, priorities, rules, monkey
             queue.write(*objects, gone=gone)
         assert leader.places() == plain.places(), step
         assert all(task.node_id or task.err for task in leader.store.tasks())
+
+
+def test_parked_jobs_start_in_order_once_the_neighbour_that_they_need_runs(monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
+    queue = Queue()
+    queue.write(node("n", cpus=6))
+    for number in range(9):
+        queue.write(*job(f"j{number}", constraints=["services==cache"]))
+    queue.write(*job("cache"))
+    assert sorted(queue.running()) == ["cache.0", "j0.0", "j1.0", "j2.0", "j3.0", "j4.0"]
+
+
+def test_jobs_that_a_filter_refuses_are_parked_and_do_not_hold_up_others(monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
+    queue = Queue(filters=[lambda node, group: group.service_labels["team"] == "a"])
+    jobs = [job(f"j{n:02}", labels={"team": "a" if n == 40 else "b"}) for n in range(50)]
+    queue.write(node("n", cpus=6), *(obj for one in jobs for obj in one))
+    (placer,) = queue.reconcilers
+    assert queue.running() == ["j40.0"]
+    assert len(placer.scheduler.waiting) < 5
 
 
 def test_a_parked_job_moves_ahead_when_its_priority_is_raised(monkeypatch):
@@ -173,6 +205,12 @@ SEARCHES = {  # the plug-ins, and the options of a job; each node has one free C
     "preemption": ({}, {"cpus": 2, "priority": 1}),
     "gang": ({}, {"cpus": 2, "priority": 1, "gang": True}),
     "backfill": ({}, {"cpus": 2}),
+    "spread": ({}, {}),
+    "no room": ({}, {"cpus": 4}),
+    "preference": ({}, {"preferences": ["spread=node.labels.rack"]}),
+    "preference without room": ({}, {"cpus": 4, "preferences": ["spread=node.labels.rack"]}),
+    "neighbours": ({}, {"constraints": ["services!=old"]}),
+    "binpack": ({"strategy": "binpack"}, {}),
 }
 
 
@@ -181,10 +219,12 @@ def test_the_longest_step_of_one_search_grows_less_than_threefold(search, monkey
     plugins, options = SEARCHES[search]
     monkeypatch.setattr(place, "SLICE_WORK", 100)
     monkeypatch.setattr(steps, "BATCH_NODES", 4)
+    monkeypatch.setattr(steps, "CORRECTIONS_MAX", 4)
 
     def longest_step(nodes):
         queue, calls = Queue(**plugins), []
-        queue.write(*(node(f"n{n}", cpus=3) for n in range(nodes)), *job("old", nodes, 2))
+        fleet = [node(f"n{n}", cpus=3, labels={"rack": str(n // 2)}) for n in range(nodes)]
+        queue.write(*fleet, *job("old", nodes, 2))
         (placer,) = queue.reconcilers
 
         def counted(reconcile, *args):
@@ -193,7 +233,7 @@ def test_the_longest_step_of_one_search_grows_less_than_threefold(search, monkey
             calls.append(sum(entry.callcount for entry in profile.getstats()))
 
         placer.reconcile = partial(counted, placer.reconcile)
-        queue.write(*job("new", nodes // 10, **options))
+        queue.write(*job("new", 2, **options))
         return max(calls)
 
-    assert longest_step(200) < 3 * longest_step(20)
+    assert longest_step(300) < 3 * longest_step(30)
