@@ -124,10 +124,10 @@ class ParkedJobs:
         if (line := self._in_front.get(service_id)) is None:
             return
         job = line.front[service_id]
-        if _is_refused(state, job) and (inputs := _inputs_of(state, job)) not in (
-            None,
-            line.inputs,
-        ):
+        inputs = _inputs_of(state, job) if _is_refused(state, job) else line.inputs
+        if inputs is None:  # it holds up no job, and would slow down each search of the front
+            del line.front[service_id], self._in_front[service_id]
+        elif inputs != line.inputs:
             own = self._lines.setdefault((line.kind, inputs), _Line(line.kind, inputs))
             own.front[service_id], self._in_front[service_id] = line.front.pop(service_id), own
         yield from self._fill(state, line, 1)

@@ -40,6 +40,7 @@ from pyswarm.scheduler.contention import Contention
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, LabelLimitFilter
 from pyswarm.scheduler.group import TaskGroup, Turn
 from pyswarm.scheduler.job_lines import JobLines
+from pyswarm.scheduler.neighbours import mentions
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
 from pyswarm.scheduler.plugins import Scope
@@ -229,13 +230,15 @@ class Scheduler(Contention):
         yield from self._lines.fill_fronts(self)
         self._wake_held_back()
         while len(decisions) < limit:
-            start = len(decisions) if self.filters else 0
+            start = len(decisions)
             preassigned = yield from self._wake()
             limit = yield from self._serve_queue(preassigned, decisions, limit)
             if self.filters and self.filters_read_tasks and (self.pending or self.preassigned):
                 # A filter may accept a waiting task now that it sees the new ones.
                 self._needs_another_pass |= any(one.placed for one in decisions[start:])
                 self._lowest_placed = None
+            if self.on_neighbours and self.policies:
+                self._needs_another_pass |= self._may_help_gang(decisions[start:])
             if not (self._has_freed_room or self._needs_another_pass):
                 self.ended_jobs.clear()
                 # Tentative placements and renewals free no room overall.
@@ -249,6 +252,16 @@ class Scheduler(Contention):
             self._follow_reads()
         self._trim_rankings()
         self._drop_outdated_answers()
+
+    def _may_help_gang(self, decisions: list[Decision]) -> bool:
+        """Return whether a task was placed that a pending gang may need as its neighbour."""
+        names = {d.new.service_name or d.new.service_id: None for d in decisions if d.placed}
+        constraints = {
+            shape.needs.constraints: None
+            for shape, pending in (self.pending.items() if names else ())
+            if shape.party and any(group.policy.is_gang for group in pending.groups.values())
+        }
+        return any(any(mentions(texts, name)) for texts in constraints for name in names)
 
     def _shut_down_waiting(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self.to_shut_down.values())[: max(0, limit - len(decisions))]:

@@ -133,6 +133,78 @@ def test_jobs_that_a_filter_refuses_are_parked_and_do_not_hold_up_others(monkeyp
     assert len(placer.scheduler.waiting) < 5
 
 
+def is_of_team_a(node, group):
+    return group.service_labels.get("team") == "a"
+
+
+def jobs(count, *size, **options):
+    return [obj for number in range(count) for obj in job(f"j{number}", *size, **options)]
+
+
+class TestBehindAFrontOfOneTask:
+    @pytest.fixture(autouse=True)
+    def short_front(self, monkeypatch):
+        monkeypatch.setattr(job_lines, "FRONT_TASKS", 1)
+        monkeypatch.setattr(place, "_requeue", lambda *_: None)
+
+    def test_a_job_starts_when_it_gets_the_label_that_a_filter_wants(self):
+        queue = Queue(filters=[is_of_team_a])
+        queue.write(node("n", cpus=1), *jobs(6))
+        queue.write(job("j4", labels={"team": "a"})[0])
+        assert queue.running() == ["j4.0"]
+
+    @pytest.mark.parametrize("is_leader", [False, True])
+    def test_gangs_start_once_the_neighbour_that_they_need_runs(self, is_leader):
+        queue, options = Queue(is_leader), {"gang": True, "constraints": ["services==cache"]}
+        queue.write(node("n", cpus=9), *jobs(3, 2, **options))
+        queue.write(*job("cache"), *job("late", 2, **options))
+        assert len(queue.running()) == 9
+
+    @pytest.mark.parametrize(
+        "accepts",
+        [
+            lambda node, group: group.service_name == "j4",
+            lambda node, group: not node.tasks and group.service_name == "j4",
+            lambda node, group: group.task.id == "j4.3",
+        ],
+        ids=["name", "load", "task"],
+    )
+    def test_the_only_job_that_a_filter_accepts_starts(self, accepts):
+        queue = Queue(filters=[accepts])
+        queue.write(node("n", cpus=1), *jobs(6, 5, 0))
+        assert {id[:2] for id in queue.running()} == {"j4"}
+
+    def test_a_job_passes_those_that_a_neighbour_excludes_by_name(self):
+        queue, options = Queue(), {"constraints": ["services!=other"]}
+        queue.write(node("n", cpus=2), *job("db", cpus=0, constraints=["services!=j*"]))
+        stays = attrs.evolve(queue.store.task("db.0"), desired_state=TaskState.RUNNING)
+        queue.write(attrs.evolve(stays, job_iteration=None))
+        queue.write(*jobs(4, **options), *job("last", **options))
+        assert sorted(queue.running()) == ["db.0", "last.0"]
+
+    def test_a_job_that_reached_its_limit_holds_up_no_other(self):
+        queue = Queue()
+        queue.write(node("n", cpus=1), *jobs(4, 3, 0, max_replicas_per_node=1))
+        assert sorted(queue.running()) == ["j0.0", "j1.0", "j2.0", "j3.0"]
+
+    def test_a_job_that_waits_for_its_own_stopping_task_holds_up_no_other(self):
+        queue, new_job = Queue(), partial(job, cpus=0, max_replicas_per={"zone": 1})
+        queue.write(node("n", labels={"zone": "a"}), *new_job("first", 2))
+        queue.write(attrs.evolve(queue.store.task("first.0"), desired_state=TaskState.SHUTDOWN))
+        queue.write(*new_job("last"))
+        assert sorted(queue.running()) == ["first.0", "last.0"]
+
+    def test_refusing_each_job_by_name_takes_linear_work(self):
+        def cost(count):
+            queue = Queue(filters=[lambda node, group: group.service_name == "other"])
+            objects = jobs(count)
+            with cProfile.Profile() as profile:
+                queue.write(node("n", cpus=1), *objects)
+            return sum(entry.callcount for entry in profile.getstats())
+
+        assert cost(200) < 12 * cost(20)
+
+
 def test_a_parked_job_moves_ahead_when_its_priority_is_raised(monkeypatch):
     monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
     queue = Queue()
@@ -153,7 +225,7 @@ def test_submitting_ending_and_joining_cost_the_same_in_a_longer_queue(
 
     def costs(size):
         queue, new_job = Queue(**plugins), partial(job, **options)
-        jobs = [new_job("j", size)] if is_one_job else [new_job(f"j{n}") for n in range(size)]
+        jobs = [new_job("j", size)] if is_one_job else [new_job(f"j{n:03}") for n in range(size)]
         joining = node("b", cpus=2, labels={"zone": "b"})
         queue.write(node("a", cpus=2), *(obj for one in jobs for obj in one))
         for objects, gone in (new_job("new"), ()), ((), queue.running()), ([joining], ()):
