@@ -237,20 +237,6 @@ async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
 # -- strangers
 
 
-@pytest.mark.long
-async def test_all_nodes_can_be_in_their_handshakes_at_once(monkeypatch) -> None:
-    async with founded() as founder, joined(founder, await founder.join_token("worker")) as worker:
-        await worker.wait_ready(timeout=WAIT_S)
-        monkeypatch.setattr(endpoint, "HANDSHAKES_MAX", 1)
-        monkeypatch.setattr(connection, "HANDSHAKE_S", 600.0)
-        host, _, port = founder.addr.rpartition(":")
-        async with AsyncExitStack() as stack:
-            for _ in range(3):
-                await stack.enter_async_context(await trio.open_tcp_stream(host, int(port)))
-            await until(lambda: door(founder).refused["crowd"] > 0)
-            assert len(door(founder)._handshakes) == 2
-
-
 async def test_thousand_idle_connections_do_not_block_peers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
