@@ -18,6 +18,7 @@ from urllib.parse import urlencode
 import trio
 
 from pyswarm._io.docker_client.addresses import EngineAddress
+from pyswarm._io.docker_client.ssh import CONNECT_TIMEOUT_S
 from pyswarm._io.ioutil.clock import monotonic
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.net.httpclient import HttpReply, exchange
@@ -40,6 +41,7 @@ it."""
 
 PING_AFTER_S = 5.0  # the engine is pinged after this long without any answer
 PING_TIMEOUT_S = 10.0  # a ping costs an engine almost nothing
+LOGIN_TIMEOUT_S = CONNECT_TIMEOUT_S + PING_TIMEOUT_S
 
 PROCESS_JUST_EXITED = "/cgroup: no such process"
 """The end of Podman 4.3's error if a container exits while it is being inspected (Podman issue
@@ -294,9 +296,19 @@ class EngineClient:
     async def connect(self) -> None:
         """Open a connection for the next request if that is slow, so that a timeout for the answer
         does not include it. Raises ``Unavailable``."""
-        if self._reuses_connections:
-            stream = await self._take_idle_connection() or await self.address.dial()
+        if not self._reuses_connections:
+            return
+        if (stream := await self._take_idle_connection()) is not None:
             self._idle_connections.append((trio.current_time(), stream))
+            return
+        with trio.move_on_after(LOGIN_TIMEOUT_S):  # only an answer shows that ssh has logged in
+            async with self._open("GET", "/_ping", b"", {}) as reply:
+                await reply.read(ANSWER_BYTES_MAX)
+            return
+        raise Unavailable(
+            f"the engine at {self.address} does not answer within {LOGIN_TIMEOUT_S:g} s",
+            hint="check that ssh logs in without a prompt, and that `docker version` works there",
+        )
 
     async def aclose(self) -> None:
         """Close the idle connections."""

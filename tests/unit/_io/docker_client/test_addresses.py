@@ -14,7 +14,9 @@ from urllib.parse import urlsplit
 
 import pytest
 import trio
+import trio.testing
 
+from pyswarm._api.sdk.backends.docker.engine import SwarmEngine
 from pyswarm._io.docker_client import EngineAddress, addresses, find_engine
 from pyswarm._io.docker_client.ssh import ssh_command
 from pyswarm.errors import InvalidArgument, Unavailable
@@ -156,3 +158,28 @@ async def test_socket_without_a_listener_raises_unavailable(tmp_path):
         sock.bind(str(path))
     with pytest.raises(Unavailable, match="Connection refused"):
         await EngineAddress(f"unix://{path}").dial()
+
+
+def ask_after_a_login_of(seconds, monkeypatch):
+    async def serve(stream):
+        await trio.sleep(seconds)
+        async for _ in stream:
+            head = b"HTTP/1.1 200 OK\r\nApi-Version: 1.41\r\nContent-Length: 2\r\n\r\n"
+            await stream.send_all(head + b"[]")
+
+    async def main():
+        async def dial(parts):
+            near, far = trio.testing.memory_stream_pair()
+            trio.lowlevel.spawn_system_task(serve, far)
+            return near
+
+        monkeypatch.setattr(addresses, "dial_ssh", dial)
+        return await SwarmEngine(EngineAddress("ssh://farm")).ask("GET", "/nodes")
+
+    return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_a_slow_ssh_login_does_not_count_as_the_engines_silence(monkeypatch):
+    assert ask_after_a_login_of(20, monkeypatch) == []
+    with pytest.raises(Unavailable, match="does not answer within 40 s"):
+        ask_after_a_login_of(3600, monkeypatch)
