@@ -118,7 +118,7 @@ def test_nodes_are_listed_updated_promoted_and_removed(run):
     run(f"service create --name east {FAST} --constraint node.labels.region==east nginx")
     assert run("node ps node-1 --format '{{.Name}} {{.CurrentState}}'") == "east.1 Running"
     assert run("node ps -q") == ""
-    assert "it runs on node-1" in run.refused("exec east true")
+    assert run("exec east printenv PYSWARM_SERVICE_NAME") == "east"
     assert run("exec east printenv PYSWARM_SERVICE_NAME", "node-1") == "east"
     run("node update --availability drain node-1")
     eventually(lambda: run("node ps -q node-1") == "")

@@ -29,6 +29,8 @@ class Etcd:
             *("etcd", f"--data-dir={path}", f"--initial-cluster=default={peer}"),
             *(f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"),
             *(f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"),
+            # This also extends the 7 s after which a thawed etcd fails the requests in progress.
+            *("--election-timeout=30000", "--heartbeat-interval=100"),
         ]
 
     def start(self):

@@ -323,7 +323,7 @@ def test_a_fleet_that_no_swarm_can_repeat_is_refused():
     with pytest.raises(InvalidArgument, match="other IDs"):
         LocalSwarm.from_fleet(p.fleet([p.node("a")], [web]))
     headless = p.fleet([p.node("a", role="manager"), p.node("b")]).settled().lose("a")
-    with pytest.raises(InvalidArgument, match="lose their quorum: 0 of 1 managers"):
+    with pytest.raises(InvalidArgument, match="lose their quorum: 0 of 1 manager "):
         LocalSwarm.from_fleet(headless.restore("a"))
     existing = p.fleet([p.node("a")], [p.service("web")]).settled().existing
     with pytest.raises(InvalidArgument, match="existing tasks"):
