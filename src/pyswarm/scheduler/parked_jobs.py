@@ -213,4 +213,4 @@ def _kind_of(state: Contention, task: Task, count: int) -> Hashable:
         found = (one for texts in state.on_neighbours for one in mentions(texts, party.name))
         role, needs = (party.stack, *sorted(found)), attrs.evolve(needs, party=None)
     limit, size = task.spec.placement.max_replicas, count if policy.is_gang else 1
-    return needs, role, policy, limit, size, task.spec_version if state.filters else 0
+    return needs, role, policy, limit, size

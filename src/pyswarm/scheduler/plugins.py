@@ -55,8 +55,9 @@ _OF_NODE = {"node", "id", "name", "labels", "offer", "address", "index", "ready"
 _OF_SERVICE = {
     *("service_id", "service_name", "service_labels", "shape", "levels", "max_replicas"),
     *("task.service_id", "task.service_name", "task.service_labels", "task.spec"),
+    "task.spec_version",
 }
-_OF_LOAD = {"count_on", "policy", "has_limits", "task.spec_version"}
+_OF_LOAD = {"count_on", "policy", "has_limits"}
 """Any attribute of a group that is not listed may differ between tasks or depend on other nodes."""
 
 

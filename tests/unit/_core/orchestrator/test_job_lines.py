@@ -5,6 +5,7 @@ from __future__ import annotations
 import cProfile
 import random
 from functools import partial
+from zlib import crc32
 
 import attrs
 import pytest
@@ -52,10 +53,11 @@ class Queue:
 
 def job(name, tasks=1, cpus=1, **options):
     spec = service(name, mode="replicated-job", reserve_cpu=cpus, **options)
-    task = Task("", name, spec.task, spec_version=1, service_name=name, job_iteration=0)
+    version = crc32(name.encode())  # in a swarm, it differs between services
+    task = Task("", name, spec.task, spec_version=version, service_name=name, job_iteration=0)
     states = {"state": TaskState.PENDING, "desired_state": TaskState.COMPLETE}
     slots = (attrs.evolve(task, id=f"{name}.{n}", slot=n, **states) for n in range(tasks))
-    return Service(name, spec, spec_version=1), *slots
+    return Service(name, spec, spec_version=version), *slots
 
 
 def has_small_task_or_is_not_n25(node, group):
