@@ -60,6 +60,7 @@ class Gateway:
         if detector.poll(self._now()) is not Remedy.RECONNECT:
             self._schedule(CHECK_EVERY_S, partial(self._poll, sender, to, detector))
             return
-        for link in ((sender, to), (to, sender)):
-            if self.silent.pop(link).is_suspect:
-                self._on_replaced(*link)
+        # Both directions end first, because a host that is told may stop and disconnect.
+        suspects = [link for link in permutations((sender, to)) if self.silent.pop(link).is_suspect]
+        for link in suspects:
+            self._on_replaced(*link)

@@ -9,6 +9,7 @@ from pyswarm._core.agent import Exited, Operation, OperationDone, Perform, Start
 from pyswarm._core.sim import Faults, World
 from pyswarm._core.sim.disk import SimulatedDisk
 from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
+from pyswarm._core.sim.gateway import Gateway
 from pyswarm._core.sim.logdisk import DiskFaults, WriteOutcome
 from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm.model import ContainerSpec, NodeDescription, Role, Task, TaskSpec
@@ -239,3 +240,17 @@ def test_a_dropped_log_s_writes_are_not_confirmed() -> None:
     assert disk.done(old) is WriteOutcome.DROPPED
     assert disk.done(new) is WriteOutcome.SAFE
     assert disk.log(2).hard_state.term == 2
+
+
+def test_a_host_may_stop_when_the_gateway_replaces_its_connection() -> None:
+    world, replaced = World(1), []
+
+    def stop(host, peer):
+        replaced.append(host)
+        gateway.disconnect(host)
+
+    gateway = Gateway(lambda: world.now, world.at, stop)
+    gateway.forget("ab")
+    assert gateway.drops("a", "b", "message", is_watched=True)
+    world.run(2.0)
+    assert replaced == ["a"] and not gateway.silent
