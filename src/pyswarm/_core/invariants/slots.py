@@ -48,7 +48,9 @@ class SlotChecker:
 def _may_replace_tasks(change: Change) -> bool:
     """Return whether a user or a fault has given slots a new reason to replace their tasks."""
     if change.kind == "service" and change.old is not None and change.new is not None:
-        return bool(change.old.spec != change.new.spec)
+        # An update with an equal spec starts a paused update again, under a new version.
+        old, new = change.old, change.new
+        return bool(old.spec_version != new.spec_version or old.spec != new.spec)
     # A gang's update creates its waiting tasks again after each restart of any member.
     return change.kind in ("node", "service", "swarm") or change.because.code == "gang-restored"
 

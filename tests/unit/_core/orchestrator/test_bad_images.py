@@ -318,3 +318,13 @@ def test_an_update_shares_its_parallelism_with_a_graceful_drain_whatever_the_his
     swarm.run(30)
     assert swarm.has_converged()
     assert history or len(swarm.tasks(swarm.web)) == 2
+
+
+def test_repeating_a_paused_update_retries_it_without_the_restart_delay():
+    swarm = Swarm(update_order="start-first")
+    for _ in range(3):
+        created = swarm.created
+        swarm.change(swarm.web, image="missing")
+        swarm.run(0.5)
+        assert swarm.status(swarm.web).state is UpdateState.PAUSED
+        assert swarm.created == created + 2  # the new task, and its successor
