@@ -18,6 +18,7 @@ from pyswarm._base.machine import Effect
 from pyswarm._core.node import Observed, Published
 from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Change, Commit, Digest, Reader, Store
 from pyswarm.ipam.cidr import parse_address
 from pyswarm.model import (
@@ -212,9 +213,10 @@ def _check_ports(view: Reader) -> Iterator[Violation]:
 
 
 def _check_references(view: Reader) -> Iterator[Violation]:
-    """Check that tasks refer to existing nodes, unless they are orphans or ending."""
+    """Check that no task runs on a removed node. A task that only waits for that node is stopped by
+    the reconcilers, which run in a later commit if a recovery has removed the node."""
     for task in view.tasks():
-        if task.node_id and _is_alive(task) and view.node(task.node_id) is None:
+        if may_hold_node(task) and view.node(task.node_id) is None:
             yield Violation("references", f"task {task.id} runs on a node that is gone")
 
 
@@ -325,9 +327,12 @@ def _check_one_per_node(view: Reader, service: Service) -> Iterator[Violation]:
 
 
 def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
-    """Check that every task on a down or drained node has been told to stop. There are two
-    exceptions on a drained node: a task whose successor cannot be placed, and a global service's
-    task that waits for the replicated tasks to leave in a graceful drain."""
+    """Check that every task on a removed, down or drained node has been told to stop. There are
+    two exceptions on a drained node: a task whose successor cannot be placed, and a global
+    service's task that waits for the replicated tasks to leave in a graceful drain."""
+    for task in view.tasks():
+        if task.node_id and task.state < TaskState.ASSIGNED and view.node(task.node_id) is None:
+            yield Violation("lost nodes", f"task {task.id} waits for a node that is gone")
     for node in view.nodes():
         if node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN:
             for task in view.tasks_of_node(node.id):

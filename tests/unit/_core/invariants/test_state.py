@@ -247,6 +247,10 @@ BAD: dict[str, tuple[str, tuple[Any, ...]]] = {
         ),
     ),
     "no node": ("references", (task("t", node_id="gone"),)),
+    "waiting for a removed node": (
+        "lost nodes",
+        (task("t", node_id="gone", state=TaskState.PENDING),),
+    ),
     "too much": (
         "reservations",
         (node(description=ONE_CPU), task("a", spec=HALF), task("b", spec=HALF)),
