@@ -73,8 +73,19 @@ class Contention(GroupPlacement):
             yield from self._place_first(group, rival, decisions, limit)
         if self.reservations.owners:
             self._release(decisions[start:])
+            if group.max_replicas:
+                self.reservations.must_renew |= any(map(self._displaces_sibling, decisions[start:]))
         if group.key in self.groups and group.key not in self.due and not self._has_read_more():
             yield from self._set_room_aside([group], decisions, limit)
+
+    def _displaces_sibling(self, decision: Decision) -> bool:
+        """Return whether a task was placed on a node that an older or newer spec of its service has
+        reserved. The limit of replicas per node may then make that reservation useless."""
+        task = decision.new
+        return decision.placed and any(
+            other.service_id == task.service_id and other.spec_version != task.spec_version
+            for other in filter(is_reservation, self.by_id[task.node_id].tasks.values())
+        )
 
     def _place_first(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
@@ -461,10 +472,12 @@ class Contention(GroupPlacement):
         return {id: node_id for id, node_id in node_ids.items() if node_id in self.by_id}
 
     def _running_predecessor(self, task: Task) -> Task | None:
-        """Return the task that ``task`` replaces, unless it has been told to stop. It is then
-        stopped only once ``task`` has a node or a reservation."""
+        """Return the task that ``task`` replaces, unless it has lost its node or has been told to
+        stop. It is then stopped only once ``task`` has a node or a reservation."""
         old = self.tasks.get(task.replaces)
-        return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
+        if old is None or old.node_id not in self.by_id:
+            return None
+        return old if old.desired_state <= TaskState.COMPLETE else None
 
     def _new_backfill(self, waiting: Waiting, since: float, own: dict[str, str]) -> Backfill:
         group, groups = waiting[0][0], dict.fromkeys(group for group, _ in waiting)

@@ -99,6 +99,7 @@ class TaskGroup:
         "full",
         "replaced",
         "_name",
+        "_has_successors",
         "_is_refused_by_filter",
     )
 
@@ -132,6 +133,8 @@ class TaskGroup:
         """The earliest :func:`queue_time` of the tasks."""
         self.oldest: int = 1  # the number of tasks with that time
         self._name = task.service_name
+        self._has_successors = bool(task.replaces)
+        """Whether any task replaces another one. It stays true when that task leaves."""
         self._is_refused_by_filter = False
         """Whether, at its last turn, a custom filter rejected room that was otherwise suitable."""
         self.keeps_reservations: bool = False
@@ -179,6 +182,8 @@ class TaskGroup:
 
     def put(self, task: Task) -> None:
         self.sorted = False
+        if task.replaces:
+            self._has_successors = True
         self.tasks[task.id] = task
         time = queue_time(task) if task.queued_at else task.created_at
         if time <= self.age or not self.oldest:

@@ -82,6 +82,7 @@ class Scheduler(Contention):
     ) -> None:
         super().__init__(strategy, as_tuple(filters))
         self._seen = 0  # the position in the log `freed` up to which pending groups were woken
+        self._explained = 0  # the position in the log `altered` up to which reasons were written
         self.queue: list[Turn] = []
         """The turns of the due groups, in reverse order. Some entries may be out of date."""
         self._lines = JobLines()  # only a swarm's leader parks tasks
@@ -347,9 +348,13 @@ class Scheduler(Contention):
             if freed and (yield from self._may_reserve(pending, freed)):
                 for group in pending.groups.values():
                     self.make_due(group)
+            elif freed or self.fewer_tasks:
+                for group in pending.groups.values():
+                    if self._is_successor_helped(group, freed):
+                        self.make_due(group)
             if self.policies:
                 self._wake_limited(pending, freed)
-                self._wake_gangs(pending, freed)
+                self._wake_gangs(pending)
             if not verdicts.passing:
                 continue
             newly_fits = verdicts.newly_fits or (self.filters and pending.freed != self.freed.end)
@@ -391,19 +396,26 @@ class Scheduler(Contention):
                 if may_change or any(not self.rejected_by(info, group) for info in freed):
                     self.make_due(group)
 
-    def _wake_gangs(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
+    def _wake_gangs(self, pending: PendingShape) -> None:
         """Queue the gangs that have lost a task: their other tasks may have to stop, even if the
-        freed room is of no use, as on a drained node. Also queue the gangs that may now take over
-        the room of their running predecessors, as when a full node meets the constraints again."""
+        freed room is of no use, as on a drained node."""
         for (service_id, *_), group in pending.groups.items():
-            if not group.policy.is_gang:
-                continue
-            if service_id in self.fewer_tasks and service_id in self.services:
+            has_shrunk = service_id in self.fewer_tasks and service_id in self.services
+            if has_shrunk and group.policy.is_gang:
                 self.make_due(group)
-            if freed:
-                nodes = self._taken_over_by(group.tasks.values()).values()
-                if nodes and any(info.id in nodes and group.shape.admits(info) for info in freed):
-                    self.make_due(group)
+
+    def _is_successor_helped(self, group: TaskGroup, freed: Iterable[NodeInfo]) -> bool:
+        """Return whether a task may now reserve the room of its running predecessor, as when that
+        full node is available again, or may use backfill because its predecessor has stopped."""
+        if not group._has_successors:
+            return False
+        if group.service_id in self.fewer_tasks:
+            return True
+        predecessors = filter(None, map(self._running_predecessor, group.tasks.values()))
+        node_ids = {task.node_id: None for task in predecessors}
+        return bool(node_ids) and any(
+            info.id in node_ids and group.shape.admits(info) for info in freed
+        )
 
     def _freed_nodes(self) -> Sequence[NodeInfo]:
         """Return the nodes that may have more room than at the last call, if any task waits."""
@@ -424,8 +436,10 @@ class Scheduler(Contention):
             return False
         if self.stopping or reservations.kept or reservations.must_renew:
             return False
+        freed = list(filter(None, map(self.nodes.__getitem__, self.freed.since(self._seen) or ())))
         return not any(
             self._may_preempt(group)
+            or self._is_successor_helped(group, freed)
             or (key[0] in jobs and (group.has_limits or group.policy.is_gang))
             or (group.policy.is_gang and len(self._groups_of(key[0])) > 1)
             for key, group in self.groups.items()
@@ -597,12 +611,9 @@ class Scheduler(Contention):
     def _write_reasons(self, decisions: list[Decision], limit: int) -> Steps[None]:
         """Write the reasons of pending tasks, where they have changed."""
         freed_end = self.freed.end
+        yield from self._outdate_reasons_of_owners()
         for pending in self.pending.values():
             verdicts = pending.verdicts
-            if self.reservations.owners and verdicts.position != self.altered.end:
-                # The reason of a gang also depends on how much of its set-aside room other tasks
-                # leave free.
-                pending.stale |= any(g.policy.is_gang for g in pending.groups.values())
             changed = yield from verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
@@ -637,6 +648,19 @@ class Scheduler(Contention):
                         break
                     new = group.tasks[task.id] = replace(task, err=text, status_at=self.now)
                     decisions.append(Decision(task, new))
+
+    def _outdate_reasons_of_owners(self) -> Steps[None]:
+        """Have the reasons checked of the tasks with room set aside on a changed node. A reason
+        leaves that room out, so it can change although the verdicts stay the same."""
+        seen, self._explained = self._explained, self.altered.end
+        indexes = self.altered.since(seen) if self.reservations.owners else ()
+        infos = self.nodes if indexes is None else map(self.nodes.__getitem__, indexes)
+        for info in filter(None, infos):
+            for placeholder in filter(is_placeholder, info.tasks.values()):
+                group = self.waiting.get(placeholder.replaces)
+                if group is not None and group.shape in self.pending:
+                    self.pending[group.shape].stale = True
+            yield 1
 
     def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
         """Return copies of the nodes on which room is set aside for a group, as if that room were

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from pyswarm.model import TaskState
+from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import STRATEGIES, changelog, placement, pools, rankings, strategy, tree
 from support.scheduler_harness import SchedulerHarness, is_live, is_on_node
 from support.scheduler_reference import Reference
@@ -122,6 +123,16 @@ class History(SchedulerHarness):
             self.service(name, self.rng.choice(self.cpus), **self.keys[name])
             self.update(id)
 
+    def start_first(self):
+        """Give a task a successor that may reserve its room while it is still active."""
+        for id in self.some(
+            lambda t: is_on_node(t) and is_live(t) and f"{t.id}+" not in self.tasks
+        ):
+            name = self.tasks[id].service_id
+            if self.tasks[id].job_iteration is None:
+                self.service(name, self.rng.choice(self.cpus), **self.keys[name])
+                self.succeed(id, origin=TaskOrigin.UPDATED, replaces=id)
+
 
 class ReferenceHistory(History):
     """All tasks are equally old, because the reference has no backfill for whole services."""
@@ -200,6 +211,12 @@ def play_updates_and_policies(seed):
 @seeds(10)
 def test_updates_and_policies_wake_every_task_that_they_help(seed):
     play_updates_and_policies(seed)
+
+
+@seeds(4)
+@pytest.mark.parametrize("features", [[{}, {}], NEEDS + POLICIES], ids=["plain", "policies"])
+def test_changes_wake_the_tasks_that_can_take_their_predecessors_room(seed, features):
+    History(seed, features).play(f"{CHANGES} change_node submit pin finish" + " start_first" * 4)
 
 
 @pytest.mark.parametrize("number", [92, 507])

@@ -150,6 +150,61 @@ def test_a_waiting_task_is_tried_again_when_it_may_take_its_predecessors_room():
     assert swarm.where("web") == "a(a)"
 
 
+def test_a_task_reserves_its_predecessors_room_once_that_node_is_available_again():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1)
+    swarm.node("a", cpus=1, availability="pause")
+    swarm.succeed("web.1", replaces="web.1")
+    assert swarm.where("web") == "a-"
+    swarm.node("a", cpus=1)
+    assert swarm.where("web") == "a(a)"
+
+
+def test_a_larger_task_reserves_its_predecessors_room_once_a_job_has_freed_the_rest():
+    swarm = SchedulerHarness(a=2, b=1)
+    swarm.add("web", 1, on="a")
+    swarm.job("running", 1, on="ab")
+    swarm.job("waiting", 1, constraints=["node.hostname==b"])
+    swarm.service("web", 2)
+    swarm.succeed("web.1", replaces="web.1")
+    assert swarm.where("web") == "a-"
+    swarm.end("running.1")
+    assert swarm.where("web") == "a(a)"
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_task_waits_for_a_jobs_room_once_its_predecessor_is_gone(is_removed):
+    swarm = SchedulerHarness(a=1, b=2)
+    swarm.add("web", 1, on="a")
+    swarm.job("batch", 2, on="b")
+    swarm.service("web", 2)
+    swarm.succeed("web.1", replaces="web.1")
+    assert swarm.where("web") == "a-"
+    if is_removed:
+        swarm.remove_node("a")
+    swarm.stop("web.1")
+    assert swarm.where("web") == "(b)"
+
+
+def test_a_reason_counts_what_others_reserve_beside_the_tasks_own_reservation():
+    swarm = SchedulerHarness(a=3)
+    swarm.job("batch", 1, ports=["80:80@host"])
+    swarm.add("web", 2, ports=["80:80@host"])
+    assert "port already in use" in swarm.tasks["web.1"].err
+    swarm.add("other", 1)
+    assert swarm.where("web") == swarm.where("other") == "(a)"
+    assert "insufficient resources" in swarm.tasks["web.1"].err
+
+
+def test_a_reservation_ends_when_a_task_of_a_newer_spec_reaches_the_nodes_replica_limit():
+    swarm = SchedulerHarness(a=1)
+    swarm.job("batch", 1)
+    swarm.add("web", 1, max_replicas_per_node=1)
+    assert swarm.where("web") == "(a)"
+    swarm.add("web", 0, max_replicas_per_node=1)
+    assert swarm.where("web") == "-a"
+
+
 # Reservations
 
 
