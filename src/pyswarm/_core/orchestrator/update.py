@@ -423,6 +423,9 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
         slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
         new = replace(new, start_after=max(tx.now, new.start_after), replaces=slowest or old.id)
         tx.update(new, because("update-slot", new.slot))
+    elif new.kept_room is None:  # a reservation alone would not keep out older waiting tasks
+        kept_room = resources_to_keep(tx, [old])
+        tx.change(new, because("update-slot", new.slot or new.node_id), kept_room=kept_room)
     return True
 
 

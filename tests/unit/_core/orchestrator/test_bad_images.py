@@ -328,3 +328,17 @@ def test_repeating_a_paused_update_retries_it_without_the_restart_delay():
         swarm.run(0.5)
         assert swarm.status(swarm.web).state is UpdateState.PAUSED
         assert swarm.created == created + 2  # the new task, and its successor
+
+
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize("is_gang", [False, True])
+def test_a_correction_keeps_the_room_of_its_slot_from_an_older_waiting_task(order, is_gang):
+    swarm = Swarm(cpus=1)
+    keys = {"reserve_cpu": 1, "update_order": order, "gang": is_gang}
+    api = swarm.create(service_spec("api", image="slow", **keys))
+    swarm.drain(swarm.wanted()[0].node_id, order="stop-first")
+    swarm.run(10)
+    swarm.change(api, image="v2")
+    swarm.run(10)
+    assert [task.state for task in swarm.live(api)] == [TaskState.RUNNING]
+    assert [task.state for task in swarm.wanted()] == [TaskState.PENDING]
