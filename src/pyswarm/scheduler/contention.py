@@ -74,15 +74,15 @@ class Contention(GroupPlacement):
         if self.reservations.owners:
             self._release(decisions[start:])
             if group.max_replicas:
-                self.reservations.must_renew |= any(map(self._displaces_sibling, decisions[start:]))
+                by_node = {one.new.node_id: one.new for one in decisions[start:] if one.placed}
+                self.reservations.must_renew |= any(map(self._displaces_sibling, by_node.values()))
         if group.key in self.groups and group.key not in self.due and not self._has_read_more():
             yield from self._set_room_aside([group], decisions, limit)
 
-    def _displaces_sibling(self, decision: Decision) -> bool:
+    def _displaces_sibling(self, task: Task) -> bool:
         """Return whether a task was placed on a node that an older or newer spec of its service has
         reserved. The limit of replicas per node may then make that reservation useless."""
-        task = decision.new
-        return decision.placed and any(
+        return any(
             other.service_id == task.service_id and other.spec_version != task.spec_version
             for other in filter(is_reservation, self.by_id[task.node_id].tasks.values())
         )

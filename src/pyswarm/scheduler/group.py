@@ -134,7 +134,7 @@ class TaskGroup:
         self.oldest: int = 1  # the number of tasks with that time
         self._name = task.service_name
         self._has_successors = bool(task.replaces)
-        """Whether any task replaces another one. It stays true when that task leaves."""
+        """Whether any task may have an active predecessor. Only the group's turn resets it."""
         self._is_refused_by_filter = False
         """Whether, at its last turn, a custom filter rejected room that was otherwise suitable."""
         self.keeps_reservations: bool = False

@@ -593,6 +593,13 @@ class GroupPlacement(Rankings):
         pending.stale = True
         pending.freed = self.freed.end
         group.text = None
+        if group._has_successors:
+            group._has_successors = any(map(self._has_active_predecessor, group.tasks.values()))
+
+    def _has_active_predecessor(self, task: Task) -> bool:
+        if (old := self.tasks.get(task.replaces)) is None:
+            return task.replaces in self.waiting
+        return old.desired_state <= TaskState.COMPLETE
 
     def _forget_pending(self, group: TaskGroup) -> None:
         pending = self.pending.get(group.shape)

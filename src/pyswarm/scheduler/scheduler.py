@@ -38,13 +38,14 @@ from pyswarm.scheduler import saving
 from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.contention import Contention
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, LabelLimitFilter
-from pyswarm.scheduler.group import TaskGroup, Turn
+from pyswarm.scheduler.group import GroupKey, TaskGroup, Turn
 from pyswarm.scheduler.job_lines import JobLines
 from pyswarm.scheduler.neighbours import mentions
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
 from pyswarm.scheduler.plugins import Scope
 from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
+from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.steps import Steps, finish
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
 from pyswarm.scheduler.verdicts import (
@@ -611,8 +612,8 @@ class Scheduler(Contention):
     def _write_reasons(self, decisions: list[Decision], limit: int) -> Steps[None]:
         """Write the reasons of pending tasks, where they have changed."""
         freed_end = self.freed.end
-        yield from self._outdate_reasons_of_owners()
-        for pending in self.pending.values():
+        owners = yield from self._owners_on_changed_nodes()
+        for shape, pending in self.pending.items():
             verdicts = pending.verdicts
             changed = yield from verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
@@ -625,11 +626,12 @@ class Scheduler(Contention):
                 if len(others) == len(pending.groups):
                     continue
             # Otherwise the nodes that pass have just been tried.
-            if not changed and not pending.stale:
+            groups = pending.groups if changed or pending.stale else owners.get(shape)
+            if not groups:
                 continue
             pending.stale = False
             common = ""  # shared by the groups whose reason depends only on the shape
-            for group in pending.groups.values():
+            for group in groups.values():
                 yield GROUP_WORK
                 if self.filters or not self._is_plain(group):
                     text = yield from self._reason(group, verdicts)
@@ -649,18 +651,22 @@ class Scheduler(Contention):
                     new = group.tasks[task.id] = replace(task, err=text, status_at=self.now)
                     decisions.append(Decision(task, new))
 
-    def _outdate_reasons_of_owners(self) -> Steps[None]:
-        """Have the reasons checked of the tasks with room set aside on a changed node. A reason
-        leaves that room out, so it can change although the verdicts stay the same."""
+    def _owners_on_changed_nodes(self) -> Steps[dict[Shape, dict[GroupKey, TaskGroup]]]:
+        """Return the pending groups with room set aside on a changed node. A reason leaves that
+        room out, so it can change although the verdicts stay the same."""
+        owners: dict[Shape, dict[GroupKey, TaskGroup]] = {}
         seen, self._explained = self._explained, self.altered.end
         indexes = self.altered.since(seen) if self.reservations.owners else ()
         infos = self.nodes if indexes is None else map(self.nodes.__getitem__, indexes)
         for info in filter(None, infos):
             for placeholder in filter(is_placeholder, info.tasks.values()):
                 group = self.waiting.get(placeholder.replaces)
-                if group is not None and group.shape in self.pending:
-                    self.pending[group.shape].stale = True
+                if group is None or group.shape not in self.pending:
+                    continue
+                if group.key in self.pending[group.shape].groups:
+                    owners.setdefault(group.shape, {})[group.key] = group
             yield 1
+        return owners
 
     def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
         """Return copies of the nodes on which room is set aside for a group, as if that room were

@@ -1,0 +1,54 @@
+"""A change costs no work for the waiting tasks that it cannot help."""
+
+import cProfile
+
+from support.scheduler_harness import SchedulerHarness
+
+
+class Swarm(SchedulerHarness):
+    """Has no rebuilt scheduler, whose calls would be counted too."""
+
+    def decide(self):
+        self.tasks = self.settle(self.scheduler)
+        self.now += 1
+
+
+def calls(function, *args, **kwargs):
+    with cProfile.Profile() as profile:
+        function(*args, **kwargs)
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+def test_a_requeued_job_task_does_not_make_each_ended_sibling_renew_all_reservations():
+    def cost(replaces):
+        swarm = Swarm(**{f"n{n}": 4 for n in range(10)})
+        swarm.job("batch", 1, 40)
+        swarm.add("wide", 4, 10)
+        swarm.end("batch.1")
+        swarm.task("batch", replaces=replaces)
+        return calls(swarm.end, "batch.2")
+
+    assert cost("batch.1") < 1.5 * cost("")
+
+
+def test_a_placement_beside_a_reservation_checks_only_the_reason_of_its_owner():
+    def cost(waiting):
+        swarm = Swarm(filters=[lambda node, group: True], a=3, b=3)
+        swarm.job("batch", 2, 2)
+        with swarm.batch():
+            for number in range(waiting):
+                swarm.add(f"web{number}", 2)
+        swarm.add("first", 0.1)
+        return calls(swarm.add, "second", 0.1)
+
+    assert cost(40) < 1.5 * cost(4)
+
+
+def test_filling_a_node_up_to_a_replica_limit_takes_linear_work():
+    def cost(replicas):
+        swarm = Swarm(a=1)
+        swarm.job("batch", 1)
+        swarm.add("waiting", 1)
+        return calls(swarm.add, "web", 0, replicas, max_replicas_per_node=replicas)
+
+    assert cost(200) < 11 * cost(20)
