@@ -14,7 +14,6 @@ rank, if it passes the filters.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from functools import partial
 from heapq import heappop, heappush
 from typing import Any, NamedTuple, cast
 
@@ -492,9 +491,7 @@ class GroupPlacement(Rankings):
                 tree.refresh(changed, score)
             if group.full or not group.levels:
                 full = [value for _, value in group.full]
-                info = yield from resumed(
-                    partial(tree.top_outside, full, spreads=bool(group.levels))
-                )
+                info = yield from tree.top_outside(full, spreads=bool(group.levels))
             else:
                 info = yield from resumed(tree.top)
             if info is None or (self._has_plugins and self._has_read_more()):

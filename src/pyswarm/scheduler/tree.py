@@ -31,7 +31,7 @@ import attrs
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import INDEX_MASK, SLACK, Nodes, ServicePool
 from pyswarm.scheduler.shape import Level, Shape
-from pyswarm.scheduler.steps import Corrections
+from pyswarm.scheduler.steps import CORRECTIONS_MAX, Corrections, Interrupted, Steps
 
 NO_SERVICE = "(none)"  # has the trees that are not lent
 
@@ -216,19 +216,24 @@ class Tree:
 
     def top(self) -> NodeInfo | None:
         """Return the best node that can take one more task; None if there is none. Raises
-        ``Interrupted``, as does :meth:`top_outside`."""
+        ``Interrupted``."""
         key = self.root.best(self._corrections)
         if key is None:
             return None
         return self.nodes[int(key[-1]) & INDEX_MASK]
 
-    def top_outside(self, values: Collection[str], *, spreads: bool) -> NodeInfo | None:
+    def top_outside(self, values: Collection[str], *, spreads: bool) -> Steps[NodeInfo | None]:
         """Return the best node outside the first level's branches with these values. Unless
         ``spreads``, the numbers of tasks in those branches do not matter."""
-        keys = (
-            (child.tasks * spreads, *below)
-            for value, child in self.root.children.items()
-            if value not in values and (below := child.best(self._corrections)) is not None
-        )
+        keys: list[Key] = []
+        for value, child in self.root.children.items():
+            while value not in values:  # `resumed`, without a generator for each branch
+                try:
+                    if (below := child.best(self._corrections)) is not None:
+                        keys.append((child.tasks * spreads, *below))
+                    break
+                except Interrupted:
+                    pass
+                yield CORRECTIONS_MAX
         key = min(keys, default=None)
         return None if key is None else self.nodes[int(key[-1]) & INDEX_MASK]

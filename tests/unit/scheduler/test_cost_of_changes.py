@@ -1,7 +1,8 @@
-"""A change costs no work for the waiting tasks that it cannot help."""
+"""The work for one change, in counted calls, follows what the change affects."""
 
 import cProfile
 
+from pyswarm.scheduler import steps
 from support.scheduler_harness import SchedulerHarness
 
 
@@ -52,3 +53,15 @@ def test_filling_a_node_up_to_a_replica_limit_takes_linear_work():
         return calls(swarm.add, "web", 0, replicas, max_replicas_per_node=replicas)
 
     assert cost(200) < 11 * cost(20)
+
+
+def test_a_search_outside_full_labels_continues_where_it_paused(monkeypatch):
+    monkeypatch.setattr(steps, "CORRECTIONS_MAX", 2)
+
+    def cost(nodes):
+        swarm = Swarm(**{f"n{n}": {"labels": {"rack": str(n)}} for n in range(nodes)})
+        swarm.add("web", 0, 2, max_replicas_per={"rack": 1})
+        swarm.add("other", 0, nodes)  # outdates the rank of every node
+        return calls(swarm.task, "web")
+
+    assert cost(100) < 10 * cost(10)
