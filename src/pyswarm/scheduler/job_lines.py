@@ -100,6 +100,8 @@ class JobLines:
             line.without_reason.pop(task_id, None)
 
     def fill_fronts(self, state: Contention) -> Steps[None]:
+        for line in list(self._lines.values()) if state.on_neighbours else ():
+            yield from self._move_changed(state, line)
         for tasks in self.whole.advance(state) if self.whole.is_used else ():
             self._release(state, tasks)
             yield 4 + 4 * len(tasks)
@@ -108,6 +110,18 @@ class JobLines:
             self._advance(state, line)
             if not line.front:
                 del self._lines[line.kind]
+
+    def _move_changed(self, state: Contention, line: _Line) -> Steps[None]:
+        """Park the next tasks of a line again if a new constraint on neighbours names them. They
+        could not hold up this line, so all of them would enter its front."""
+        position, missing = 0, FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
+        while position < min(missing, len(line.orders)):
+            task = line.parked[line.orders[position][-1]]
+            if _kind_of(state, task) == line.kind:
+                position += 1
+            elif not self.park(state, task):
+                state.upsert_task(task)
+            yield 4
 
     def follow(self, state: Contention, served: TaskGroup) -> Steps[None]:
         """Fill the front of a served group's line if nothing holds the line up any more."""

@@ -90,6 +90,8 @@ class ParkedJobs:
     def advance(self, state: Contention) -> Iterator[list[Task]]:
         """Put the changed jobs into their lines, and fill all fronts. An empty list stands for a
         job that stays parked, so that the caller can pause."""
+        for line in self._lines.values() if state.on_neighbours else ():
+            yield from self._find_changed(state, line)
         known = {key[0]: None for key in state.groups} if self._changed else {}
         for id in list(self._changed):
             job = self.jobs[id]
@@ -118,6 +120,17 @@ class ParkedJobs:
             yield from self._fill(state, line, self._front_tasks)
             if not line.front:
                 del self._lines[line.kind, line.inputs]
+
+    def _find_changed(self, state: Contention, line: _Line) -> Iterator[list[Task]]:
+        """Take the next jobs out of a line if a new constraint on neighbours names them."""
+        position, blockers = 0, list(islice(_blockers(state, line), self._front_tasks))
+        while position < min(self._front_tasks - len(blockers), len(line.orders)):
+            tasks = self.jobs[id := line.orders[position][-1]].tasks
+            if _kind_of(state, next(iter(tasks.values())), len(tasks)) == line.kind:
+                position += 1
+            else:
+                self.note_change(id)
+            yield []
 
     def follow(self, state: Contention, service_id: str) -> Iterator[list[Task]]:
         """Yield the next job if nothing holds up the line of a job that was just served."""

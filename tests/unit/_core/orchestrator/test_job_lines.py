@@ -135,6 +135,24 @@ def test_jobs_that_a_filter_refuses_are_parked_and_do_not_hold_up_others(monkeyp
     assert len(placer.scheduler.waiting) < 5
 
 
+@pytest.mark.parametrize("options", [{}, {"gang": True}, {"max_replicas_per_node": 2}], ids=str)
+@pytest.mark.parametrize("unnamed", [0, 3])
+def test_jobs_stay_parked_when_a_new_constraint_names_them(options, unnamed, monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
+    leader, plain = Queue(), Queue(False)
+    for queue in leader, plain:
+        queue.write(node("a", cpus=1))
+        for number in range(30):
+            queue.write(*job("other" if number == unnamed else f"j{number}", **options))
+        queue.write(*job("db", constraints=["services!=j*"]))
+    (placer,) = leader.reconcilers
+    while leader.places():
+        assert leader.running() and leader.places() == plain.places()
+        assert len(placer.scheduler.waiting) < 10
+        for queue in leader, plain:
+            queue.write(gone=queue.running())
+
+
 def is_of_team_a(node, group):
     return group.service_labels.get("team") == "a"
 
