@@ -61,6 +61,7 @@ class Gateway:
             self._schedule(CHECK_EVERY_S, partial(self._poll, sender, to, detector))
             return
         # Both directions end first, because a host that is told may stop and disconnect.
-        suspects = [link for link in permutations((sender, to)) if self.silent.pop(link).is_suspect]
+        links = (sender, to), (to, sender)
+        suspects = [link for link in links if self.silent.pop(link).is_suspect]
         for link in suspects:
             self._on_replaced(*link)
