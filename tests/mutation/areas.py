@@ -34,7 +34,7 @@ AREAS = {
     ),
     "ca": _area("ca secretstore", "unit/ca unit/secretstore"),
     "ipam": _area("ipam", "unit/ipam"),
-    "scheduler": _area("scheduler", "unit/scheduler"),
+    "scheduler": _area("scheduler", "unit/scheduler unit/_core/orchestrator/test_job_lines.py"),
     "orchestrator": _area("_core/orchestrator", "unit/_core/orchestrator scripts/updates"),
     "backups": _area("_core/backups", "unit/_core/backups"),
     "leases": _area(

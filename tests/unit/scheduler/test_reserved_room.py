@@ -160,6 +160,15 @@ def test_a_task_reserves_its_predecessors_room_once_that_node_is_available_again
     assert swarm.where("web") == "a(a)"
 
 
+def test_a_successor_is_tried_again_although_a_new_replica_began_to_wait_before_it():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1, 2)
+    swarm.node("a", cpus=1, availability="pause")
+    swarm.succeed("web.1", origin=TaskOrigin.UPDATED, replaces="web.1")
+    swarm.node("a", cpus=1)
+    assert swarm.where("web") == "a(a)-"
+
+
 def test_a_larger_task_reserves_its_predecessors_room_once_a_job_has_freed_the_rest():
     swarm = SchedulerHarness(a=2, b=1)
     swarm.add("web", 1, on="a")
