@@ -34,8 +34,20 @@ AREAS = {
     ),
     "ca": _area("ca secretstore", "unit/ca unit/secretstore"),
     "ipam": _area("ipam", "unit/ipam"),
-    "scheduler": _area("scheduler", "unit/scheduler unit/_core/orchestrator/test_job_lines.py"),
-    "orchestrator": _area("_core/orchestrator", "unit/_core/orchestrator scripts/updates"),
+    "scheduler": _area(
+        "scheduler",
+        """
+        unit/scheduler unit/_core/orchestrator/test_job_lines.py
+        unit/testing/test_plugin_mistakes.py
+        """,
+    ),
+    "orchestrator": _area(
+        "_core/orchestrator",
+        """
+        unit/_core/orchestrator scripts/updates e2e/_api/sdk/workloads/test_time_limits.py
+        e2e/_api/sdk/workloads/test_deployment_outcomes.py
+        """,
+    ),
     "backups": _area("_core/backups", "unit/_core/backups"),
     "leases": _area(
         """

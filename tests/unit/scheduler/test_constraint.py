@@ -165,6 +165,8 @@ FLEET = Node(
         ("node.labels.kernel >= 5.9", True),
         ("node.labels.kernel >= v5.10", True),
         ("node.labels.kernel < 5.10.1", True),
+        ("node.labels.kernel > 5.10", False),
+        ("node.labels.ram >= 64.0", True),
         ("engine.labels.version < 1.2", True),
         ("engine.labels.version <= 1.1", False),
         ("node.labels.zone < 5", False),

@@ -202,6 +202,16 @@ class TestBehindAFrontOfOneTask:
         queue.write(*jobs(4, **options), *job("last", **options))
         assert sorted(queue.running()) == ["db.0", "last.0"]
 
+    def test_a_parked_gang_whose_tasks_are_removed_is_forgotten(self):
+        queue = Queue()
+        queue.write(node("n", cpus=1), *jobs(6, gang=True))
+        (placer,) = queue.reconcilers
+        assert "j4" in placer.scheduler._lines.whole.jobs
+        queue.write(gone=["j4.0"])
+        assert "j4" not in placer.scheduler._lines.whole.jobs
+        queue.write(gone=["j0.0", "j1.0", "j2.0", "j3.0"])
+        assert queue.running() == ["j5.0"]
+
     def test_a_job_that_reached_its_limit_holds_up_no_other(self):
         queue = Queue()
         queue.write(node("n", cpus=1), *jobs(4, 3, 0, max_replicas_per_node=1))

@@ -22,8 +22,6 @@ from pyswarm.model.requests import UpdateService
 from pyswarm.model.session import NetworkService
 from pyswarm.testing import LocalSwarm
 
-pytestmark = pytest.mark.long
-
 
 @asynccontextmanager
 async def running(managers=1):
