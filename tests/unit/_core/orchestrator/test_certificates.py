@@ -13,7 +13,16 @@ import pytest
 
 from pyswarm._core.orchestrator.certificates import NODES_PER_ROUND, ROUND_S, Certificates
 from pyswarm._core.store import Transaction
-from pyswarm.model import Node, NodeDescription, NodeState, RootCAState, RootRotation, TLSInfo
+from pyswarm.model import (
+    CAConfig,
+    ExternalCA,
+    Node,
+    NodeDescription,
+    NodeState,
+    RootCAState,
+    RootRotation,
+    TLSInfo,
+)
 from pyswarm.model.replace import replace
 from support.reconciler_harness import WHY, ReconcilerHarness
 
@@ -115,6 +124,16 @@ def test_rotation_completes_when_the_last_node_renews() -> None:
         issuer_subject=new.issuer_subject,
         issuer_public_key=new.issuer_public_key,
     )
+
+
+def test_a_completed_rotation_drops_only_the_external_cas_of_the_old_root() -> None:
+    world = Rotating()
+    old, new = ExternalCA("old", ca_cert=OLD.cert), ExternalCA("new", ca_cert=successor("new").cert)
+    spec = replace(world.store.swarm.spec, ca=CAConfig(external_cas=(old, new)))
+    world.turn(lambda tx: tx.update(replace(tx.swarm, spec=spec), WHY))
+    world.begin()
+    world.renew("n1", "n2", "n3")
+    assert world.store.swarm.spec.ca.external_cas == (new,)
 
 
 def test_renewals_are_requested_in_limited_rounds() -> None:
