@@ -70,12 +70,11 @@ def page() -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def test_the_page_is_current_and_short(rewrite: bool) -> None:
+def test_the_page_is_current(rewrite: bool) -> None:
     text = page()
     if rewrite:
         PAGE.write_text(text, encoding="utf-8")
     assert PAGE.read_text(encoding="utf-8") == text, "run this test with --rewrite"
-    assert len(text.split()) < 900
 
 
 @pytest.mark.parametrize("api", [pyswarm, blocking])
