@@ -18,6 +18,7 @@ FORMATS = {
     "bd098373": 6,
     "1741a440": 7,
     "7da450cb": 8,
+    "dd785464": 9,
 }
 """The storage format of each release, from the oldest to the newest."""
 

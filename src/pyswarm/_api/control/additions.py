@@ -66,4 +66,7 @@ ADDITIONS = {
         stacks.deploy:ordered task_commands._check task_commands._output volumes._list
         volumes.remove
     """,
+    10: """
+
+    """,
 }
