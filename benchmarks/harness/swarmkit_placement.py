@@ -12,7 +12,7 @@ from random import Random
 
 from pyswarm._core.store import Store
 from pyswarm.model import Availability, Node, NodeState, ServiceSpec, TaskState
-from pyswarm.scheduler.constraint import Constraint
+from pyswarm.scheduler.matching.constraint import Constraint
 
 DRAWS = 400
 """The number of random orders to sample. It finds even the rare placements of four nodes in nine

@@ -12,9 +12,10 @@ from planted.table import Patch, planted
 from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm.model import Mount
 from pyswarm.model.requests import MoveTasks, RemoveService
-from pyswarm.scheduler import Scheduler, group
-from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.reservations import Reservations, reservation_for
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.matching import group
+from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.tracking.reservations import Reservations, reservation_for
 
 
 @scenario("contention")
@@ -36,7 +37,7 @@ def serves_services_by_their_random_ids(patch: Patch) -> None:
         enqueue(self)
 
     patch.setattr(Scheduler, "_enqueue", by_id)
-    patch.setattr("pyswarm.scheduler.contention.queue_time", lambda task: 0.0)
+    patch.setattr("pyswarm.scheduler.placing.contention.queue_time", lambda task: 0.0)
     patch.setattr(group, "queue_time", lambda task: 0.0)
 
 
@@ -130,7 +131,7 @@ def a_task_keeps_failing_on_the_emptier_node(swarm: Swarm) -> None:
 @planted(a_task_keeps_failing_on_the_emptier_node, finds="failing nodes")
 def returns_to_a_failing_node(patch: Patch) -> None:
     """Recent failures do not affect the ranking."""
-    patch.setattr("pyswarm.scheduler.failures.Failures._update_penalty", lambda *_: None)
+    patch.setattr("pyswarm.scheduler.ranking.failures.Failures._update_penalty", lambda *_: None)
 
 
 @scenario("contention", workers=1)

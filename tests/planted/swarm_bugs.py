@@ -43,8 +43,8 @@ from pyswarm.model import (
 from pyswarm.model.policies import TAINT_PREFIX
 from pyswarm.model.requests import CreateNetwork, CreateSecret, RemoveService
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.preemption import Preemption
-from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.placing.preemption import Preemption
 
 
 @planted(search("mixed", workers=5, seconds=30), finds="tasks start once")
@@ -381,7 +381,7 @@ def the_only_node_is_tainted(swarm: Swarm) -> None:
 @planted(the_only_node_is_tainted, finds="taints: ")
 def ignores_taints(patch: Patch) -> None:
     """Every task tolerates every taint."""
-    patch.setattr("pyswarm.scheduler.shape.untolerated", lambda labels, tolerations: [])
+    patch.setattr("pyswarm.scheduler.matching.shape.untolerated", lambda labels, tolerations: [])
 
 
 @scenario("policies")
@@ -447,7 +447,7 @@ def a_service_prefers_one_node(swarm: Swarm) -> None:
 @planted(a_service_prefers_one_node, finds="affinities: ")
 def ignores_affinities(patch: Patch) -> None:
     """All nodes have the same affinity."""
-    patch.setattr("pyswarm.scheduler.placement.affinity", lambda info, group: 0)
+    patch.setattr("pyswarm.scheduler.placing.placement.affinity", lambda info, group: 0)
 
 
 WATCHED_OBJECTS = search("objects", managers=1, workers=0)

@@ -29,10 +29,10 @@ from support.scheduler_reference import Reference
 
 pytestmark = pytest.mark.long
 
-placement_module = importlib.import_module("pyswarm.scheduler.placement")
-rankings_module = importlib.import_module("pyswarm.scheduler.rankings")
-journal_module = importlib.import_module("pyswarm.scheduler.changelog")
-pools_module = importlib.import_module("pyswarm.scheduler.pools")
+placement_module = importlib.import_module("pyswarm.scheduler.placing.placement")
+rankings_module = importlib.import_module("pyswarm.scheduler.placing.rankings")
+journal_module = importlib.import_module("pyswarm.scheduler.base.changelog")
+pools_module = importlib.import_module("pyswarm.scheduler.ranking.pools")
 
 NOW = 1000.0
 STATES = st.sampled_from([NodeState.READY] * 5 + [NodeState.DOWN])
@@ -308,8 +308,8 @@ def test_scheduler_matches_the_reference_with_tiny_caches(data: st.DataObject) -
         mock.patch.object(rankings_module, "CLASSES_SLACK", 0),
         mock.patch.object(journal_module, "ENTRIES_MIN", -10),
         mock.patch.object(pools_module, "SLACK", 0),
-        mock.patch("pyswarm.scheduler.steps.CORRECTIONS_MAX", 1),
-        mock.patch("pyswarm.scheduler.steps.BATCH_NODES", 1),
+        mock.patch("pyswarm.scheduler.base.steps.CORRECTIONS_MAX", 1),
+        mock.patch("pyswarm.scheduler.base.steps.BATCH_NODES", 1),
     ):
         world = World(data.draw)
         for _ in steps(world):
@@ -599,7 +599,7 @@ class Packing(World):
 @settings(max_examples=50)
 @given(st.data(), st.sampled_from([64, 0]))
 def test_ordered_packing_matches_an_exhaustive_search(data: st.DataObject, slack: int) -> None:
-    strategy_module = importlib.import_module("pyswarm.scheduler.strategy")
+    strategy_module = importlib.import_module("pyswarm.scheduler.ranking.strategy")
     with (
         mock.patch.object(strategy_module, "SLACK", slack),
         mock.patch.object(rankings_module, "POOL_ENTRIES_MIN", slack),

@@ -12,7 +12,7 @@ from pyswarm.model.resources import UNIT
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import Scheduler, explain
 from pyswarm.scheduler.plan import planned_task
-from pyswarm.scheduler.reservations import room_of
+from pyswarm.scheduler.tracking.reservations import room_of
 from pyswarm.testing import placement
 
 CALLS_MAX = 200

@@ -102,9 +102,9 @@ from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL,
 from pyswarm.model.strings import trimmed
 from pyswarm.raft import RaftConfig
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.filters import as_filter
+from pyswarm.scheduler.matching.filters import as_filter
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
-from pyswarm.scheduler.strategy import STRATEGIES, strategy_of
+from pyswarm.scheduler.ranking.strategy import STRATEGIES, strategy_of
 from pyswarm.secretstore import UnlockKey, new_sealing_key
 from pyswarm.storage import FileDirectory, MemoryDirectory, Storage
 

@@ -34,7 +34,7 @@ def stats(names: tuple[str, ...]) -> None:
 
     100% is one CPU, measured over a second. A dash means that the node reported no usage.
     """
-    from pyswarm.scheduler.filters import show_bytes
+    from pyswarm.scheduler.matching.filters import show_bytes
 
     with connected() as cluster:
         services = [cluster.services.get(name) for name in names] or cluster.services.list()

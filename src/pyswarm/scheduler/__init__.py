@@ -1,32 +1,33 @@
 """Placement of tasks on nodes, with the reasons for it.
 
 :func:`plan` places services without a swarm; a leader runs a :class:`Scheduler`. Both take plain
-objects of :mod:`pyswarm.model`. To see how it works, read ``node`` (what is known of a node),
-``shape`` (what a task needs), ``filters``, ``pools`` and ``tree`` (the ranking of nodes), then
-``state``, ``placement``, ``reservations``, ``contention`` and ``scheduler``.
+objects of :mod:`pyswarm.model`.
 
-Terms that recur in these modules: a *shape* is what a task needs from a node, shared by all tasks
+Terms that recur in this package: a *shape* is what a task needs from a node, shared by all tasks
 with equal needs. A *group* is the waiting tasks of one service and spec version, and it is *due*
 while it needs a decision. *Room* is free resources and host ports on a node. A *gang* is a service
 whose tasks are placed all together or not at all. A *preassigned* task was created for a particular
 node, as in a global service. A *turn* is a position in the scheduler's queue.
 """
 
+from typing import TYPE_CHECKING
+
 from pyswarm._base.exports import export_classes
 from pyswarm.model.policies import Policy
-from pyswarm.scheduler.constraint import Constraint
-from pyswarm.scheduler.demand import Demand
+from pyswarm.moved import released_names
 from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejected, explain
-from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
-from pyswarm.scheduler.group import TaskGroup
-from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.matching.constraint import Constraint
+from pyswarm.scheduler.matching.demand import Demand
+from pyswarm.scheduler.matching.filters import FILTERS, Filter, FilterFunction
+from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.units import Units
+from pyswarm.scheduler.matching.view import ClusterView
 from pyswarm.scheduler.picture import Picture
-from pyswarm.scheduler.placement import Decision
+from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, pending_task, plan
 from pyswarm.scheduler.planfile import NodeKeys, PlanInput, parse_plan, plan_to_dict, ready_node
-from pyswarm.scheduler.rebalance import Move
-from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import (
+from pyswarm.scheduler.ranking.strategy import (
     STRATEGIES,
     BinPack,
     LeastFragmentation,
@@ -34,8 +35,8 @@ from pyswarm.scheduler.strategy import (
     Strategy,
     Weighted,
 )
-from pyswarm.scheduler.units import Units
-from pyswarm.scheduler.view import ClusterView
+from pyswarm.scheduler.rebalance import Move
+from pyswarm.scheduler.scheduler import Scheduler
 
 __all__ = [
     "FILTERS", "STRATEGIES", "Assignment", "BinPack", "Candidate", "Constraint", "Decision",
@@ -46,3 +47,6 @@ __all__ = [
 ]  # fmt: skip
 
 export_classes(globals())
+
+if not TYPE_CHECKING:
+    __getattr__ = released_names(__name__)

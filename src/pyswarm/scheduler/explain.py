@@ -22,15 +22,15 @@ from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState
 from pyswarm.model.strings import abridged, printable_lines, quantity
 from pyswarm.model.value import since
-from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.filters import FILTERS, Filter
-from pyswarm.scheduler.group import GroupKey, TaskGroup
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.placement import affinity
-from pyswarm.scheduler.plugins import GuardedStrategy
-from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
+from pyswarm.scheduler.matching.filters import FILTERS, Filter
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.placing.placement import affinity
+from pyswarm.scheduler.ranking.plugins import GuardedStrategy
+from pyswarm.scheduler.ranking.strategy import Path, count_branches, paths_of
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import Path, count_branches, paths_of
+from pyswarm.scheduler.tracking.reservations import is_placeholder, is_reservation, without
 
 RANKED = 5  # how many of the best nodes an explanation shows
 SHOWN_MAX = 5  # rejected nodes shown in text for each filter; all are in `rejections`

@@ -11,7 +11,7 @@ from pyswarm._base.spelling import closest_match
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Node
 from pyswarm.model.strings import abridged
-from pyswarm.scheduler.constraint import PROPERTIES
+from pyswarm.scheduler.matching.constraint import PROPERTIES
 
 NAMES_SHOWN_MAX = 20
 

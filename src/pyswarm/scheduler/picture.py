@@ -15,8 +15,8 @@ from pyswarm.model.resources import NANO
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler.lookup import label_values
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.shape import level_of
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import level_of
 
 CARDS_MAX = 500  # a notebook stores its output, and each card takes about a kilobyte
 FULL = 0.9  # the share of a resource from which its bar is red

@@ -26,7 +26,6 @@ from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.model.strings import printable_lines
-from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import (
     Rejected,
     describe_reservation,
@@ -35,15 +34,16 @@ from pyswarm.scheduler.explain import (
     show_rejections,
     waits_behind,
 )
-from pyswarm.scheduler.filters import Filter, FilterFunction
-from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values, not_found
-from pyswarm.scheduler.node import NodeInfo, is_invalid_node
+from pyswarm.scheduler.matching.constraint import Constraint
+from pyswarm.scheduler.matching.filters import Filter, FilterFunction
+from pyswarm.scheduler.matching.group import queued_at
+from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node
 from pyswarm.scheduler.picture import Picture, default_label, draw
 from pyswarm.scheduler.policy import check_policy
+from pyswarm.scheduler.ranking.strategy import STRATEGIES, Strategy
 from pyswarm.scheduler.rebalance import Move, rebalance
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import STRATEGIES, Strategy
 
 ROWS_MAX = 100  # rows that `str(plan)` shows; the remaining rows are only counted
 

@@ -61,12 +61,12 @@ from pyswarm.model.specs import (
 )
 from pyswarm.model.states import Availability, NodeState, Role, TaskState, UpdateOrder
 from pyswarm.model.value import INT_MAX
-from pyswarm.scheduler.constraint import Constraint, parse_ip
-from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.matching.constraint import Constraint, parse_ip
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import level_of
 from pyswarm.scheduler.plan import Plan, plan
 from pyswarm.scheduler.policy import check_policy
-from pyswarm.scheduler.shape import level_of
-from pyswarm.scheduler.strategy import STRATEGIES
+from pyswarm.scheduler.ranking.strategy import STRATEGIES
 
 T = TypeVar("T")
 E = TypeVar("E", bound=Enum)

@@ -14,11 +14,11 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.policies import parse_policy
 from pyswarm.model.shares import check_shares
 from pyswarm.model.specs import ServiceSpec
-from pyswarm.scheduler.constraint import Constraint
-from pyswarm.scheduler.filters import Filter, FilterFunction, as_filter
-from pyswarm.scheduler.neighbours import on_neighbours
+from pyswarm.scheduler.matching.constraint import Constraint
+from pyswarm.scheduler.matching.filters import Filter, FilterFunction, as_filter
+from pyswarm.scheduler.matching.neighbours import on_neighbours
+from pyswarm.scheduler.ranking.strategy import Strategy, strategy_of
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import Strategy, strategy_of
 
 MakeScheduler = Callable[[], Scheduler]  # creates an empty scheduler
 

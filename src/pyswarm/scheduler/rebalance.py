@@ -1,8 +1,8 @@
 """Rebalancing: finds the fewest running tasks that must move for a balanced swarm.
 
 A task is removed from the scheduler's state and placed again. It moves only if its new node ranks
-strictly better (see :mod:`~pyswarm.scheduler.pools` for the ranking), or if its old node no longer
-fits. So nodes that are equally good exchange no tasks, and a balanced swarm has no moves.
+strictly better (see :mod:`~pyswarm.scheduler.ranking.pools` for the ranking), or if its old node no
+longer fits. So nodes that are equally good exchange no tasks, and a balanced swarm has no moves.
 
 Tasks are moved for one ranking criterion at a time, the most important first, because a move for an
 earlier criterion also helps the later criteria: a task that leaves a crowded zone also relieves its
@@ -29,9 +29,9 @@ from pyswarm.model.policies import untolerated
 from pyswarm.model.replace import replace
 from pyswarm.model.states import MountType, TaskState
 from pyswarm.scheduler.explain import GroupView
-from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.ranking.strategy import paths_of
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import paths_of
 
 ROUNDS_MAX = 4
 """The limit of passes over all tasks. A move may let another task fit, but the first pass finds

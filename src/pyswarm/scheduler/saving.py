@@ -15,8 +15,8 @@ from pyswarm.model import saved
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.policies import Policy
-from pyswarm.scheduler.shape import TUNNELS, PluginNeed
-from pyswarm.scheduler.state import ClusterState
+from pyswarm.scheduler.matching.shape import TUNNELS, PluginNeed
+from pyswarm.scheduler.tracking.state import ClusterState
 
 
 def fields_of(state: ClusterState) -> dict[str, object]:

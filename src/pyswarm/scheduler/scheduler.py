@@ -6,11 +6,11 @@ node can take it. The scheduler takes plain objects, not a store, and derives al
 them: it makes the same decisions whether it has seen every change or only the final objects. It
 uses no randomness: ties go to the node that was known first.
 
-Waiting tasks are served in one order (:data:`~pyswarm.scheduler.group.Turn`), in groups of a
-service and spec version. Each task goes to the node that is best at its turn, so a group gets the
+Waiting tasks are served in one order (:data:`~pyswarm.scheduler.matching.group.Turn`), in groups of
+a service and spec version. Each task goes to the node that is best at its turn, so a group gets the
 same nodes as its tasks would get one by one. This module runs the queue.
-:mod:`~pyswarm.scheduler.contention` serves one turn, and :mod:`~pyswarm.scheduler.placement`
-chooses the nodes.
+:mod:`~pyswarm.scheduler.placing.contention` serves one turn, and
+:mod:`~pyswarm.scheduler.placing.placement` chooses the nodes.
 
 A group that finds no node becomes *pending*, and is filed under its shape. It is tried again only
 after a change that may give it a node or a reservation, and its reason is written again when the
@@ -35,20 +35,13 @@ from pyswarm.model.replace import replace
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler import saving
-from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.contention import Contention
-from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, LabelLimitFilter
-from pyswarm.scheduler.group import GroupKey, TaskGroup, Turn
-from pyswarm.scheduler.job_lines import JobLines
-from pyswarm.scheduler.neighbours import mentions
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
-from pyswarm.scheduler.plugins import Scope
-from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
-from pyswarm.scheduler.shape import Shape
-from pyswarm.scheduler.steps import Steps, finish
-from pyswarm.scheduler.strategy import STRATEGIES, Strategy
-from pyswarm.scheduler.verdicts import (
+from pyswarm.scheduler.base.steps import Steps, finish
+from pyswarm.scheduler.matching.filters import FILTERS, Filter, FilterFunction, LabelLimitFilter
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, Turn
+from pyswarm.scheduler.matching.neighbours import mentions
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.matching.verdicts import (
     LABEL_LIMITS,
     PASSES,
     REPLICAS,
@@ -56,6 +49,13 @@ from pyswarm.scheduler.verdicts import (
     first_rejection,
     sentence,
 )
+from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.placement import NO_LIMIT, Decision, PendingShape
+from pyswarm.scheduler.queueing.job_lines import JobLines
+from pyswarm.scheduler.ranking.plugins import Scope
+from pyswarm.scheduler.ranking.strategy import STRATEGIES, Strategy
+from pyswarm.scheduler.tracking.reservations import is_placeholder, is_reservation, without
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
 

@@ -2,7 +2,7 @@
 
 import cProfile
 
-from pyswarm.scheduler import steps
+from pyswarm.scheduler.base import steps
 from support.scheduler_harness import SchedulerHarness
 
 

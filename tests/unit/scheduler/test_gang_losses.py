@@ -5,7 +5,7 @@ import pytest
 from pyswarm import plan
 from pyswarm.model import Availability, Service, TaskOrigin, TaskState, replace
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.reservations import room_of
+from pyswarm.scheduler.tracking.reservations import room_of
 from pyswarm.testing.placement import node, service
 
 

@@ -6,7 +6,10 @@ import pytest
 
 from pyswarm.model import TaskState
 from pyswarm.model.states import TaskOrigin
-from pyswarm.scheduler import STRATEGIES, changelog, placement, pools, rankings, strategy, tree
+from pyswarm.scheduler import STRATEGIES
+from pyswarm.scheduler.base import changelog
+from pyswarm.scheduler.placing import placement, rankings
+from pyswarm.scheduler.ranking import pools, strategy, tree
 from support.scheduler_harness import SchedulerHarness, is_live, is_on_node
 from support.scheduler_reference import Reference
 

@@ -7,7 +7,7 @@ from pyswarm.model import Network, NetworkSpec, TaskState, replace
 from pyswarm.model.objects import NetworkAttachment
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import Scheduler, pending_task
-from pyswarm.scheduler.failures import failures_to_record
+from pyswarm.scheduler.ranking.failures import failures_to_record
 from pyswarm.testing.placement import node, service
 from support.scheduler_harness import SchedulerHarness
 

@@ -12,7 +12,7 @@ from pyswarm.model.session import TUNNEL_LABEL
 from pyswarm.model.specs import NodeSpec, Placement, TaskSpec
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler import NodeInfo, Scheduler, parse_plan
-from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.matching.shape import Shape
 
 
 def fleet(number: int, values: int) -> tuple[Node, ...]:

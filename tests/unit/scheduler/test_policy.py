@@ -9,7 +9,7 @@ import pytest
 from pyswarm import Cluster
 from pyswarm.errors import InvalidArgument
 from pyswarm.scheduler import STRATEGIES, BinPack
-from pyswarm.scheduler.filters import ReadyFilter
+from pyswarm.scheduler.matching.filters import ReadyFilter
 from pyswarm.scheduler.policy import scheduler_maker
 
 

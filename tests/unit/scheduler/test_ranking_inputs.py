@@ -4,9 +4,9 @@ from fractions import Fraction
 
 from pyswarm import plan
 from pyswarm.model import GenericResource, ReplicatedJob, Task, TaskSpec, replace
-from pyswarm.scheduler.failures import FAILURE_SECONDS, Failures
-from pyswarm.scheduler.group import group_key
-from pyswarm.scheduler.plugins import mistake_in_score
+from pyswarm.scheduler.matching.group import group_key
+from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS, Failures
+from pyswarm.scheduler.ranking.plugins import mistake_in_score
 from pyswarm.testing.placement import node, service
 from support.scheduler_harness import SchedulerHarness
 

@@ -10,8 +10,8 @@ from pyswarm.model.objects import TLSInfo
 from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.specs import ConfigReference, ContainerSpec, Preference, ServiceSpec, TaskSpec
 from pyswarm.scheduler import NodeInfo, Units, pending_task
-from pyswarm.scheduler.node import RECONNECTING
-from pyswarm.scheduler.shape import (
+from pyswarm.scheduler.matching.node import RECONNECTING
+from pyswarm.scheduler.matching.shape import (
     ENV_SECRETS,
     ENV_SECRETS_FORMAT,
     GRANTS,
@@ -19,7 +19,7 @@ from pyswarm.scheduler.shape import (
     has_plugin,
     levels_of,
 )
-from pyswarm.scheduler.units import units_of
+from pyswarm.scheduler.matching.units import units_of
 from pyswarm.testing.placement import node, service
 
 

@@ -8,7 +8,8 @@ import attrs
 import pytest
 
 from pyswarm.model import Task, TaskState
-from pyswarm.scheduler import Scheduler, plan, rankings
+from pyswarm.scheduler import Scheduler, plan
+from pyswarm.scheduler.placing import rankings
 from pyswarm.testing.placement import node, service
 
 LEVELS = ["spread=node.labels.zone", "spread=node.labels.rack"]

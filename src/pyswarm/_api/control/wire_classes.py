@@ -34,7 +34,7 @@ _VALUES_BY_MODULE = {
     "pyswarm._runtime.task_usage": "TaskUsage",
     "pyswarm.scheduler.explain": "Candidate Explanation Rejected",
     "pyswarm.scheduler.rebalance": "Move",
-    "pyswarm.scheduler.shape": "GrantsNeed Level Needs PluginNeed TunnelNeed",
+    "pyswarm.scheduler.matching.shape": "GrantsNeed Level Needs PluginNeed TunnelNeed",
     "pyswarm._api.sdk.admin.authority": "RotationProgress",
     "pyswarm._api.sdk.admin.credentials": "Credential",
     "pyswarm._api.sdk.events": "Event Position",

@@ -33,7 +33,7 @@ from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.scheduler.explain import Candidate, Explanation, together
-from pyswarm.scheduler.filters import show_bytes, show_cpus
+from pyswarm.scheduler.matching.filters import show_bytes, show_cpus
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

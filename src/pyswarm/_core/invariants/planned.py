@@ -14,7 +14,7 @@ from pyswarm.model import Replicated, Service, Task, TaskOrigin, TaskState, Upda
 from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.policies import policy_of
-from pyswarm.scheduler.node import is_invalid_node
+from pyswarm.scheduler.matching.node import is_invalid_node
 
 
 def check_planned_work(view: Reader, commit: Commit) -> Iterator[Violation]:

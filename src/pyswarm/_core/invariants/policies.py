@@ -8,7 +8,7 @@ from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
 from pyswarm.model.policies import policy_of, untolerated
-from pyswarm.scheduler.constraint import Constraint
+from pyswarm.scheduler.matching.constraint import Constraint
 
 
 def check_policies(view: Reader, commit: Commit) -> Iterator[Violation]:

@@ -113,8 +113,8 @@ from pyswarm.model.session import ManagerAddress, OpenSession
 from pyswarm.model.stored_texts import SILENT_MANAGER_MESSAGE as SILENT_MANAGER_MESSAGE
 from pyswarm.raft import Probe, Replica
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.node import RECONNECTING, is_up
-from pyswarm.scheduler.plugins import PluginErrors
+from pyswarm.scheduler.matching.node import RECONNECTING, is_up
+from pyswarm.scheduler.ranking.plugins import PluginErrors
 
 QUEUE_MAX = 10_000
 """The maximum number of requests that wait for a turn. Further requests are rejected with

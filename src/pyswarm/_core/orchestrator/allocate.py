@@ -47,7 +47,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, TaskState
-from pyswarm.scheduler.group import succeeds_stopped_task
+from pyswarm.scheduler.matching.group import succeeds_stopped_task
 
 PENDING_MESSAGE = "pending task scheduling"
 

@@ -23,7 +23,7 @@ from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.objects import Node, NodeDescription, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
-from pyswarm.scheduler.units import units_of
+from pyswarm.scheduler.matching.units import units_of
 
 MESSAGE = "task rejected by constraint enforcer"
 

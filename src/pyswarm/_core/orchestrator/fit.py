@@ -9,8 +9,8 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.constraint import parse_all
-from pyswarm.scheduler.neighbours import ConstrainedService, on_neighbours
+from pyswarm.scheduler.matching.constraint import parse_all
+from pyswarm.scheduler.matching.neighbours import ConstrainedService, on_neighbours
 
 
 def may_change_fit(old: Node | None, new: Node | None) -> bool:

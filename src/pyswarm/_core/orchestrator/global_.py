@@ -54,7 +54,7 @@ from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskOrigin, TaskState, UpdateState
-from pyswarm.scheduler.neighbours import on_neighbours
+from pyswarm.scheduler.matching.neighbours import on_neighbours
 
 
 class GlobalServices:

@@ -35,7 +35,7 @@ from pyswarm.model.objects import Service, Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Replicated as ReplicatedMode
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.shape import levels_of
+from pyswarm.scheduler.matching.shape import levels_of
 
 WRITES_PER_TASK = 3  # a new task is written when it is created, gets addresses, and is placed
 

@@ -75,7 +75,7 @@ from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from pyswarm.model.stopping import grace_period_of
-from pyswarm.scheduler.failures import failures_to_record
+from pyswarm.scheduler.ranking.failures import failures_to_record
 
 
 class Restarts(LoadsInSteps):

@@ -29,10 +29,10 @@ from pyswarm.model.references import names_in, reference_parts, references, with
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec
 from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState, UpdateState
-from pyswarm.scheduler.group import queued_at
-from pyswarm.scheduler.neighbours import on_neighbours
-from pyswarm.scheduler.node import is_invalid_node as is_invalid_node
-from pyswarm.scheduler.reservations import room_of
+from pyswarm.scheduler.matching.group import queued_at
+from pyswarm.scheduler.matching.neighbours import on_neighbours
+from pyswarm.scheduler.matching.node import is_invalid_node as is_invalid_node
+from pyswarm.scheduler.tracking.reservations import room_of
 
 DEFAULT_POLICY = RestartPolicy()
 DEFAULT_ENDPOINT_SPEC = EndpointSpec()

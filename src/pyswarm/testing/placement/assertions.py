@@ -16,7 +16,7 @@ from pyswarm.model.strings import quantity
 from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
 from pyswarm.scheduler.lookup import label_values
-from pyswarm.scheduler.plugins import GuardedStrategy, Reads
+from pyswarm.scheduler.ranking.plugins import GuardedStrategy, Reads
 from pyswarm.testing.placement.balance import are_complete, balance_of
 from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.builders import Where, describe, select

@@ -34,7 +34,7 @@ from pyswarm._core.node.queries.preview import is_placed
 from pyswarm._core.orchestrator.rollout import settings
 from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.model import UpdateOrder
-from pyswarm.scheduler.shape import Level
+from pyswarm.scheduler.matching.shape import Level
 from pyswarm.testing.placement.bounds import Bounds, ServiceBounds
 from pyswarm.testing.placement.headroom import Demand
 from pyswarm.testing.placement.packing import Packing

@@ -55,10 +55,10 @@ from pyswarm.model.draining import is_draining, paces, starts_first
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.scheduler import NodeInfo, Scheduler
-from pyswarm.scheduler.group import is_planned
-from pyswarm.scheduler.neighbours import on_neighbours
-from pyswarm.scheduler.node import is_invalid_node
-from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.matching.group import is_planned
+from pyswarm.scheduler.matching.neighbours import on_neighbours
+from pyswarm.scheduler.matching.node import is_invalid_node
+from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.testing.placement.headroom import Demand, Headroom, Size, size_of
 
 T = TypeVar("T")

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 from pyswarm.model import Role, replace
 from pyswarm.scheduler import Filter, FilterFunction, NodeInfo, Strategy, TaskGroup
-from pyswarm.scheduler.filters import as_filter
-from pyswarm.scheduler.plugins import mistake_in_score, mistake_in_verdict
-from pyswarm.scheduler.strategy import as_score, strategy_of
+from pyswarm.scheduler.matching.filters import as_filter
+from pyswarm.scheduler.ranking.plugins import mistake_in_score, mistake_in_verdict
+from pyswarm.scheduler.ranking.strategy import as_score, strategy_of
 from pyswarm.testing.placement.builders import node, service
 from pyswarm.testing.placement.fleets import Fleet
 

@@ -18,8 +18,8 @@ from itertools import combinations
 from typing import NamedTuple, TypeVar
 
 from pyswarm._core.orchestrator.task import is_pinned
-from pyswarm.scheduler.group import queued_at
-from pyswarm.scheduler.strategy import Score, paths_of
+from pyswarm.scheduler.matching.group import queued_at
+from pyswarm.scheduler.ranking.strategy import Score, paths_of
 from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.headroom import Demand, Resource
 

@@ -54,10 +54,10 @@ from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
-from pyswarm.scheduler.neighbours import on_neighbours
-from pyswarm.scheduler.node import is_invalid_node
+from pyswarm.scheduler.matching.neighbours import on_neighbours
+from pyswarm.scheduler.matching.node import is_invalid_node
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
-from pyswarm.scheduler.strategy import strategy_of
+from pyswarm.scheduler.ranking.strategy import strategy_of
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.bounds import Bounds, bounds_of, paced_limit
 from pyswarm.testing.placement.builders import LabelValues, select

@@ -25,7 +25,7 @@ from pyswarm._core.node.queries.preview import Action, Preview, copy_of, is_plac
 from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model import Node, ServiceSpec, Task
 from pyswarm.scheduler import Assignment, PendingTask, Plan, Scheduler
-from pyswarm.scheduler.node import is_invalid_node
+from pyswarm.scheduler.matching.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.balance import mark_complete

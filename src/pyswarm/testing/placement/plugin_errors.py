@@ -11,7 +11,7 @@ from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import exception_text
 from pyswarm.model import Task
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.plugins import MisleadingResult
+from pyswarm.scheduler.ranking.plugins import MisleadingResult
 
 
 class CheckedPreview(Preview):

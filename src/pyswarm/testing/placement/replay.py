@@ -36,7 +36,7 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.references import reference_parts, references, with_id_and_name, with_references
-from pyswarm.scheduler.constraint import parse_all
+from pyswarm.scheduler.matching.constraint import parse_all
 from pyswarm.scheduler.plan import node_names
 from pyswarm.scheduler.planfile import networks_of
 from pyswarm.testing.placement.fleets import Fleet

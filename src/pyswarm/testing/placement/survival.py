@@ -29,8 +29,8 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import NodeState, Role, Task, replace
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler import STRATEGIES
-from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values
+from pyswarm.scheduler.matching.group import queued_at
 from pyswarm.scheduler.plan import node_names
 from pyswarm.testing.placement.balance import are_complete
 from pyswarm.testing.placement.bounds import bounds_of

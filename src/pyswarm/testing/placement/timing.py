@@ -37,9 +37,9 @@ from pyswarm._core.orchestrator.task import is_invalid_node, is_live, is_node_up
 from pyswarm._core.store import Commit, Store, Transaction
 from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState, TaskStatus
 from pyswarm.model.draining import is_draining, paces
-from pyswarm.scheduler.group import queue_time, queued_at
-from pyswarm.scheduler.preemption import Size, size_of
-from pyswarm.scheduler.reservations import holds_room
+from pyswarm.scheduler.matching.group import queue_time, queued_at
+from pyswarm.scheduler.placing.preemption import Size, size_of
+from pyswarm.scheduler.tracking.reservations import holds_room
 from pyswarm.testing.unproved import warn_unproved
 
 WORK_MAX = 250_000

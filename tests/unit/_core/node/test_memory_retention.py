@@ -35,7 +35,8 @@ from pyswarm.model.requests import (
     RemoveService,
     UpdateService,
 )
-from pyswarm.scheduler import Scheduler, rankings
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.placing import rankings
 from support.stepped_cluster import SteppedCluster
 from support.swarms import WAIT_S, one_node, until
 

@@ -16,7 +16,9 @@ from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store
 from pyswarm.model import Service, Task, TaskState
-from pyswarm.scheduler import Scheduler, job_lines, scheduler, steps
+from pyswarm.scheduler import Scheduler, scheduler
+from pyswarm.scheduler.base import steps
+from pyswarm.scheduler.queueing import job_lines
 from pyswarm.testing.placement import node, service
 
 

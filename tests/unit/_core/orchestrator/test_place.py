@@ -18,7 +18,7 @@ from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.specs import NetworkSpec, NodeSpec, Placement, Preference, TaskSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
-from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.matching.shape import Shape
 
 WHY = Reason("test")
 

@@ -30,7 +30,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.resources import NANO
-from pyswarm.scheduler.shape import level_of
+from pyswarm.scheduler.matching.shape import level_of
 
 IMPLAUSIBLE_S = 10**8  # more than three years, but only 100 ms in Docker's nanoseconds
 IMPLAUSIBLE_CPUS = 10**6  # Docker's smallest amount, a thousandth of a CPU, in nano-CPUs

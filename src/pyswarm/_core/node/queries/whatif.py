@@ -62,7 +62,7 @@ from pyswarm.model.serializable import Json, Serializable, counted, to_json
 from pyswarm.model.strings import printable_lines, quantity
 from pyswarm.model.value import since
 from pyswarm.scheduler import Scheduler, plan_to_dict
-from pyswarm.scheduler.constraint import Constraint
+from pyswarm.scheduler.matching.constraint import Constraint
 from pyswarm.scheduler.plan import PendingTask, Plan
 from pyswarm.scheduler.policy import MakeScheduler
 

@@ -1,8 +1,8 @@
 """Strategies: they rank the nodes that can take a task.
 
 ``spread``, the default, is Swarm's: fewest tasks of the service first, then fewest tasks. It uses
-dedicated data structures (:mod:`~pyswarm.scheduler.pools`) and never looks at all nodes. Any other
-strategy is an object with a name and a score, such as ``binpack`` or::
+dedicated data structures (:mod:`~pyswarm.scheduler.ranking.pools`) and never looks at all nodes.
+Any other strategy is an object with a name and a score, such as ``binpack`` or::
 
     class Newest:
         name = "newest"
@@ -31,14 +31,14 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.resources import UNIT
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.equivalence import EquivalentNodes
-from pyswarm.scheduler.filters import check_interface
-from pyswarm.scheduler.group import TaskGroup
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.pools import SLACK
-from pyswarm.scheduler.shape import FITS, Shape
-from pyswarm.scheduler.steps import Steps, batches
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.base.steps import Steps, batches
+from pyswarm.scheduler.matching.filters import check_interface
+from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import FITS, Shape
+from pyswarm.scheduler.ranking.equivalence import EquivalentNodes
+from pyswarm.scheduler.ranking.pools import SLACK
 
 Score = tuple[float, ...]
 Path = tuple[str, ...]  # a branch of placement preferences, as the label values that lead to it

@@ -28,10 +28,10 @@ from heapq import heapify, heappop, heappush, heapreplace
 
 import attrs
 
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.shape import FITS, Shape
-from pyswarm.scheduler.steps import Corrections, Steps, batches
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.base.steps import Corrections, Steps, batches
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import FITS, Shape
 
 INDEX_BITS = 24  # 16 million nodes in one leader's term
 INDEX_MASK = (1 << INDEX_BITS) - 1

@@ -1,10 +1,10 @@
 """Places the tasks of one group, each on the node that is best at that moment.
 
-Among the nodes that pass the filters, :mod:`~pyswarm.scheduler.pools` decides which is best. For a
-service with placement preferences, :mod:`~pyswarm.scheduler.tree` decides. Usually the least loaded
-nodes have no tasks of the service yet, and the pool that all groups of the same shape share is
-used. If that would skip too many nodes with tasks of the service, the service gets a pool of its
-own.
+Among the nodes that pass the filters, :mod:`~pyswarm.scheduler.ranking.pools` decides which is
+best. For a service with placement preferences, :mod:`~pyswarm.scheduler.ranking.tree` decides.
+Usually the least loaded nodes have no tasks of the service yet, and the pool that all groups of the
+same shape share is used. If that would skip too many nodes with tasks of the service, the service
+gets a pool of its own.
 
 Affinities and the other strategies use a tree of scores. Plug-ins whose answers cannot be cached
 need a score for every node instead. A task with a ``volume_node`` goes to that node whatever its
@@ -20,20 +20,31 @@ from typing import Any, NamedTuple, cast
 from pyswarm.model.codegen import copier_of, set_class
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.answers import NodeAnswers
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.constraint import parse_all
-from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, as_filter
-from pyswarm.scheduler.group import GroupKey, TaskGroup
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, PluginErrors, Reads, Scope
-from pyswarm.scheduler.pools import INDEX_BITS, INDEX_MASK, Pool
-from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
-from pyswarm.scheduler.reservations import KEPT, is_reservation, without
-from pyswarm.scheduler.shape import Shape
-from pyswarm.scheduler.state import ClusterState
-from pyswarm.scheduler.steps import Steps, batches, resumed
-from pyswarm.scheduler.strategy import (
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.base.steps import Steps, batches, resumed
+from pyswarm.scheduler.matching.constraint import parse_all
+from pyswarm.scheduler.matching.filters import FILTERS, Filter, FilterFunction, as_filter
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.matching.verdicts import (
+    LABEL_LIMITS,
+    PASSES,
+    REPLICAS,
+    Verdicts,
+    first_rejection,
+)
+from pyswarm.scheduler.placing.answers import NodeAnswers
+from pyswarm.scheduler.placing.rankings import Rankings, limit_levels, view_key
+from pyswarm.scheduler.ranking.plugins import (
+    GuardedFilter,
+    GuardedStrategy,
+    PluginErrors,
+    Reads,
+    Scope,
+)
+from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
+from pyswarm.scheduler.ranking.strategy import (
     BinPack,
     CheckedStrategy,
     LeastFragmentation,
@@ -44,8 +55,9 @@ from pyswarm.scheduler.strategy import (
     best_nodes,
     strategy_of,
 )
-from pyswarm.scheduler.tree import Scorer, Tree
-from pyswarm.scheduler.verdicts import LABEL_LIMITS, PASSES, REPLICAS, Verdicts, first_rejection
+from pyswarm.scheduler.ranking.tree import Scorer, Tree
+from pyswarm.scheduler.tracking.reservations import KEPT, is_reservation, without
+from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own

@@ -10,10 +10,10 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Hashable, Mapping, Sequence
 
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.shape import Needs
-from pyswarm.scheduler.steps import Steps
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Needs
 
 LOG_FACTOR = 16
 """The change log of first nodes may be this many times longer than the other change logs. Most

@@ -25,15 +25,15 @@ from typing import Any, NamedTuple
 
 from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
-from pyswarm.scheduler.answers import NodeAnswers, search_work
-from pyswarm.scheduler.filters import FILTERS
-from pyswarm.scheduler.group import TaskGroup, is_planned, queued_at
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.placement import GroupPlacement
-from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
-from pyswarm.scheduler.steps import Steps
-from pyswarm.scheduler.strategy import BinPack, Path, count_branches, paths_of
-from pyswarm.scheduler.verdicts import REPLICAS
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.filters import FILTERS
+from pyswarm.scheduler.matching.group import TaskGroup, is_planned, queued_at
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.verdicts import REPLICAS
+from pyswarm.scheduler.placing.answers import NodeAnswers, search_work
+from pyswarm.scheduler.placing.placement import GroupPlacement
+from pyswarm.scheduler.ranking.strategy import BinPack, Path, count_branches, paths_of
+from pyswarm.scheduler.tracking.reservations import is_reservation, reservation_for, without
 
 NO_VICTIM = -(1 << 62)  # below every priority
 OVER_BUDGET = 1 << 40  # added to the priority of a protected victim; above every priority

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Generic, TypeVar
 
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.state import ClusterState
-from pyswarm.scheduler.steps import Steps
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.tracking.state import ClusterState
 
 T = TypeVar("T")
 

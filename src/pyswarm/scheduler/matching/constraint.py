@@ -26,8 +26,7 @@ import attrs
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.caching import string_cache
 from pyswarm.model.objects import Node
-from pyswarm.scheduler.nearest import nearest
-from pyswarm.scheduler.values import (
+from pyswarm.scheduler.matching.values import (
     PARSED_MAX,
     ExistsTest,
     InNetworks,
@@ -40,6 +39,7 @@ from pyswarm.scheduler.values import (
     parse_ip as parse_ip,
     parse_version,
 )
+from pyswarm.scheduler.nearest import nearest
 
 OPERATORS = ("==", "!=")
 # Go's `\s` is ASCII only, and its `$` never matches before a newline: hence the set and fullmatch.

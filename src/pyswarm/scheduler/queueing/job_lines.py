@@ -5,8 +5,8 @@ reservation, those behind it cannot find one either. So the scheduler knows only
 line, and its work does not grow with the queue. The other tasks are *parked*. They get the front's
 reason when they arrive, and keep it until they reach the front.
 
-A job with rules of its own first waits as a whole (:mod:`~pyswarm.scheduler.parked_jobs`). Unless
-it is a gang, its tasks then form a line without those of other jobs.
+A job with rules of its own first waits as a whole (:mod:`~pyswarm.scheduler.queueing.parked_jobs`).
+Unless it is a gang, its tasks then form a line without those of other jobs.
 
 A placement can make a node suitable, as with ``services==cache``. The front then gets that node, as
 it does whenever a leader's turn ends after that placement.
@@ -22,13 +22,13 @@ import attrs
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.contention import Contention
-from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key
-from pyswarm.scheduler.parked_jobs import ParkedJobs
-from pyswarm.scheduler.placement import Decision
-from pyswarm.scheduler.plugins import Scope
-from pyswarm.scheduler.shape import Needs
-from pyswarm.scheduler.steps import Steps
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key
+from pyswarm.scheduler.matching.shape import Needs
+from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.queueing.parked_jobs import ParkedJobs
+from pyswarm.scheduler.ranking.plugins import Scope
 
 FRONT_TASKS = 64
 WHOLE_TASKS_MAX = 1024  # a larger job gets its own line at once

@@ -1,9 +1,9 @@
 """Tracks, for tasks with the same needs, which built-in filter rejects each node.
 
-Such tasks have the same *shape* (:mod:`~pyswarm.scheduler.shape`). The *verdict* on a node is the
-index in ``FILTERS`` of the first filter that rejects it, or ``PASSES``. Verdicts are kept only for
-the shapes of pending tasks, together with the number of nodes that each filter rejects, from which
-the tasks' reason is written. When a node changes, only its verdict is computed again.
+Such tasks have the same *shape* (:mod:`~pyswarm.scheduler.matching.shape`). The *verdict* on a node
+is the index in ``FILTERS`` of the first filter that rejects it, or ``PASSES``. Verdicts are kept
+only for the shapes of pending tasks, together with the number of nodes that each filter rejects,
+from which the tasks' reason is written. When a node changes, only its verdict is computed again.
 
 The limits of replicas per node and per label belong to the service, not to the shape, so a node
 that only they reject passes here.
@@ -14,11 +14,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.filters import FILTERS, Filter, ShapeFilter
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.shape import Shape
-from pyswarm.scheduler.steps import Steps, batches
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.base.steps import Steps, batches
+from pyswarm.scheduler.matching.filters import FILTERS, Filter, ShapeFilter
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Shape
 
 READY, RESOURCES = 0, 1  # indexes in FILTERS
 PASSES = len(FILTERS)  # the verdict if no filter rejects a node: one past the last index

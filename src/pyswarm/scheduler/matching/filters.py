@@ -1,9 +1,9 @@
 """The filters that decide whether a node can take a task, in Swarm's order and with its messages.
 
 A node is rejected by the first filter it fails, and counted only there. Most built-in filters
-depend only on a task's needs (its :mod:`~pyswarm.scheduler.shape`), so the scheduler skips the
-filters that are irrelevant to a shape and caches the results. Custom filters come last; see
-:mod:`~pyswarm.scheduler.plugins`.
+depend only on a task's needs (its :mod:`~pyswarm.scheduler.matching.shape`), so the scheduler skips
+the filters that are irrelevant to a shape and caches the results. Custom filters come last; see
+:mod:`~pyswarm.scheduler.ranking.plugins`.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from pyswarm.model.resources import NANO, GenericResource
 from pyswarm.model.shares import show_amount
 from pyswarm.model.states import Availability
 from pyswarm.model.strings import quantity
-from pyswarm.scheduler.constraint import Constraint
-from pyswarm.scheduler.group import TaskGroup
-from pyswarm.scheduler.node import NodeInfo, is_up
-from pyswarm.scheduler.shape import NodeTest, Shape, has_plugin
+from pyswarm.scheduler.matching.constraint import Constraint
+from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo, is_up
+from pyswarm.scheduler.matching.shape import NodeTest, Shape, has_plugin
 
 
 class Filter(Protocol):

@@ -2,7 +2,8 @@
 
 One waiting task of such a job says nothing about other jobs, since its siblings may be the
 obstacle. But while a job has neither a node nor a reservation for any task, an equal job behind it
-cannot get one either. :mod:`~pyswarm.scheduler.job_lines` gets each job when it nears the front.
+cannot get one either. :mod:`~pyswarm.scheduler.queueing.job_lines` gets each job when it nears the
+front.
 
 Custom filters do not matter while a job lacks room anyway. Once they refuse it, it holds up only
 the jobs that agree with it in everything that the filters read, and those get a line of their own.
@@ -18,11 +19,11 @@ import attrs
 
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
-from pyswarm.scheduler.contention import Contention
-from pyswarm.scheduler.group import group_key
-from pyswarm.scheduler.neighbours import mentions
-from pyswarm.scheduler.placement import Decision
-from pyswarm.scheduler.plugins import Scope
+from pyswarm.scheduler.matching.group import group_key
+from pyswarm.scheduler.matching.neighbours import mentions
+from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.ranking.plugins import Scope
 
 _UNIQUE_PARTS = frozenset({"service_id", "service_name", "task.service_id", "task.service_name"})
 

@@ -22,7 +22,7 @@ from pyswarm.model.objects import Endpoint, KeptRoom, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import ResourceRequirements
 from pyswarm.model.states import PublishMode, TaskState
-from pyswarm.scheduler.node import NodeInfo, host_ports
+from pyswarm.scheduler.matching.node import NodeInfo, host_ports
 
 KEPT, RESERVED = "kept/", "reserved/"  # the prefixes of the ids of placeholders
 

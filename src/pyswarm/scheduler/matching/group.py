@@ -14,9 +14,9 @@ from collections.abc import Mapping
 from pyswarm.model.objects import Task
 from pyswarm.model.policies import NO_POLICY, Policy
 from pyswarm.model.states import TaskOrigin
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.shape import Level, Shape, levels_of
-from pyswarm.scheduler.view import ClusterView
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Level, Shape, levels_of
+from pyswarm.scheduler.matching.view import ClusterView
 
 GroupKey = tuple[str, int, str]
 """Service id and spec version; the task's own id is added if it has no spec version."""

@@ -22,15 +22,15 @@ from itertools import chain
 import attrs
 
 from pyswarm.model.objects import Task
-from pyswarm.scheduler.answers import NodeAnswers
-from pyswarm.scheduler.group import TaskGroup, queued_at
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.placement import GroupPlacement
-from pyswarm.scheduler.preemption import Waiting
-from pyswarm.scheduler.reservations import holds_room, is_reservation, without
-from pyswarm.scheduler.shape import Shape
-from pyswarm.scheduler.state import is_job
-from pyswarm.scheduler.steps import Steps
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.group import TaskGroup, queued_at
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.placing.answers import NodeAnswers
+from pyswarm.scheduler.placing.placement import GroupPlacement
+from pyswarm.scheduler.placing.preemption import Waiting
+from pyswarm.scheduler.tracking.reservations import holds_room, is_reservation, without
+from pyswarm.scheduler.tracking.state import is_job
 
 NEVER = float("inf")
 

@@ -16,8 +16,8 @@ from itertools import product
 
 from pyswarm.model.objects import Task
 from pyswarm.model.resources import UNIT
-from pyswarm.scheduler.constraint import parse_all
-from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.matching.constraint import parse_all
+from pyswarm.scheduler.matching.node import NodeInfo
 
 SIGNIFICANT_BITS = 3  # an average is off by at most an eighth
 # The fixed-point scale of the demand per unit. Integers keep the sums exact.

@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping
 
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.demand import Demand
-from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.matching.demand import Demand
+from pyswarm.scheduler.matching.node import NodeInfo
 
 
 class ClusterView:

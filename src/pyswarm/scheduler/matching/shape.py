@@ -4,7 +4,7 @@ The tasks of thousands of services share few shapes, since most reserve nothing 
 constraints. So results are cached by shape: which classes of nodes fit, the ranking of the nodes
 that fit, and the reason if no node fits. Two tasks have the same shape if every filter, except the
 limit of replicas per node, gives the same answer for both. Node classes are defined in
-:mod:`~pyswarm.scheduler.node`.
+:mod:`~pyswarm.scheduler.matching.node`.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.specs import Preference, TaskSpec
 from pyswarm.model.states import MountType
 from pyswarm.model.value import INT_MAX, since
-from pyswarm.scheduler.constraint import NODE_KEYS, Constraint, fold, parse_all, parse_ip
-from pyswarm.scheduler.neighbours import ConstrainedService
-from pyswarm.scheduler.node import NodeInfo, Port, host_ports
+from pyswarm.scheduler.matching.constraint import NODE_KEYS, Constraint, fold, parse_all, parse_ip
+from pyswarm.scheduler.matching.neighbours import ConstrainedService
+from pyswarm.scheduler.matching.node import NodeInfo, Port, host_ports
 
 BUILT_IN_NETWORKS = ("overlay", "bridge", "host", "null")
 """Network drivers that pyswarm's own nodes have without listing a plugin."""

@@ -20,8 +20,8 @@ from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
 from pyswarm.model.session import TUNNEL_LABEL
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
 from pyswarm.model.stored_texts import RECONNECTING as RECONNECTING
-from pyswarm.scheduler.constraint import IPAddress, parse_ip
-from pyswarm.scheduler.units import Free, Units, units_of
+from pyswarm.scheduler.matching.constraint import IPAddress, parse_ip
+from pyswarm.scheduler.matching.units import Free, Units, units_of
 
 Port = tuple[str, int]  # a host port: protocol and number
 

@@ -28,10 +28,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.pools import INDEX_MASK, SLACK, Nodes, ServicePool
-from pyswarm.scheduler.shape import Level, Shape
-from pyswarm.scheduler.steps import CORRECTIONS_MAX, Corrections, Interrupted, Steps
+from pyswarm.scheduler.base.steps import CORRECTIONS_MAX, Corrections, Interrupted, Steps
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Level, Shape
+from pyswarm.scheduler.ranking.pools import INDEX_MASK, SLACK, Nodes, ServicePool
 
 NO_SERVICE = "(none)"  # has the trees that are not lent
 

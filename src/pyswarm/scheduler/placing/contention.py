@@ -1,10 +1,11 @@
 """Serves one service's turn in the queue: its tasks get nodes, or room is set aside for them.
 
 Tasks first return to the room that their slots have kept (see
-:mod:`~pyswarm.scheduler.reservations`), unless a better node is free. Tasks that find no node
-reserve the room of stopping tasks and of preempted tasks (:mod:`~pyswarm.scheduler.preemption`), or
-else room that becomes free later (:mod:`~pyswarm.scheduler.backfill`). A gang is placed
-tentatively, and the placement is undone unless all its tasks fit.
+:mod:`~pyswarm.scheduler.tracking.reservations`), unless a better node is free. Tasks that find no
+node reserve the room of stopping tasks and of preempted tasks
+(:mod:`~pyswarm.scheduler.placing.preemption`), or else room that becomes free later
+(:mod:`~pyswarm.scheduler.placing.backfill`). A gang is placed tentatively, and the placement is
+undone unless all its tasks fit.
 """
 
 from __future__ import annotations
@@ -18,17 +19,30 @@ from pyswarm.model.objects import KeptRoom, Task
 from pyswarm.model.policies import Policy
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
-from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.filters import Filter, FilterFunction
-from pyswarm.scheduler.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
-from pyswarm.scheduler.node import NodeInfo, is_invalid_node, is_up
-from pyswarm.scheduler.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
-from pyswarm.scheduler.preemption import Preemption, Waiting
-from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
-from pyswarm.scheduler.shape import FITS, Needs, Shape, generic_needs, is_stricter, needs_of
-from pyswarm.scheduler.state import is_job
-from pyswarm.scheduler.steps import Steps
-from pyswarm.scheduler.strategy import Strategy
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.filters import Filter, FilterFunction
+from pyswarm.scheduler.matching.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
+from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, is_up
+from pyswarm.scheduler.matching.shape import (
+    FITS,
+    Needs,
+    Shape,
+    generic_needs,
+    is_stricter,
+    needs_of,
+)
+from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
+from pyswarm.scheduler.placing.preemption import Preemption, Waiting
+from pyswarm.scheduler.ranking.strategy import Strategy
+from pyswarm.scheduler.tracking.reservations import (
+    KEPT,
+    is_placeholder,
+    is_reservation,
+    room_of,
+    without,
+)
+from pyswarm.scheduler.tracking.state import is_job
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 MESSAGE_GANG_STOPPED = "the rest of its gang has no room"

@@ -22,18 +22,25 @@ from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels, parse_policy, policy_of
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import NodeState, TaskState
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.constraint import fold
-from pyswarm.scheduler.failures import Failures, is_failure
-from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key, queue_time, single_key
-from pyswarm.scheduler.neighbours import ConstrainedService, mentions, on_neighbours
-from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
-from pyswarm.scheduler.reservations import Reservations
-from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
-from pyswarm.scheduler.slots import SlotIndex
-from pyswarm.scheduler.tree import Tree
-from pyswarm.scheduler.units import same_units
-from pyswarm.scheduler.view import ClusterView
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.matching.constraint import fold
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key, queue_time, single_key
+from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
+from pyswarm.scheduler.matching.node import ClassKey, NodeInfo, class_key
+from pyswarm.scheduler.matching.shape import (
+    NO_NEEDS,
+    Needs,
+    PluginNeed,
+    Shape,
+    needs_of,
+    network_needs,
+)
+from pyswarm.scheduler.matching.units import same_units
+from pyswarm.scheduler.matching.view import ClusterView
+from pyswarm.scheduler.ranking.failures import Failures, is_failure
+from pyswarm.scheduler.ranking.tree import Tree
+from pyswarm.scheduler.tracking.reservations import Reservations
+from pyswarm.scheduler.tracking.slots import SlotIndex
 
 PENDING, ASSIGNED, READY = TaskState.PENDING, TaskState.ASSIGNED, TaskState.READY
 RUNNING, COMPLETE = TaskState.RUNNING, TaskState.COMPLETE

@@ -20,8 +20,8 @@ from pyswarm.model.caching import string_cache
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.constraint import Constraint, Neighbours, parse_all
-from pyswarm.scheduler.values import PARSED_MAX
+from pyswarm.scheduler.matching.constraint import Constraint, Neighbours, parse_all
+from pyswarm.scheduler.matching.values import PARSED_MAX
 
 
 @string_cache(PARSED_MAX)

@@ -24,10 +24,10 @@ from typing import Any, cast
 from pyswarm.errors import exception_text
 from pyswarm.model.objects import Task
 from pyswarm.model.strings import quantity
-from pyswarm.scheduler.filters import Filter
-from pyswarm.scheduler.group import TaskGroup
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.strategy import Score, Strategy, as_score
+from pyswarm.scheduler.matching.filters import Filter
+from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.ranking.strategy import Score, Strategy, as_score
 
 ERROR_CHARACTERS_MAX = 300
 

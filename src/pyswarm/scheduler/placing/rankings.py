@@ -10,18 +10,18 @@ from collections.abc import Hashable, Iterable, Sequence
 import attrs
 
 from pyswarm.model.objects import Node
-from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.equivalence import EquivalentNodes
-from pyswarm.scheduler.filters import Filter
-from pyswarm.scheduler.group import GroupKey, TaskGroup
-from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.plugins import Reads
-from pyswarm.scheduler.pools import Pool, ServicePool
-from pyswarm.scheduler.shape import FITS, Level, Needs, Shape, direct_key
-from pyswarm.scheduler.state import ClusterState
-from pyswarm.scheduler.steps import CORRECTIONS_MAX, Interrupted, Steps, batches
-from pyswarm.scheduler.strategy import ScoredPool
-from pyswarm.scheduler.tree import NO_SERVICE, Scorer, Tree
+from pyswarm.scheduler.base.changelog import ChangeLog
+from pyswarm.scheduler.base.steps import CORRECTIONS_MAX, Interrupted, Steps, batches
+from pyswarm.scheduler.matching.filters import Filter
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import FITS, Level, Needs, Shape, direct_key
+from pyswarm.scheduler.ranking.equivalence import EquivalentNodes
+from pyswarm.scheduler.ranking.plugins import Reads
+from pyswarm.scheduler.ranking.pools import Pool, ServicePool
+from pyswarm.scheduler.ranking.strategy import ScoredPool
+from pyswarm.scheduler.ranking.tree import NO_SERVICE, Scorer, Tree
+from pyswarm.scheduler.tracking.state import ClusterState
 
 POOL_ENTRIES_MIN = 1 << 18  # the smallest budget for the entries of all pools (10 MB)
 POOL_ENTRIES_PER_NODE = 8  # the budget is also at least this many entries for each node

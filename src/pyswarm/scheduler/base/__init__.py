@@ -1,0 +1,1 @@
+"""Internal: the means by which searches pause, and by which caches follow changes."""

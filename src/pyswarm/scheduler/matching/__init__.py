@@ -1,0 +1,1 @@
+"""Internal: what nodes have, what tasks need, and whether the two match."""

@@ -1,0 +1,1 @@
+"""Internal: which waiting tasks get a turn, and the reasons of those that keep waiting."""

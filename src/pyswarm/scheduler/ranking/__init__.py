@@ -1,0 +1,1 @@
+"""Internal: the order of the nodes that can take a task."""
