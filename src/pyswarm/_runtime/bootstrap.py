@@ -273,6 +273,9 @@ class PreparedNode:
     disk: Disk
     executor: Executor
     network: Network
+    settings: Settings
+    """The effective settings: the caller's, with the network and the addresses that those imply or
+    that the node's disk has kept."""
 
 
 Prepare = Callable[[], Awaitable[PreparedNode]]  # run in the loop that the node will run in
@@ -509,7 +512,7 @@ async def _create_node(
         disk, description.data_path_addr, is_given=bool(settings.advertise_addr)
     )
     disk.save(RECORD, machine.record().to_bytes())
-    return PreparedNode(machine, disk, executor, location.network)
+    return PreparedNode(machine, disk, executor, location.network, settings)
 
 
 class _CloseOnError:

@@ -240,7 +240,7 @@ class ReplicaStartup:
                 prepared = await self._prepare_until_deadline()
                 self._supervisor.prepare(prepared.machine)
                 self._answer_peers(prepared)
-                async with run_prepared(self.settings, prepared) as current:
+                async with run_prepared(prepared) as current:
                     await self._supervise(current, on_ready)
         finally:
             if current.is_rejoining and self.settings.executor is not None:

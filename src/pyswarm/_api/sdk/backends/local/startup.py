@@ -103,7 +103,7 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
         callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
         _check_clock(settings)
         check_node_can_run()
-        async with run_prepared(settings, await prepare()) as member:
+        async with run_prepared(await prepare()) as member:
             await wait(member)
             # Without a hint, a manager that has just joined would not know its swarm after a crash.
             member.save_commit_hint()
@@ -113,8 +113,9 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
 
 
 @asynccontextmanager
-async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncIterator[Member]:
+async def run_prepared(prepared: PreparedNode) -> AsyncIterator[Member]:
     """Run a prepared node with its background tasks for the duration of the block."""
+    settings = prepared.settings
     stream: BackupStream | None = None
     is_replica = isinstance(prepared.network, NodeNetwork) and bool(prepared.network.secret_keys)
     try:
