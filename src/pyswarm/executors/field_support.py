@@ -77,11 +77,12 @@ def _names(cls: type, prefix: str, parts: Mapping[str, Any]) -> Iterator[str]:
             yield prefix + field.name
 
 
-def _table(groups: Mapping[Support, str]) -> Mapping[str, Support]:
+def support_table(groups: Mapping[Support, str]) -> Mapping[str, Support]:
+    """Return the level of each field. There is no default, so that a new field needs a decision."""
     return {name: support for support, text in groups.items() for name in text.split()}
 
 
-PROCESSES = _table(
+PROCESSES = support_table(
     {
         Support.SUPPORTED: """
             image command args env dir user groups hostname secrets configs stop_signal
@@ -113,7 +114,7 @@ PROCESSES = _table(
     }
 )
 
-FUNCTIONS = _table(
+FUNCTIONS = support_table(
     {
         Support.SUPPORTED: """
             image args env secrets configs stop_grace_period healthcheck registry_auth
@@ -141,7 +142,7 @@ FUNCTIONS = _table(
     }
 )
 
-WITHOUT_LINUX = _table(
+WITHOUT_LINUX = support_table(
     {
         Support.IGNORED: "oom_score_adj resources.limits.memory_bytes",
         Support.REJECTED: "privileges.no_new_privileges",

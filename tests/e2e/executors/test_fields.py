@@ -6,6 +6,7 @@ import pytest
 
 from pyswarm._core.agent import Executor, TaskRejected, task_context
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
+from pyswarm.executors.container.field_support import FIELD_SUPPORT
 from pyswarm.executors.field_support import FUNCTIONS, PROCESSES, Support, as_ordinary_user, names
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.objects import NodeDescription
@@ -31,7 +32,7 @@ def executor(name: str) -> Executor:
 def test_every_field_is_in_every_table_and_has_a_sample() -> None:
     known = list(names())
     assert len(known) == len(set(known))
-    for name, table in EXECUTORS.items():
+    for name, table in {**EXECUTORS, "ContainerExecutor": FIELD_SUPPORT}.items():
         assert set(table) == set(known), name
     assert set(SAMPLES) == {name for name in known if not name.startswith("resources.")}
 

@@ -13,7 +13,7 @@ import attrs
 
 from pyswarm._core.agent import TaskRejected
 from pyswarm._io.docker_client.engine import fields
-from pyswarm.executors.field_support import Support, is_requested, names, reject_unsupported
+from pyswarm.executors.field_support import Support, is_requested, reject_unsupported, support_table
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import ContainerSpec
 
@@ -30,17 +30,28 @@ SINCE: Mapping[str, tuple[int, int]] = {
 KNOWN_TO_PODMAN = ("mounts.bind.create_mountpoint",)
 """Which of these fields Podman supports. Its API version says nothing about that."""
 
-WITHOUT_EFFECT = ("isolation", "mounts.consistency")
-"""Fields that have no effect on Linux. Docker for Windows and for the Mac use them."""
-
-UNKNOWN = ("privileges.credential_spec",)
-"""Fields that engines on Linux do not know."""
-
-FIELD_SUPPORT: Mapping[str, Support] = {
-    **dict.fromkeys(names(), Support.SUPPORTED),
-    **dict.fromkeys(WITHOUT_EFFECT, Support.IGNORED),
-    **dict.fromkeys(UNKNOWN, Support.REJECTED),
-}
+FIELD_SUPPORT = support_table(
+    {
+        Support.SUPPORTED: """
+            image command args env dir user groups hostname labels secrets configs stop_signal
+            stop_grace_period healthcheck tty open_stdin read_only init hosts dns registry_auth
+            pids_limit sysctls capability_add capability_drop ulimits oom_score_adj
+            mounts.target mounts.source mounts.type mounts.read_only mounts.bind.propagation
+            mounts.bind.non_recursive mounts.bind.create_mountpoint
+            mounts.bind.read_only_non_recursive mounts.bind.read_only_force_recursive
+            mounts.volume.no_copy mounts.volume.labels mounts.volume.driver
+            mounts.volume.driver_options mounts.volume.subpath mounts.tmpfs.size_bytes
+            mounts.tmpfs.mode mounts.tmpfs.options
+            privileges.selinux_context privileges.seccomp_mode privileges.seccomp_profile
+            privileges.apparmor_mode privileges.no_new_privileges
+            resources.limits.nano_cpus resources.limits.memory_bytes resources.limits.pids
+            resources.reservations.nano_cpus resources.reservations.memory_bytes
+            resources.reservations.generic resources.swap_bytes resources.memory_swappiness
+        """,
+        Support.IGNORED: "isolation mounts.consistency",  # for Docker on Windows and macOS
+        Support.REJECTED: "privileges.credential_spec",  # unknown to engines on Linux
+    }
+)
 """The table for an engine with the newest API version."""
 
 LIMITS = (
