@@ -1,4 +1,4 @@
-# Generated from the asynchronous API by `pytest -n 0 --rewrite tests/unit/test_blocking.py`.
+# Generated from the asynchronous API by `.ci/regenerate`.
 # ruff: noqa
 # fmt: off
 """The same API without ``await``, for scripts, WSGI applications and notebooks.
@@ -1922,8 +1922,8 @@ class StackHandle(Handle[DeployedStack]):
         it must have run for the monitor period of its service's updates. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
         ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
-        crash a minute after the others have settled. With ``check``, an outcome with problems
-        raises ``NotConverged``.
+        crash 15 minutes after the others have settled. With ``check``, that limit is one minute,
+        and an outcome with problems raises ``NotConverged``.
         """
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that

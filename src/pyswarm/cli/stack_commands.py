@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -41,7 +41,7 @@ from pyswarm.cli.output import (
 from pyswarm.cli.stack import STACK_FILES, StackFiles, read_stack, stack as stack
 from pyswarm.cli.status import print_services
 from pyswarm.cli.waiting import waiting_for
-from pyswarm.errors import SwarmError
+from pyswarm.errors import NotConverged, SwarmError
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
@@ -170,7 +170,11 @@ def _wait_for_stack(
     try:
         progress = ServiceProgress(cluster, deployed.services(), is_monitored=monitored)
         with show_progress(progress, quiet=waiting.quiet):
-            outcome = deployed.wait_converged(timeout=waiting.timeout, monitored=monitored)
+            outcome = deployed.wait_converged(
+                timeout=waiting.timeout, monitored=monitored, check=True
+            )
+    except NotConverged as error:
+        outcome = cast("StackOutcome", error.outcome)
     except SwarmError as error:
         return printable(str(error)), None
     is_done = all(

@@ -150,3 +150,15 @@ async def test_a_stack_is_exported_and_deployed_again(tmp_path: Path) -> None:
         assert copy.stdout.startswith('version: "3.9"\nservices:\n  shop_web:\n')
         assert "By hand: service shop_web is called copy_shop_web in a stack" in copy.stderr
         assert (await stack("export", "copy")).exit_code == 1
+
+
+@pytest.mark.long
+async def test_deploy_gives_up_on_crashing_tasks_as_early_as_check(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("pyswarm._api.sdk.workloads.stacks.CRASH_PATIENCE_S", 0.2)
+    async with command(tmp_path) as stack:
+        (tmp_path / "bad.yml").write_text(
+            "services: {web: {image: failer, deploy: {restart_policy: {delay: 0.1s}}}}"
+        )
+        failed = await stack("deploy", "-c", "$DIR/bad.yml", "shop")
+    assert failed.exit_code == 1
+    assert "its tasks keep ending" in failed.output

@@ -534,7 +534,10 @@ class _ClientSession:
             member = (self._host.node() if operation.on_workers else None) or self._host.member()
             member = member if scope is None else member.scoped(scope)
             api_object = self._server._make_cluster(member) if target == "cluster" else cls(member)
-        return api_object, getattr(api_object, name)
+        method = getattr(api_object, name)
+        if hasattr(method, "in_server"):  # the rest of this method runs in the client
+            method = method.in_server.__get__(api_object)
+        return api_object, method
 
     async def _encode(self, value: Any) -> Any:
         """Encode the value; a long list in slices, so that the node continues meanwhile."""

@@ -371,3 +371,14 @@ async def test_closing_a_client_during_a_watch_logs_no_lost_connection(tmp_path,
                 await nursery.start(watch, reader)
                 await trio.testing.wait_all_tasks_blocked()
     assert "watch.waiting" not in caplog.text
+
+
+def test_a_failed_check_carries_its_outcome(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        web = await done(cluster.services.create("web", image="missing", restart_condition="none"))
+        with pytest.raises(pyswarm.NotConverged) as caught:
+            await done(web.wait_converged(timeout=WAIT_S, check=True))
+        assert isinstance(caught.value.outcome, pyswarm.Failed)
+        assert "missing" in caught.value.reason
+
+    caller.run(behaviour)

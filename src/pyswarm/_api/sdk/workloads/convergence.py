@@ -38,11 +38,15 @@ if TYPE_CHECKING:
 Outcomes = tuple["core.Outcome", ...]
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-CHECK_FORMAT = 9  # earlier servers do not know the keyword `check`
+CHECK_FORMATS = {"service": 9, "stack": 10}
+"""The formats from which ``check`` changes how long a server waits."""
 
 CRASH_PATIENCE_S = 60.0
-"""How long a wait without a timeout tolerates crashing tasks, once no other service is making
-progress. They may be waiting for a database that runs, but is not ready yet."""
+"""How long a wait with ``check`` and no timeout tolerates crashing tasks, once no other service is
+making progress. They may be waiting for a database that runs, but is not ready yet."""
+
+PLAIN_CRASH_PATIENCE_S = 900.0
+"""The same for a stack's wait without ``check``, whose caller has not asked to fail early."""
 
 MIN_UPTIME_S = 1.0
 """Seconds that a task must have run before a deployment or a rotation trusts it. Misconfigured
@@ -79,11 +83,16 @@ def takes_check(method: A, /) -> A:
     process, so that it works with every server and can hold the outcome."""
 
     @functools.wraps(method)
-    async def with_check(*args: Any, check: bool = False, **kwargs: Any) -> Any:
+    async def wait(handle: Any, /, *args: Any, check: bool = False, **kwargs: Any) -> Any:
         check_type("check", check, bool, "True or False")
-        if check and getattr(args[0]._backend, "peer_format", CHECK_FORMAT) >= CHECK_FORMAT:
+        needed = CHECK_FORMATS[handle.kind]
+        if check and getattr(handle._backend, "peer_format", needed) >= needed:
             kwargs["check"] = True
-        outcome = await method(*args, **kwargs)
+        return await method(handle, *args, **kwargs)
+
+    @functools.wraps(method)
+    async def with_check(*args: Any, check: bool = False, **kwargs: Any) -> Any:
+        outcome = await wait(*args, check=check, **kwargs)
         outcomes = getattr(outcome, "outcomes", [outcome]) if check else ()
         if problems := [one for one in outcomes if not isinstance(one, core.Converged)]:
             error = NotConverged(describe_problems(problems))
@@ -91,6 +100,7 @@ def takes_check(method: A, /) -> A:
             raise error
         return outcome
 
+    vars(with_check)["in_server"] = wait
     return cast("A", with_check)
 
 

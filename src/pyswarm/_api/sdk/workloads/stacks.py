@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack, overload
 
 import attrs
@@ -18,6 +19,7 @@ from pyswarm._api.sdk.operations import REQUIRED, reads, takes_default, writes
 from pyswarm._api.sdk.options import ListFilters
 from pyswarm._api.sdk.workloads.convergence import (
     CRASH_PATIENCE_S,
+    PLAIN_CRASH_PATIENCE_S,
     describe_problems,
     min_uptime,
     takes_check,
@@ -173,8 +175,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         it must have run for the monitor period of its service's updates. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
         ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
-        crash a minute after the others have settled. With ``check``, an outcome with problems
-        raises ``NotConverged``.
+        crash 15 minutes after the others have settled. With ``check``, that limit is one minute,
+        and an outcome with problems raises ``NotConverged``.
         """
         timeout = optional_timeout(timeout)
         self._store_backend.check_manager()
@@ -184,8 +186,12 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         services = tuple(
             one if one.previous_spec else seen.get(one.id, one) for one in stack.services
         )
+        patience = CRASH_PATIENCE_S if check else PLAIN_CRASH_PATIENCE_S
         stack_watcher = _StackWatcher(
-            services, self._store_backend, monitored=monitored, gives_up=timeout is None
+            services,
+            self._store_backend,
+            monitored=monitored,
+            crash_patience=patience if timeout is None else inf,
         )
         outcomes = await wait_stable(
             self._store_backend,
@@ -258,7 +264,7 @@ class _StackWatcher:
         backend: StoreBackend,
         *,
         monitored: bool,
-        gives_up: bool,
+        crash_patience: float,
     ) -> None:
         self._watchers = {
             service.spec.name: backend.convergence_watcher(service, monitored=monitored)
@@ -266,7 +272,7 @@ class _StackWatcher:
         }
         self._backend = backend
         self._monitored = monitored
-        self._gives_up = gives_up
+        self._crash_patience = crash_patience
         self._progressed_at = backend.cluster_time()
         self._is_progressing = False
         self._crashed: set[str] = set()
@@ -283,7 +289,7 @@ class _StackWatcher:
                 by_service[service.spec.name] = core.convergence.repeated_failure(
                     view, service, only_rejected=not is_strict
                 )
-        if self._gives_up:
+        if self._crash_patience < inf:
             undecided = [one for one in services if by_service[one.spec.name] is None]
             by_service |= self._lasting_crashes(view, undecided)
         if any(isinstance(result, core.Failed | core.Blocked) for result in by_service.values()):
@@ -309,7 +315,7 @@ class _StackWatcher:
         self._is_progressing = not self._crashed.issuperset(crashes)
         if was_progressing or self._is_progressing:
             self._progressed_at = view.stamp
-        is_over = view.stamp - self._progressed_at >= CRASH_PATIENCE_S
+        is_over = view.stamp - self._progressed_at >= self._crash_patience
         return {name: crash for name, crash in crashes.items() if crash and is_over}
 
     def monitor_time_left(self, outcomes: tuple[core.Outcome, ...]) -> float:

@@ -1,0 +1,56 @@
+"""How long a wait without a timeout tolerates the crashing tasks of a stack."""
+
+import json
+from contextlib import asynccontextmanager
+from math import inf
+
+import pytest
+import trio
+
+from pyswarm import NotConverged
+from pyswarm.compose import load_stack
+from pyswarm.testing import LocalSwarm
+
+pytestmark = [pytest.mark.long, pytest.mark.computes]
+
+
+@asynccontextmanager
+async def stack_that_crashes(seconds):
+    """Yield a stack whose application exits until its database has had that long to start."""
+
+    async def app(task):
+        if trio.current_time() < ready_at:
+            raise ConnectionRefusedError("the database is starting")
+        await trio.sleep_forever()
+
+    file = json.dumps({"services": {"app": {"image": "app"}}}).encode()
+    stack = load_stack("shop", ["/shop.yml"], env={}, read=lambda _: file)
+    options = {"virtual_time": True, "heartbeat_period": 30, "seed": 1}
+    async with LocalSwarm(1, 0, images={"app": app}, **options) as swarm:
+        ready_at = trio.current_time() + seconds
+        yield await (await swarm.leader()).stacks.deploy("shop", stack)
+
+
+async def test_a_plain_wait_outlasts_a_slow_database():
+    async with stack_that_crashes(90) as shop:
+        assert (await shop.wait_converged()).is_converged
+
+
+async def test_a_wait_with_check_gives_up_after_a_minute():
+    async with stack_that_crashes(inf) as shop:
+        began = trio.current_time()
+        with pytest.raises(NotConverged, match="the database is starting"):
+            await shop.wait_converged(check=True)
+        assert 60 <= trio.current_time() - began < 120
+
+
+def test_a_plain_wait_gives_up_after_15_minutes():
+    async def main():  # it takes longer than the time limit of an async test
+        async with stack_that_crashes(inf) as shop:
+            began = trio.current_time()
+            with trio.fail_after(1300):
+                outcome = await shop.wait_converged()
+            assert trio.current_time() - began >= 900
+            assert "the database is starting" in str(outcome)
+
+    trio.run(main)
