@@ -90,7 +90,7 @@ def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
         path.write_text(text + "}\n")
     else:
         listed = {format: names.split() for format, names in additions.ADDITIONS.items()}
-        assert listed == added, "run this test with --rewrite"
+        assert listed == added, "run .ci/regenerate"
 
 
 @pytest.mark.long

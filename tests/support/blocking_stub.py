@@ -21,7 +21,7 @@ from pyswarm._api.sdk.operations import ApiObject
 
 SOURCE = Path(pyswarm.__file__).parent
 STUB = SOURCE / "blocking.pyi"
-COMMAND = "pytest -n 0 --rewrite tests/unit/test_blocking.py"
+COMMAND = ".ci/regenerate"
 WIDTH = 100
 
 HEAD = f"""# Generated from the asynchronous API by `{COMMAND}`.

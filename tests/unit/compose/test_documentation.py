@@ -72,4 +72,4 @@ def test_documentation_lists_the_supported_keys(rewrite: bool) -> None:
     if rewrite:
         path.write_text(TABLES.sub(lambda _: manual_tables(), page), encoding="utf-8")
     else:
-        assert TABLES.findall(page) == [manual_tables()], "other keys: pytest --rewrite"
+        assert TABLES.findall(page) == [manual_tables()], "other keys: run .ci/regenerate"

@@ -49,7 +49,7 @@ def test_field_numbers_are_never_reassigned(rewrite: bool) -> None:
         merged[name] = merged[name] | fields
     if rewrite:
         GOLDEN.write_text(json.dumps(merged, indent=1) + "\n")
-    assert merged == json.loads(GOLDEN.read_text()), "new fields: pytest --rewrite"
+    assert merged == json.loads(GOLDEN.read_text()), "new fields: run .ci/regenerate"
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """The methods and keywords of the control protocol, by the format of the release that added them.
 
-``pytest --rewrite tests/released/test_control_socket.py`` generates the table.
+``.ci/regenerate`` generates the table.
 """
 
 ADDITIONS = {
