@@ -5,11 +5,15 @@ Commands use them too, so this module imports neither the reconcilers nor the sc
 
 from __future__ import annotations
 
+from pyswarm._core.orchestrator.update_state import (
+    awaits_approval as awaits_approval,
+    is_paused_for_approval as is_paused_for_approval,
+)
 from pyswarm.model.deferred_updates import is_update_deferred as is_update_deferred
 from pyswarm.model.label_settings import SCHEDULE, pause_after, schedule_of
-from pyswarm.model.objects import Service, Task, UpdateStatus
+from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob
-from pyswarm.model.states import TaskState, UpdateState
+from pyswarm.model.states import TaskState
 
 
 def is_job(service: Service) -> bool:
@@ -30,24 +34,6 @@ def has_ended(task: Task) -> bool:
 def is_unplaced(task: Task) -> bool:
     """Return whether the task still waits for its addresses or for a node."""
     return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
-
-
-def awaits_approval(service: Service) -> bool:
-    """Return whether an update of the service waits for approval, now or after its first slots.
-    A deferred update is approved by its dependencies."""
-    status = service.update_status
-    return is_update_deferred(service) or (
-        status is not None
-        and status.state in (UpdateState.UPDATING, UpdateState.PAUSED)
-        and not 0.0 < status.held_at < status.resumed_at
-        and pause_after(service.spec) > 0
-    )
-
-
-def is_paused_for_approval(status: UpdateStatus) -> bool:
-    """Return whether the update is paused by its ``pause-after`` setting or by an ordered
-    deployment, rather than by failures."""
-    return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
 
 
 def handled_until(service: Service) -> float:

@@ -13,10 +13,9 @@ from __future__ import annotations
 
 from pyswarm._core.orchestrator.task import Outdated, has_ended, is_live, is_wanted
 from pyswarm._core.store import Reader
-from pyswarm.model.objects import Service, Task, UpdateStatus
-from pyswarm.model.replace import replace
+from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import Replicated, ReplicatedJob, total_completions
-from pyswarm.model.states import TaskState, UpdateState
+from pyswarm.model.states import TaskState
 
 STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
 
@@ -25,12 +24,6 @@ def awaited_services(view: Reader, service: Service) -> list[str]:
     """Return the ids of the services that ``service`` is waiting for."""
     conditions = service.ordered_after or [(*pair, 0) for pair in service.after]
     return [id for id, condition, since in conditions if not _is_met(view, id, condition, since)]
-
-
-def with_update_begun(service: Service, now: float) -> Service:
-    """Return a service whose deferred update begins now."""
-    status = UpdateStatus(UpdateState.UPDATING, "update in progress", now)
-    return replace(service, ordered_after=(), update_status=status)
 
 
 def rolled_back_dependencies(view: Reader, service: Service) -> list[str]:

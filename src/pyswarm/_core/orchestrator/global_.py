@@ -26,8 +26,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-import attrs
-
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.approval import approved_service
 from pyswarm._core.orchestrator.backlog import Backlog, service_order
@@ -47,13 +45,13 @@ from pyswarm._core.orchestrator.task import (
     updatable,
     with_late_admission,
 )
+from pyswarm._core.orchestrator.update_state import Event, advance
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.draining import is_graceful
-from pyswarm.model.objects import Node, Service, Task, UpdateStatus
-from pyswarm.model.replace import replace
-from pyswarm.model.states import Availability, TaskOrigin, TaskState, UpdateState
+from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.states import Availability, TaskOrigin, TaskState
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 
 
@@ -232,7 +230,7 @@ def _reconcile_node(
         if not stale:
             return
         if MAX_UNAVAILABLE in service.spec.labels and any(task.takes_traffic for task in stale):
-            _update_again(tx, service, status, node_id)
+            tx.update(advance(service, Event.REPEAT, tx.now), because("update-again", node_id))
             return
         change_slot(tx, because("spec-outdated", node_id), stop=stale)
         if len(stale) < len(current):
@@ -240,13 +238,3 @@ def _reconcile_node(
     task = new_task(tx, approved_service(service, tx), rng, node_id=node_id)
     task = with_late_admission(tx, service, task)
     change_slot(tx, because("node-joined", node_id), create=task, is_vacant=True)
-
-
-def _update_again(tx: Transaction, service: Service, ended: UpdateStatus, node_id: str) -> None:
-    """Begin a completed update or rollback again. An approval that it has had still applies."""
-    if ended.state is UpdateState.ROLLBACK_COMPLETED:
-        status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "rollback in progress", tx.now)
-    else:
-        status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
-    status = attrs.evolve(status, held_at=ended.held_at, resumed_at=ended.resumed_at)
-    tx.update(replace(service, update_status=status), because("update-again", node_id))

@@ -25,18 +25,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import attrs
-
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import service_order
 from pyswarm._core.orchestrator.budget import service_budget
 from pyswarm._core.orchestrator.conditions import is_update_deferred
-from pyswarm._core.orchestrator.depends_on import awaited_services, with_update_begun
+from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.rollbacks import rollback_record
-from pyswarm._core.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks
+from pyswarm._core.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks, settings
 from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
 from pyswarm._core.orchestrator.task import (
     Outdated,
@@ -53,6 +51,7 @@ from pyswarm._core.orchestrator.task import (
     resources_to_keep,
     slot_key,
 )
+from pyswarm._core.orchestrator.update_state import Event, advance, with_progress
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.errors import SwarmError
 from pyswarm.model.budgets import Budget
@@ -60,7 +59,7 @@ from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
-from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
+from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder
 
 RESERVATIONS_FORMAT = 4  # older formats do not store the reservations of tasks
 # The maximum length of a refused rollback's reason in the update's status.
@@ -223,7 +222,7 @@ class Updates:
                 self._deferred.setdefault(dependency, {})[service.id] = None
             return service
         self._unread[service.id] = None
-        return tx.update(with_update_begun(service, tx.now), because("first-start"))
+        return tx.update(advance(service, Event.BEGIN, tx.now), because("first-start"))
 
     def _settle_candidates(
         self, tx: Transaction, service: Service, touched: dict[Key, None]
@@ -259,7 +258,7 @@ class Updates:
         if status is None or not status.slots_total:
             if not (slots := rollout.dirty + len(rollout.behind) + len(rollout.busy)):
                 if status is not None:
-                    _complete(tx, service, status, now)
+                    _complete(tx, service, now)
                 return None
             rollout = Rollout(_record_start(tx, service, slots, now), tx)
         self._rollouts[service.id] = rollout
@@ -277,13 +276,13 @@ class Updates:
         status = service.update_status
         assert status is not None
         if rollout.is_paused_for_approval:
-            _pause_for_approval(tx, rollout, status, now)
+            _pause_for_approval(tx, rollout, now)
         elif any(rollout.behind.values()):
             return
         elif rollout.behind:
             _pause_behind(tx, rollout, status)
         else:
-            _complete(tx, service, status, now)
+            _complete(tx, service, now)
         del self._rollouts[service.id]
 
 
@@ -318,52 +317,34 @@ def _is_same_update(old: Service, new: Service) -> bool:
 
 def _record_start(tx: Transaction, service: Service, slots: int, now: float) -> Service:
     """Record the start of an update in the service."""
-    status = service.update_status
-    if status is None:
-        status = UpdateStatus(UpdateState.UPDATING, "update in progress", now)
-    status = attrs.evolve(status, slots_total=slots)
-    return tx.update(replace(service, update_status=status), because("update-started", slots))
+    if service.update_status is None:
+        service = advance(service, Event.BEGIN, now)
+    return tx.update(with_progress(service, slots_total=slots), because("update-started", slots))
 
 
-def _pause_for_approval(
-    tx: Transaction, rollout: Rollout, status: UpdateStatus, now: float
-) -> None:
+def _pause_for_approval(tx: Transaction, rollout: Rollout, now: float) -> None:
     """Pause the update until somebody resumes it or rolls it back."""
     done, remaining = len(rollout.up), rollout.dirty
     message = (
         f"update paused after {done} of {done + remaining} slots, to be resumed or rolled back"
     )
-    paused = attrs.evolve(
-        status, state=UpdateState.PAUSED, message=message, slots_done=done, held_at=now
-    )
-    tx.update(replace(rollout.service, update_status=paused), because("update-held", done))
+    held = advance(rollout.service, Event.HOLD, now, message)
+    tx.update(with_progress(held, slots_done=done), because("update-held", done))
 
 
 def _pause_behind(tx: Transaction, rollout: Rollout, status: UpdateStatus) -> None:
     """Pause an update that has left old tasks running, and has no further task to wait for."""
     rolls_back, slots = is_rollback(rollout.service), len(rollout.behind)
-    paused = attrs.evolve(
-        status,
-        state=UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED,
-        message=(
-            f"{'rollback' if rolls_back else 'update'} paused with an earlier spec in {slots} of "
-            f"{status.slots_total} slots, whose new tasks failed and are not restarted"
-        ),
-        slots_done=len(rollout.up) - slots,
+    message = (
+        f"{'rollback' if rolls_back else 'update'} paused with an earlier spec in {slots} of "
+        f"{status.slots_total} slots, whose new tasks failed and are not restarted"
     )
-    tx.update(replace(rollout.service, update_status=paused), because("update-behind", slots))
+    service = with_progress(rollout.service, slots_done=len(rollout.up) - slots)
+    tx.update(advance(service, Event.FAIL, tx.now, message), because("update-behind", slots))
 
 
-def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: float) -> None:
-    rolls_back = is_rollback(service)
-    completed = attrs.evolve(
-        status,
-        state=UpdateState.ROLLBACK_COMPLETED if rolls_back else UpdateState.COMPLETED,
-        message="rollback completed" if rolls_back else "update completed",
-        completed_at=now,
-        slots_done=status.slots_total,
-    )
-    tx.update(replace(service, update_status=completed), because("update-completed"))
+def _complete(tx: Transaction, service: Service, now: float) -> None:
+    tx.update(advance(service, Event.COMPLETE, now), because("update-completed"))
 
 
 def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
@@ -556,42 +537,35 @@ def _count_failures(
     ]
     for task in failed:
         counted[task.id] = None
+        service = with_progress(service, failed=tuple(counted), slots_done=len(rollout.up))
         if len(counted) / max(status.slots_total, 1) > rollout.settings.max_failure_ratio:
-            status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
-            _pause_or_roll_back(tx, rollout, status, task.id, admit)
+            _pause_or_roll_back(tx, service, task.id, admit)
             return False
     if failed:
-        status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
-        updated = replace(service, update_status=status)
-        rollout.service = tx.update(updated, because("update-progress", failed[-1].id))
+        rollout.service = tx.update(service, because("update-progress", failed[-1].id))
     return True
 
 
 def _pause_or_roll_back(
-    tx: Transaction, rollout: Rollout, status: UpdateStatus, task_id: str, admit: AdmitRollback
+    tx: Transaction, service: Service, task_id: str, admit: AdmitRollback
 ) -> None:
     """Pause the update or roll it back, after too many failures."""
-    service, action = rollout.service, rollout.settings.failure_action
+    action = settings(service).failure_action
     reason = f"due to failure or early termination of task {task_id}"
     rolls_back = is_rollback(service)
     if action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
-        started = UpdateStatus(
-            UpdateState.ROLLBACK_STARTED, f"update rolled back {reason}", status.started_at
-        )
-        if not (obstacle := _roll_back(tx, service, started, task_id, admit)):
+        if not (
+            obstacle := _roll_back(tx, service, f"update rolled back {reason}", task_id, admit)
+        ):
             return
         reason += f", and not rolled back: {obstacle}"
     operation = "rollback" if rolls_back and action is FailureAction.ROLLBACK else "update"
-    paused = attrs.evolve(
-        status,
-        state=UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED,
-        message=f"{operation} paused {reason}",
-    )
-    tx.update(replace(service, update_status=paused), because("update-paused", task_id))
+    paused = advance(service, Event.FAIL, tx.now, f"{operation} paused {reason}")
+    tx.update(paused, because("update-paused", task_id))
 
 
 def _roll_back(
-    tx: Transaction, service: Service, status: UpdateStatus, task_id: str, admit: AdmitRollback
+    tx: Transaction, service: Service, message: str, task_id: str, admit: AdmitRollback
 ) -> str:
     """Restore the previous spec; return the reason if that is not possible.
 
@@ -605,15 +579,16 @@ def _roll_back(
         service = admit(tx, service)
     except SwarmError as error:
         return truncated(f"refused by admission: {error.message}", REFUSAL_CHARACTERS_MAX)
+    assert service.update_status is not None
     rolled_back = replace(
-        service,
+        # As in Docker, the rollback keeps the start time of its update.
+        advance(service, Event.ROLL_BACK, service.update_status.started_at, message),
         spec=service.previous_spec,
         spec_version=service.previous_spec_version,
         spec_written=tx.version,
         previous_spec=None,
         previous_spec_version=0,
-        update_status=status,
-        rolled_back=rollback_record(tx, service, status.message),
+        rolled_back=rollback_record(tx, service, message),
     )
     tx.update(rolled_back, because("update-rolled-back", task_id))
     return ""

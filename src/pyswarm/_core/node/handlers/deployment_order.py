@@ -5,9 +5,10 @@ from __future__ import annotations
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.conditions import is_job
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
+from pyswarm._core.orchestrator.update_state import Event, advance
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, NotFound
-from pyswarm.model import Service, UpdateState, UpdateStatus, replace
+from pyswarm.model import Service, replace
 
 NamedConditions = tuple[tuple[str, str], ...]
 
@@ -36,8 +37,8 @@ def with_order(tx: Transaction, service: Service, after: NamedConditions | None)
     if not conditions or (old.task, old.endpoint) == (new.task, new.endpoint):
         return replace(service, ordered_after=())
     names = ", ".join(tx.name_of("service", id) or id for id, _, _ in conditions)
-    status = UpdateStatus(UpdateState.PAUSED, f"update waits for {names}", tx.now, held_at=tx.now)
-    return replace(service, ordered_after=conditions, update_status=status)
+    deferred = advance(service, Event.DEFER, tx.now, f"update waits for {names}")
+    return replace(deferred, ordered_after=conditions)
 
 
 def hold_dependents(tx: Transaction, service: Service, reason: Reason) -> None:

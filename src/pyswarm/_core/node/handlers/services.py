@@ -27,7 +27,6 @@ from pyswarm._core.node.handlers.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.handlers.update_order import check_rollback_order, check_update_order
 from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
 from pyswarm._core.orchestrator.conditions import awaits_approval, is_update_deferred
-from pyswarm._core.orchestrator.depends_on import with_update_begun
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
 from pyswarm._core.orchestrator.retired import restore_versions
@@ -36,6 +35,7 @@ from pyswarm._core.orchestrator.rollbacks import (
     keeps_rollback,
     rollback_record,
 )
+from pyswarm._core.orchestrator.update_state import Event, Phase, advance, allows, phase_of
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import uses_ingress
 from pyswarm._core.store.reader import free_id
@@ -56,8 +56,6 @@ from pyswarm.model import (
     ReplicatedJob,
     Service,
     ServiceSpec,
-    UpdateState,
-    UpdateStatus,
     replace,
 )
 from pyswarm.model.formats import check_within
@@ -148,15 +146,15 @@ def _write_update(
         raise Unimplemented("renaming services is not supported")
     check_update_order(tx, service, spec)
     reason = Reason("update-service", (spec.name,))
-    status = None
-    if (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint):
+    keeps_tasks = (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint)
+    if keeps_tasks:
         has_new_order = request.after is not None and is_update_deferred(service)
         if awaits_approval(service) and not has_new_order:
             return _write_without_rollout(tx, service, spec, reason, request.version)
-    elif pause_after(spec):
-        status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
     changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
-    changed = replace(changed, spec_version=tx.version, update_status=status)
+    changed = advance(replace(changed, spec_version=tx.version), Event.RESET, tx.now)
+    if pause_after(spec) and not keeps_tasks:  # new replicas must await the approval too
+        changed = advance(changed, Event.BEGIN, tx.now)
     changed = with_order(tx, changed, request.after)
     if NAMESPACE in service.spec.labels and keeps_rollback(tx, service, spec):
         hold_dependents(tx, service, reason)
@@ -183,17 +181,17 @@ def _write_without_rollout(
 ) -> Service:
     """Write a spec that replaces no task (such as a new replica count or new labels), without
     affecting the rolling update. An update that awaits approval continues if ``pause-after`` was
-    removed."""
-    status, previous = service.update_status, service.previous_spec
-    is_approved = not pause_after(spec) and not is_update_deferred(service)
-    if status is not None and awaits_approval(service) and is_approved:
-        status = _resumed_status(status, tx.now)
+    removed or raised."""
+    phase, previous = phase_of(service), service.previous_spec
+    if phase in (Phase.HELD, Phase.FAILED) and awaits_approval(service) and not pause_after(spec):
+        service = advance(service, Event.RESUME, tx.now)
+    elif phase is Phase.HELD and pause_after(spec) > pause_after(service.spec):
+        service = advance(service, Event.WIDEN, tx.now)
     changed = replace(
         service,
         spec=spec,
         spec_written=tx.version,
         previous_spec=previous and attrs.evolve(previous, mode=spec.mode),
-        update_status=status,
     )
     return tx.update(changed, reason, expect=_expected_version(service, seen_version))
 
@@ -225,28 +223,15 @@ def _rescale(
 def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Service:
     """Let a paused update or rollback continue."""
     status = service.update_status
-    if status is None or status.state not in _RESUMED_STATES:
+    if not allows(service, Event.RESUME):
         state = "none" if status is None else f"one that is {status.state}"
         raise FailedPrecondition(
             f"service {service.spec.name} has no paused update, but {state}",
             hint="only a paused update can be resumed",
         )
-    changed = replace(service, update_status=_resumed_status(status, tx.now))
-    if is_update_deferred(service):
-        changed = with_update_begun(service, tx.now)
+    changed = advance(service, Event.RESUME, tx.now)
     reason = Reason("resume-service", (service.spec.name,))
     return tx.update(changed, reason, expect=_expected_version(service, seen_version))
-
-
-_RESUMED_STATES = {
-    UpdateState.PAUSED: (UpdateState.UPDATING, "update in progress"),
-    UpdateState.ROLLBACK_PAUSED: (UpdateState.ROLLBACK_STARTED, "rollback in progress"),
-}
-
-
-def _resumed_status(status: UpdateStatus, now: float) -> UpdateStatus:
-    state, message = _RESUMED_STATES.get(status.state, (status.state, status.message))
-    return attrs.evolve(status, state=state, message=message, resumed_at=now)
 
 
 def _with_spec(
@@ -303,14 +288,14 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
     if spec.endpoint != service.spec.endpoint:
         context.check_ports(tx, spec, service.id)  # another service may use the ports now
     check_rollback_order(tx, service, spec)
-    status = None
     if service.job_status is None:  # a job has no rolling update
-        status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
-        service = replace(service, rolled_back=rollback_record(tx, service, status.message))
+        message = "manually requested rollback"
+        service = advance(service, Event.ROLL_BACK, tx.now, message)
+        service = replace(service, rolled_back=rollback_record(tx, service, message))
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
     changed = _with_spec(tx, service, spec, context, is_rollback=True)
-    changed = replace(changed, spec_version=spec_version, update_status=status, ordered_after=())
+    changed = replace(changed, spec_version=spec_version, ordered_after=())
     return tx.update(changed, reason, expect=_expected_version(service, version))
 
 
