@@ -178,7 +178,8 @@ def __getattr__(name: str) -> object:
     """Keep the names of ``own_scheduler.py`` importable from here, where programs expect them."""
     if name not in ("Orchestrator", "REST_S", "main"):
         raise AttributeError(name)
-    return getattr(import_module("own_scheduler"), name)
+    module = f"{__package__}.own_scheduler" if __package__ else "own_scheduler"
+    return getattr(import_module(module), name)
 
 
 if __name__ == "__main__":

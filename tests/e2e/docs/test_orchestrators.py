@@ -141,3 +141,10 @@ def test_a_pool_of_short_lived_workers_stays_healthy(hours, monkeypatch):
 
     with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
         runner.run(main())
+
+
+@pytest.mark.long
+def test_the_former_names_can_be_imported_through_the_folder():
+    code = "from examples.own_orchestrator import Orchestrator; print(Orchestrator.__module__)"
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True)
+    assert output == "examples.own_scheduler\n"

@@ -11,6 +11,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     CSINode,
     NodeDescription,
+    Placement,
     Sealed,
     Secret,
     SecretSpec,
@@ -142,3 +143,11 @@ def test_data_of_the_wrong_shape_is_refused_with_its_path(field, given):
             ServiceSpec, {"name": "web", "task": {"container": {"image": "web", field: given}}}
         )
     assert raised.value.details["path"] == f"$.task.container.{field}"
+
+
+@pytest.mark.parametrize(
+    "collect", [set, frozenset, iter, lambda items: dict.fromkeys(items).keys()]
+)
+def test_other_collections_are_accepted_in_place_of_a_list(collect):
+    constraints = ("node.labels.disk==ssd", "node.role==worker")
+    assert from_dict(Placement, {"constraints": collect(constraints)}).constraints == constraints
