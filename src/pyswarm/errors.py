@@ -99,6 +99,7 @@ __all__ = [
     "TemplateFailure",
     "UnprovedWarning",
     "PlacementWarning",
+    "ScalingWarning",
     "CODES",
     "WriteOutcome",
     "from_wire",
@@ -852,7 +853,12 @@ class TemplateFailure(Exception):
 
 class PlacementWarning(UserWarning):
     """A fleet has a placement rule without effect, or a service that survives only without its
-    data. The outcome of the test does not change."""
+    data. The outcome of the test does not change, unless an ``error`` filter names this class."""
+
+
+class ScalingWarning(UserWarning):
+    """An autoscaler may be unable to start its service again. The warning is raised only if an
+    ``error`` filter names this class."""
 
 
 class UnprovedWarning(UserWarning):

@@ -210,3 +210,23 @@ def test_a_fleet_without_nodes_passes_no_assertion(stack):
 def test_load_explains_a_confusion_of_stack_and_stacks(keywords):
     with pytest.raises(InvalidArgument, match="stack="):
         placement.load(**keywords)
+
+
+def fleet_with_a_cache():
+    proxy = service_spec("proxy", image="nginx", replicas=2, mounts=["cache:/cache"])
+    return placement.fleet(placement.nodes(3), [proxy])
+
+
+@pytest.mark.parametrize("category", [Warning, UserWarning])
+def test_a_general_error_filter_only_shows_a_placement_warning(category):
+    with pytest.warns(PlacementWarning) as shown:
+        warnings.resetwarnings()
+        warnings.simplefilter("error", category)
+        fleet_with_a_cache().assert_survives()
+    assert shown[0].filename == __file__
+
+
+@pytest.mark.filterwarnings("error::pyswarm.errors.PlacementWarning")
+def test_a_filter_that_names_the_class_makes_a_placement_warning_an_error():
+    with pytest.raises(PlacementWarning):
+        fleet_with_a_cache().assert_survives()

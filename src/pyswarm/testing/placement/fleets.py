@@ -35,6 +35,7 @@ from pyswarm._core.node.queries.preview import (
 from pyswarm._core.orchestrator.budget import unfinished_drains
 from pyswarm._core.orchestrator.diagnosis import no_node_reason, runs_nowhere
 from pyswarm._core.store import Store, Transaction
+from pyswarm._io.ioutil.user_warnings import warn_without_raising
 from pyswarm.errors import InvalidArgument, PlacementWarning
 from pyswarm.model import (
     Availability,
@@ -72,7 +73,7 @@ from pyswarm.testing.placement.timing import (
     in_order,
     report_unproved_assertion,
 )
-from pyswarm.testing.unproved import warn_at_caller, warn_unproved
+from pyswarm.testing.unproved import warn_unproved
 
 BATCH_TASKS_MAX = 500  # small enough that one turn can both create and place the tasks
 
@@ -173,7 +174,7 @@ class Fleet:
         """Issue the warnings about labels that a swarm would give for these specs."""
         for spec in specs:
             for text in chain(ignored_preferences(spec), label_warnings(spec, self.nodes)):
-                warn_at_caller(text, PlacementWarning)
+                warn_without_raising(text, PlacementWarning)
 
     def _deployment(self, spec: ServiceSpec) -> Action:
         return partial(requests.deploy, spec, existing=self._given_by_service.get(spec.name, ()))
@@ -509,7 +510,7 @@ class Fleet:
             if any(
                 is_placed(t) and t.node_id in losable for t in store.tasks_of_service(spec.name)
             ):
-                warn_at_caller(
+                warn_without_raising(
                     f"service {spec.name} survives only by leaving the data in its local volume "
                     f"{', '.join(volumes)} behind; make it sticky if it should wait for its node",
                     PlacementWarning,
