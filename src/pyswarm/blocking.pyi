@@ -11,6 +11,7 @@ waiting.
 """
 
 import builtins
+from collections.abc import Awaitable
 from collections.abc import Callable
 from collections.abc import Collection as Collection_
 from collections.abc import Coroutine
@@ -847,9 +848,10 @@ class Cluster(Block[Cluster]):
         seconds, and a change is followed by ``cooldown`` seconds without changes. The default
         cooldown is 60 s, except that it does not keep :func:`by_cpu` from adding replicas.
 
-        If several processes enter this block for one service, one of them decides. Each change is
-        logged and reported in the events. If the rule raises, the service stays as it is, and a
-        rule that keeps failing is a problem in :meth:`health`.
+        If several processes enter this block for one service, one of them decides. Several blocks
+        of one cluster all take effect. Each change is logged and reported in the events. If the
+        rule raises, the service stays as it is. A rule that keeps failing, or runs for two minutes,
+        is a problem in :meth:`health`, and another process takes over.
 
         Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
         of replicas unless they specify one.
@@ -1406,6 +1408,10 @@ class _PartitionLease(Lease):
 
 class _Candidate(Singleton):
     """An autoscaler's claim to decide. The autoscaler paces and logs its attempts by itself."""
+    def call_rule(self, rule: Callable[[], Awaitable[object]]) -> object:
+        """Return the answer of ``rule``, or raise as :meth:`wait_for_rule` does."""
+    def wait_for_rule(self) -> None:
+        """Wait for the call in progress. Raises ``_HandOver`` if another process should decide."""
 
 class ObjectWrites(SyncProxy, Generic[S]):
     """Records changes to an application's objects, as ``tx.objects(cls)``."""

@@ -62,6 +62,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self._closed = trio.Event()  # set at the end of the cluster's block
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
         self._candidates = CallsInProgress()  # the singletons and controllers
+        self._lock_names: list[str] = []  # of the locks that it holds, and of its autoscalers
         # The running controllers, whose metrics the collector reports.
         self._controllers: list[pyswarm.Controller] = []
 
@@ -603,9 +604,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         seconds, and a change is followed by ``cooldown`` seconds without changes. The default
         cooldown is 60 s, except that it does not keep :func:`by_cpu` from adding replicas.
 
-        If several processes enter this block for one service, one of them decides. Each change is
-        logged and reported in the events. If the rule raises, the service stays as it is, and a
-        rule that keeps failing is a problem in :meth:`health`.
+        If several processes enter this block for one service, one of them decides. Several blocks
+        of one cluster all take effect. Each change is logged and reported in the events. If the
+        rule raises, the service stays as it is. A rule that keeps failing, or runs for two minutes,
+        is a problem in :meth:`health`, and another process takes over.
 
         Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
         of replicas unless they specify one.

@@ -9,8 +9,8 @@ from __future__ import annotations
 import builtins
 import os
 import sys
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from functools import cached_property, partial
 from math import inf
@@ -549,8 +549,20 @@ async def hold_lock(
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
 
     lease = await with_timeout(acquire_with_retries, time_limit, timeout_error)
-    async with hold_lease(lease):
-        yield lease
+    with using_lock_name(cluster, name):
+        async with hold_lease(lease):
+            yield lease
+
+
+@contextmanager
+def using_lock_name(cluster: Cluster, name: str) -> Iterator[None]:
+    """Keep new autoscalers of this cluster from waiting for the lock ``name``."""
+    names = cluster._origin._lock_names
+    names.append(name)
+    try:
+        yield
+    finally:
+        names.remove(name)
 
 
 def unfenced_locks(cluster: Cluster) -> Locks:

@@ -130,7 +130,7 @@ class Singleton(ApiObject):
             limit=self._limit,
             rank=self._rank,
             partitions=self._partitions,
-            overdue=self._running.overdue,
+            overdue=self._overdue,
         )
         try:
             async with block as lease:
@@ -153,6 +153,9 @@ class Singleton(ApiObject):
         if lease is not None and not lease._is_lost:
             await trio.sleep(pause)
         may_retry.set()
+
+    def _overdue(self) -> tuple[int, ...]:
+        return self._running.overdue()
 
     def _next_pause(self, ran_s: float) -> float:
         retries = 0 if ran_s >= BACKOFF_MAX_S else self._retries

@@ -6,38 +6,47 @@ applies the bounds and the cooldown.
 
 The autoscalers of a service form a singleton, and the swarm stores when the service was last
 scaled. A Docker swarm has neither, so each autoscaler there starts its cooldown when it sees that
-the number of replicas has changed.
+the number of replicas has changed. Each further block of one cluster has a singleton of its own.
+
+A rule that hangs cannot be told from one that is slow, so it is not cancelled. It is reported as
+stuck, and its lease passes on if another process can use it.
 """
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import inspect
+import itertools
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
+import attrs
 import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import supports
-from pyswarm._api.sdk.leases.locks import Lease
+from pyswarm._api.sdk.leases.locks import Lease, using_lock_name
 from pyswarm._api.sdk.leases.singletons import Singleton
 from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.operations import ApiObject, local, writes
 from pyswarm._api.sdk.workloads.services import ServiceHandle, Services
 from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.calls import Call
+from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.repeated_errors import RepeatedErrors
 from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
+from pyswarm._io.ioutil.user_warnings import warn_without_raising
 from pyswarm.errors import (
     DeadlineExceeded,
     InvalidArgument,
     NotFound,
+    ScalingWarning,
     Unavailable,
     Unimplemented,
     exception_text,
@@ -46,7 +55,7 @@ from pyswarm.model import Replicated
 from pyswarm.model.limits import truncated
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import UpdateService
-from pyswarm.model.work import WORK_FORMAT
+from pyswarm.model.work import WHOLE, WORK_FORMAT
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -56,6 +65,8 @@ AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
 FINISH_S = 5.0  # how long the end of the block waits for a change that has been sent
 
 TTL_S = 15.0  # how long the autoscaler of a dead process keeps the others waiting
+
+HANGING_S = 120.0  # longer than the usual timeouts of the clients that a rule may use
 
 RETRY_MAX_S = 60.0
 """The longest interval after a failure or a handover. Failures that lie far apart would not count
@@ -71,8 +82,61 @@ class ScalingRequests(ApiObject, target="scaling"):
             await self._store_backend.request(UpdateService(service_id, 0, autoscale=True))
 
 
+class _HandOver(Exception):
+    """The rule hangs, and another process is ready to decide."""
+
+
 class _Candidate(Singleton):
     """An autoscaler's claim to decide. The autoscaler paces and logs its attempts by itself."""
+
+    _calls: trio.Nursery  # a call of the rule can outlast its lease
+    _call_ended: trio.Event | None = None
+    _called_at = inf  # the start of the call in progress
+    _last_call_s = 0.0
+
+    async def _serve(self) -> None:
+        with plain_errors():
+            async with trio.open_nursery() as self._calls:
+                await super()._serve()
+                self._calls.cancel_scope.cancel()
+
+    def _overdue(self) -> tuple[int, ...]:
+        return (WHOLE,) if trio.current_time() - self._called_at >= HANGING_S else ()
+
+    async def call_rule(self, rule: Callable[[], Awaitable[object]]) -> object:
+        """Return the answer of ``rule``, or raise as :meth:`wait_for_rule` does."""
+        outcome, scope, ended = Call(rule, ()), trio.CancelScope(), trio.Event()
+
+        async def call() -> None:
+            with scope:
+                try:
+                    outcome.value = await rule()
+                except Exception as error:
+                    outcome.error = error
+            self._last_call_s, self._called_at = trio.current_time() - self._called_at, inf
+            ended.set()
+
+        self._called_at, self._call_ended = trio.current_time(), ended
+        self._calls.start_soon(call)
+        try:
+            await self.wait_for_rule()
+        except trio.Cancelled:
+            scope.cancel()
+            raise
+        return outcome.result()
+
+    async def wait_for_rule(self) -> None:
+        """Wait for the call in progress. Raises ``_HandOver`` if another process should decide."""
+        # A rule that is slow everywhere would otherwise never answer under a lease.
+        patience = max(HANGING_S, 2 * self._last_call_s)
+        while self._call_ended is not None and not self._call_ended.is_set():
+            if trio.current_time() - self._called_at >= patience:
+                with suppress(Unavailable, DeadlineExceeded):  # it asks again
+                    queue = await self._cluster.locks.list(self.name)
+                    if any(not (lock.is_held or lock.overdue) for lock in queue):
+                        raise _HandOver
+            with trio.move_on_after(TTL_S):
+                await self._call_ended.wait()
 
     def _next_pause(self, ran_s: float) -> float:
         return 0.0
@@ -107,7 +171,9 @@ class Autoscaler(ApiObject):
         self._rule = rule or core.by_cpu()
         self._needs_usage = rule is None
         self._policy = core.ScalingPolicy(self._rule, limits, every)
+        self._limits = limits
         self._every = every
+        self._candidate: _Candidate | None = None
         self._due_at = trio.current_time() + every
         self._changed_at = -inf
         self._replicas: int | None = None  # as last seen or set
@@ -115,6 +181,7 @@ class Autoscaler(ApiObject):
         self._cpu: dict[str, tuple[float, float]] = {}
         """For each task, the time of its last measurement, and its CPU seconds then."""
         self._has_no_usage = False
+        self._may_need_usage = True  # until the rule has answered, or that has been logged
         self._wait_reason = ""
         self._repeated = RepeatedErrors()
 
@@ -138,18 +205,31 @@ class Autoscaler(ApiObject):
         """Apply the rule during this block, whenever no other autoscaler does."""
         cluster, backend = self._cluster, self._backend
         is_recent = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
+        claim: AbstractContextManager[None]
         if cluster is not None and is_recent and (await cluster.status()).format >= WORK_FORMAT:
-            name = core.AUTOSCALE_LOCK_PREFIX + self.service.name.lower()
-            serve = _Candidate(cluster, name, self._decide, TTL_S)._serve
+            self._candidate = _Candidate(cluster, self._lock_name(cluster), self._decide, TTL_S)
+            serve, claim = self._candidate._serve, using_lock_name(cluster, self._candidate.name)
         else:
-            serve = partial(self._decide, None)
-        async with run_alongside(serve):
-            yield
-            # Wait for a change in flight. If it were cancelled, it could still be applied without
-            # being reported in `last`.
-            with trio.move_on_after(FINISH_S):
-                async with self._scaling:
-                    pass
+            serve, claim = partial(self._decide, None), nullcontext()
+        with claim:
+            async with run_alongside(serve):
+                yield
+                # Wait for a change in flight. If it were cancelled, it could still be applied
+                # without being reported in `last`.
+                with trio.move_on_after(FINISH_S):
+                    async with self._scaling:
+                        pass
+
+    def _lock_name(self, cluster: Cluster) -> str:
+        """Return a name under which this block does not wait for its own program. A further block
+        is named after its rule and limits, since replicas may enter their blocks in any order."""
+        rule = self._rule.func if isinstance(self._rule, partial) else self._rule
+        rule_name = getattr(rule, "__name__", type(rule).__name__)
+        line = inspect.unwrap(rule).__code__.co_firstlineno if rule_name == "<lambda>" else 0
+        digest = zlib.crc32(repr((rule_name, line, attrs.astuple(self._limits))).encode())
+        first = core.AUTOSCALE_LOCK_PREFIX + self.service.name.lower()
+        names = itertools.chain([first], (f"{first}/{n:08x}" for n in itertools.count(digest)))
+        return next(name for name in names if name not in cluster._origin._lock_names)
 
     async def _decide(self, lease: Lease | None) -> None:
         """Apply the rule periodically. Under a ``lease``, a failure is raised, so that the swarm
@@ -160,6 +240,8 @@ class Autoscaler(ApiObject):
             await trio.sleep_until(self._due_at)
             pause = min(self._every, RETRY_MAX_S)
             try:
+                if self._candidate is not None:
+                    await self._candidate.wait_for_rule()
                 load = await self._measure_if_available()
                 if load is None or is_baseline:
                     self._policy.forget_samples()
@@ -167,6 +249,9 @@ class Autoscaler(ApiObject):
                     await self._apply_rule(load, lease)
                     pause = self._every
                 is_baseline = False
+            except _HandOver:
+                self._record_wait("the rule has not returned, so another process takes over")
+                return
             except Exception as error:
                 self._record_error(error)
                 if lease is not None:
@@ -208,12 +293,20 @@ class Autoscaler(ApiObject):
         self._replicas = load.replicas
         name = f"the scaling rule of {self.service.name}"
         call = SupervisedCall(self._backend.log_name, name, slow=SLOW_S)
-        answer = await call.run(self._rule, load)
+        ask = partial(call.run, self._rule, load)
+        answer = await (ask() if self._candidate is None else self._candidate.call_rule(ask))
         if chosen := self._policy.choose(load, answer, self._seconds_since_change(load)):
             await self._scale(load, *chosen, lease)
         elif self._has_no_usage and isinstance(self._rule, core.CpuRule):
             self._record_wait("no task reports its CPU usage; if that lasts, use your own rule")
             return
+        elif self._has_no_usage and self._may_need_usage and answer is None:
+            self._may_need_usage = False
+            reason = (
+                "the rule returned None, and load.cpu is None because no task reports its usage"
+            )
+            self._log("autoscale.waiting", "warning", reason=reason)
+        self._may_need_usage &= answer is None
         self._wait_reason = ""
 
     def _seconds_since_change(self, load: core.Load) -> float:
@@ -305,7 +398,8 @@ async def autoscale(
     if rule is None and not least:
         raise InvalidArgument("min must be at least 1 for the rule by CPU use", hint=hint)
     if isinstance(rule, core.CpuRule) and not least:  # the program may start the service again
-        warnings.warn(f"with min=0, {handle.name} can stay at 0 replicas: {hint}", stacklevel=1)
+        text = f"with min=0, {handle.name} can stay at 0 replicas: {hint}"
+        warn_without_raising(text, ScalingWarning, inspect.currentframe())
     if (seconds := parse_duration(every)) <= 0:
         raise InvalidArgument(f"every must be longer than 0 s, not {every!r}")
     scaler = Autoscaler(handle, rule, limits, seconds, cluster=cluster)

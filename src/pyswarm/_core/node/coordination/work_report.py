@@ -188,6 +188,8 @@ def _named(partitions: Sequence[int]) -> str:
 
 
 def _overdue(lock: Lock) -> str:
+    if lock.overdue and lock.name.startswith(AUTOSCALE_LOCK_PREFIX):
+        return "its rule hangs"
     return f"{_functions(lock.overdue)} was cancelled but still runs" if lock.overdue else ""
 
 

@@ -1,12 +1,14 @@
 """Autoscalers in a running swarm: who decides, what is measured, and what operators see."""
 
 import logging
+import warnings
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
 
 from pyswarm import CallableExecutor, by_cpu
+from pyswarm.errors import ScalingWarning
 from pyswarm.executors import Usage
 from pyswarm.testing import LocalSwarm
 
@@ -173,3 +175,137 @@ async def test_scaling_by_cpu_to_zero_warns():
         with pytest.warns(UserWarning, match="can stay at 0 replicas"):
             async with cluster.autoscale(web, by_cpu(0.5), min=0, max=2):
                 pass
+
+
+@pytest.mark.parametrize("category", [Warning, UserWarning])
+async def test_a_general_error_filter_does_not_prevent_scaling_to_zero(category):
+    async with swarm_with_web() as (_, cluster, web):
+        with pytest.warns(ScalingWarning):
+            warnings.resetwarnings()
+            warnings.simplefilter("error", category)
+            async with cluster.autoscale(web, by_cpu(0.5), min=0, max=2):
+                pass
+
+
+async def test_a_rule_that_waits_for_unmeasured_tasks_is_logged_once(caplog):
+    def by_usage(load):
+        return None if load.cpu is None else 2
+
+    async with (
+        swarm_with_web() as (swarm, cluster, web),
+        cluster.autoscale(web, by_usage, max=9, every=1),
+    ):
+        await swarm.advance(5)
+    assert caplog.text.count("no task reports its usage") == 1
+
+
+# -- several blocks
+
+
+async def test_one_block_grows_a_service_and_another_shrinks_it():
+    def grow(load):
+        return max(needed, load.replicas)
+
+    def shrink(load):
+        return min(needed, load.replicas)
+
+    async with (
+        swarm_with_web(replicas=2) as (swarm, cluster, web),
+        cluster.autoscale(web, shrink, max=9, every=1, cooldown=3),
+        cluster.with_timeout(9).autoscale(web, grow, max=9, every=1, cooldown=0),
+    ):
+        for needed in (4, 1):
+            await swarm.advance(4)
+            assert await replicas(web) == needed
+
+
+async def test_each_block_decides_in_one_replica():
+    callers = set()
+
+    def rule_of(cluster, block):
+        return lambda load: callers.add((block, cluster.node_id))
+
+    async with swarm_with_web(2) as (swarm, _, _), AsyncExitStack() as stack:
+        for cluster in swarm.managers:
+            for block in range(3):
+                scaling = cluster.autoscale("web", rule_of(cluster, block), max=9, every=1)
+                await stack.enter_async_context(scaling)
+        await swarm.advance(3)
+    assert sorted(block for block, _ in callers) == [0, 1, 2]
+
+
+async def test_replicas_may_enter_their_blocks_in_different_orders():
+    called = set()
+    rules = {
+        "grow": lambda load: called.add("grow"),
+        "shrink": lambda load: called.add("shrink"),
+    }
+    async with swarm_with_web(2) as (swarm, _, _), AsyncExitStack() as stack:
+        one, other = swarm.managers
+        for cluster, name in [(one, "grow"), (other, "shrink"), (other, "grow"), (one, "shrink")]:
+            await stack.enter_async_context(cluster.autoscale("web", rules[name], max=9, every=1))
+            await swarm.advance(1.5)
+    assert called == {"grow", "shrink"}
+
+
+async def test_a_block_scales_inside_the_programs_own_singleton_of_the_same_name():
+    async def scale(lease):
+        async with lease.cluster.autoscale("web", lambda load: 3, max=9, every=1):
+            await trio.sleep_forever()
+
+    async with swarm_with_web() as (swarm, cluster, web), cluster.singleton("autoscale/web", scale):
+        await swarm.advance(3)
+        assert await replicas(web) == 3
+
+
+# -- rules that hang
+
+
+def answers_after(seconds, count):
+    async def rule(load):
+        with trio.CancelScope(shield=True):  # like a thread, it cannot be cancelled
+            await trio.sleep(seconds)
+        return count
+
+    return rule
+
+
+async def problems(cluster):
+    return [one.message.partition(" in process")[0] for one in (await cluster.health()).problems]
+
+
+@pytest.mark.long
+async def test_another_replica_takes_over_from_a_rule_that_hangs():
+    async with swarm_with_web(2) as (swarm, cluster, web):
+        first, second = swarm.managers
+        async with first.autoscale("web", answers_after(200, 9), max=9, cooldown=0):
+            await swarm.advance(1)
+            async with second.autoscale("web", lambda load: 3, max=9, cooldown=999):
+                await swarm.advance(180)
+                assert await replicas(web) == 3
+                assert await problems(cluster) == ["autoscaler web: its rule hangs"]
+                await swarm.advance(45)
+                assert await replicas(web) == 3, "the late answer is discarded"
+                assert await problems(cluster) == []
+
+
+@pytest.mark.long
+async def test_the_slow_rule_of_a_single_replica_is_reported_and_still_takes_effect():
+    async with (
+        swarm_with_web() as (swarm, cluster, web),
+        cluster.autoscale(web, answers_after(200, 3), max=9),
+    ):
+        await swarm.advance(150)
+        assert await problems(cluster) == ["autoscaler web: its rule hangs"]
+        await swarm.advance(75)
+        assert await replicas(web) == 3
+        assert await problems(cluster) == []
+
+
+@pytest.mark.long
+async def test_a_rule_that_is_slow_in_every_replica_takes_effect():
+    async with swarm_with_web(2) as (swarm, _, web), AsyncExitStack() as stack:
+        for cluster in swarm.managers:
+            await stack.enter_async_context(cluster.autoscale("web", answers_after(150, 3), max=9))
+        await swarm.advance(470)
+        assert await replicas(web) == 3
