@@ -12,9 +12,10 @@ from planted.table import Patch, planted
 from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm.model import Mount
 from pyswarm.model.requests import MoveTasks, RemoveService
-from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.matching import group
 from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.scheduler.tracking.reservations import Reservations, reservation_for
 
 
@@ -29,14 +30,14 @@ def services_wait_in_a_queue(swarm: Swarm) -> None:
 @planted(services_wait_in_a_queue, finds="queue order")
 def serves_services_by_their_random_ids(patch: Patch) -> None:
     """The age of a waiting task counts for nothing."""
-    enqueue = Scheduler._enqueue
+    enqueue = Agenda.enqueue
 
-    def by_id(self: Scheduler) -> None:
+    def by_id(self: Agenda) -> None:
         for one in self.fresh:
             one.age, one._name = 0.0, ""
         enqueue(self)
 
-    patch.setattr(Scheduler, "_enqueue", by_id)
+    patch.setattr(Agenda, "enqueue", by_id)
     patch.setattr("pyswarm.scheduler.placing.contention.queue_time", lambda task: 0.0)
     patch.setattr(group, "queue_time", lambda task: 0.0)
 
@@ -73,7 +74,7 @@ def a_large_task_waits_among_jobs(swarm: Swarm) -> None:
 @planted(a_large_task_waits_among_jobs, finds="starvation")
 def lets_later_work_overtake_for_ever(patch: Patch) -> None:
     """No waiting task reserves the room of jobs."""
-    patch.setattr(Scheduler, "_may_backfill", lambda self, groups: False)
+    patch.setattr(Contention, "_may_backfill", lambda self, groups: False)
 
 
 @planted(a_large_task_waits_among_jobs, finds="reservations: .* took the room of")
@@ -97,7 +98,7 @@ def an_oversized_task_waits_among_jobs(swarm: Swarm) -> None:
 def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
     """A waiting task reserves any node."""
 
-    def first_node(self: Backfill, waiting: Any, earlier: object = ()) -> Any:
+    def first_node(self: Backfill, shared: object, waiting: Any, earlier: object = ()) -> Any:
         for _, task in waiting:
             self.reservations[task.id] = reservation_for(task, self._state.node_at(0))
             yield 1

@@ -44,6 +44,7 @@ from pyswarm.model.policies import TAINT_PREFIX
 from pyswarm.model.requests import CreateNetwork, CreateSecret, RemoveService
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.preemption import Preemption
 
 
@@ -395,13 +396,12 @@ def a_gang_is_too_large(swarm: Swarm) -> None:
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
 
-    def place_some(self: Scheduler, groups: Any, decisions: Any) -> Any:
+    def place_some(self: Contention, groups: Any, decisions: Any) -> Any:
         for group in groups:
-            self.due[group.key] = group
-            yield from self._place(group, list(group.tasks.values()), decisions)
+            yield from self._placement.place(group, list(group.tasks.values()), decisions)
         return True
 
-    patch.setattr(Scheduler, "_try_gang", place_some)
+    patch.setattr(Contention, "_try_gang", place_some)
 
 
 @scenario("policies", workers=1)
@@ -447,7 +447,7 @@ def a_service_prefers_one_node(swarm: Swarm) -> None:
 @planted(a_service_prefers_one_node, finds="affinities: ")
 def ignores_affinities(patch: Patch) -> None:
     """All nodes have the same affinity."""
-    patch.setattr("pyswarm.scheduler.placing.placement.affinity", lambda info, group: 0)
+    patch.setattr("pyswarm.scheduler.tracking.state.affinity", lambda info, group: 0)
 
 
 WATCHED_OBJECTS = search("objects", managers=1, workers=0)

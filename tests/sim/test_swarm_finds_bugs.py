@@ -17,7 +17,7 @@ from pyswarm._core.sim.campaign import Plan
 from pyswarm._core.sim.executor import SimulatedExecutor
 from pyswarm._core.sim.shrinking import Shrinker
 from pyswarm._core.sim.world import SimulatedHost, World
-from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.testing.raft.sim import Simulation as RaftSimulation
 
 pytestmark = pytest.mark.long
@@ -29,7 +29,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 
 def fails_in_a_reconciler(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Scheduler, "_enqueue", lambda self: self.renamed_attribute)
+    patch.setattr(Agenda, "enqueue", lambda self: self.renamed_attribute)
 
 
 def fails_in_a_node(patch: pytest.MonkeyPatch) -> None:

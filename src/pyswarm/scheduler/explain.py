@@ -26,9 +26,8 @@ from pyswarm.scheduler.matching.filters import FILTERS, Filter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.placing.backfill import Backfill
-from pyswarm.scheduler.placing.placement import affinity
 from pyswarm.scheduler.ranking.plugins import GuardedStrategy
-from pyswarm.scheduler.ranking.strategy import Path, count_branches, paths_of
+from pyswarm.scheduler.ranking.strategy import Path, affinity, count_branches, paths_of
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.tracking.reservations import is_placeholder, is_reservation, without
 
@@ -318,7 +317,7 @@ class GroupView:
     @cached_property
     def errors(self) -> tuple[str, ...]:
         """The failures of a custom strategy on the nodes that fit."""
-        strategy = self.scheduler.guarded_strategy
+        strategy = self.scheduler._plugins.strategy
         if not isinstance(strategy, GuardedStrategy):
             return ()
         return tuple(filter(None, (strategy.failure(info, self.group) for info in self.fitting)))

@@ -32,7 +32,7 @@ def fields_of(state: ClusterState) -> dict[str, object]:
         "policies": {id: attrs.asdict(policy) for id, policy in state.policies.items()},
         "slot_nodes": state.slot_nodes,
         "failures": state.failures.by_task,
-        "tasks": [saved.to_text(task) for task in (*tasks, *state.to_shut_down.values())],
+        "tasks": [saved.to_text(task) for task in (*tasks, *state._agenda.to_shut_down.values())],
     }
 
 

@@ -8,7 +8,7 @@ from pyswarm.model import TaskState
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.base import changelog
-from pyswarm.scheduler.placing import placement, rankings
+from pyswarm.scheduler.placing import answers, placement, rankings
 from pyswarm.scheduler.ranking import pools, strategy, tree
 from support.scheduler_harness import SchedulerHarness, is_live, is_on_node
 from support.scheduler_reference import Reference
@@ -174,7 +174,8 @@ def seed(request, number, monkeypatch):
         monkeypatch.setattr(changelog, "ENTRIES_MIN", -4)
         for module, limits in [
             (rankings, "POOL_ENTRIES_MIN POOLS_WANTED SHAPES_MAX NODES_PER_CLASS_MIN"),
-            (placement, "SKIPPED_MAX ANSWERS_MAX"),
+            (placement, "SKIPPED_MAX"),
+            (answers, "ANSWERS_MAX"),
             *((module, "SLACK") for module in (pools, strategy, tree)),
         ]:
             for name in limits.split():

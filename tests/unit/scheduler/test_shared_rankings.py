@@ -17,10 +17,10 @@ AFFINITY = {"node.labels.rack==1": 5}
 
 
 class Scanning(Scheduler):
-    _place_on_best_nodes = Scheduler._place_by_score
-
-    def _place_one(self, group, decisions):
-        return False
+    def __init__(self, **options):
+        super().__init__(**options)
+        self._placement._place_on_best_nodes = self._placement._place_by_score
+        self._placement.place_one = lambda group, decisions: False
 
 
 def machine(number, rack):

@@ -82,7 +82,7 @@ class Placer(LoadsInSteps):
             yield
         for node_id in self.scheduler.failures.expire(now):
             self.scheduler.improve(node_id)
-        for _ in self.scheduler._pool(self.scheduler.plain):  # `warm()`, in steps
+        for _ in self.scheduler._rankings.pool(self.scheduler.plain):  # `warm()`, in steps
             yield
 
     @staticmethod

@@ -15,6 +15,18 @@ T = TypeVar("T")
 
 Steps = Generator[int, None, T]
 
+FILTER_WORK = 2  # asking the custom filters about a node
+RESCORE_WORK = 2  # updating a node's entry in a cached ranking
+TREE_WORK = 3  # the same in a tree
+SCORE_WORK = 4  # checking and scoring a node
+COPY_WORK = 4  # copying a node, without its tasks
+VICTIM_WORK = 2  # trying whether one task must end
+TASK_WORK = 4  # reporting or parking a task
+GROUP_WORK = 4  # beginning a group's turn, or comparing its reason
+DECISION_WORK = 4
+SORTED_PER_UNIT = 4  # cached answers that are sorted in one unit of work
+GLANCES_PER_UNIT = 8  # tasks of which one field is read in one unit of work
+
 BATCH_NODES = 32
 CORRECTIONS_MAX = 128
 

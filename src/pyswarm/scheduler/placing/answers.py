@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Generic, TypeVar
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any, Generic, TypeVar
 
-from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.base.steps import COPY_WORK, SORTED_PER_UNIT, VICTIM_WORK, Steps
+from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.tracking.state import ClusterState
 
 T = TypeVar("T")
 
+ANSWERS_MAX = 1 << 15  # cached answers about room on nodes; each has a copy of its node
+ANSWERS_OVERHEAD = 32  # the fixed cost of each cache, measured in answers
+
 
 def search_work(info: NodeInfo) -> int:
     """Return the work of finding out which of a node's tasks would have to end."""
-    return 4 + 2 * len(info.tasks)
+    return COPY_WORK + VICTIM_WORK * len(info.tasks)
 
 
 class NodeAnswers(Generic[T]):
@@ -60,5 +64,41 @@ class NodeAnswers(Generic[T]):
                 self.by_node[index] = answer
             if not is_stable:
                 self._volatile.append(index)
-        yield len(self.by_node) // 4
+        yield len(self.by_node) // SORTED_PER_UNIT
         return self.by_node
+
+
+class SharedAnswers:
+    """The answers that searches for victims and reservations share."""
+
+    def __init__(self, state: ClusterState) -> None:
+        self._state = state
+        self._answers: dict[Hashable, NodeAnswers[Any]] = {}
+        self._positions = (0, 0)
+
+    def get(self, question: str, group: TaskGroup, since: float = 0.0) -> NodeAnswers[Any]:
+        """Return the cached answers that all groups with this shape and priority share."""
+        key = (question, group.shape, group.policy.priority, self._state.may_evict)
+        answers = self._answers.pop(key, None)
+        if answers is None or since < answers.since:
+            answers = NodeAnswers(since)
+            size = sum(len(cached.by_node) + ANSWERS_OVERHEAD for cached in self._answers.values())
+            if size > ANSWERS_MAX:
+                self._answers.clear()
+        self._answers[key] = answers
+        return answers
+
+    def drop_outdated(self) -> None:
+        """Forget the answers about changed nodes. They would be computed again anyway, and until
+        then their copies of the nodes would keep removed tasks in memory."""
+        state = self._state
+        positions = self._positions
+        self._positions = (state.freed.end, state.altered.end)
+        if not self._answers:
+            return
+        freed, altered = state.freed.since(positions[0]), state.altered.since(positions[1])
+        if freed is None or altered is None:
+            self._answers.clear()
+            return
+        for answers in self._answers.values():
+            answers.forget((*freed, *altered))

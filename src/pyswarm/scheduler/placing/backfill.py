@@ -22,15 +22,14 @@ from itertools import chain
 import attrs
 
 from pyswarm.model.objects import Task
-from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.base.steps import COPY_WORK, GLANCES_PER_UNIT, Steps
 from pyswarm.scheduler.matching.group import TaskGroup, queued_at
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.matching.shape import Shape
-from pyswarm.scheduler.placing.answers import NodeAnswers
-from pyswarm.scheduler.placing.placement import GroupPlacement
+from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers
 from pyswarm.scheduler.placing.preemption import Waiting
 from pyswarm.scheduler.tracking.reservations import holds_room, is_reservation, without
-from pyswarm.scheduler.tracking.state import is_job
+from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 NEVER = float("inf")
 
@@ -47,7 +46,7 @@ class Backfill:
     expected to end. A reservation could otherwise take the room that the budget needs to recover.
     """
 
-    _state: GroupPlacement
+    _state: ClusterState
     _priority: int
     _since: float
     _service_id: str = ""
@@ -62,7 +61,9 @@ class Backfill:
     _counts: dict[int, int] = attrs.Factory(dict)
     _may_have_reservations: bool = False  # whether the service may have reservations in force
 
-    def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> Steps[None]:
+    def search(
+        self, shared: SharedAnswers, waiting: Waiting, earlier: Iterable[Task] = ()
+    ) -> Steps[None]:
         """Find a node for as many tasks as possible. ``earlier`` has the service's placeholders
         from previous searches, which take room although they are not on their nodes yet."""
         state = self._state
@@ -87,7 +88,7 @@ class Backfill:
             for group, tasks in remaining.items():
                 tasks.reverse()
                 self._note_full_labels(group)
-                for needs_services, _, index in (yield from self._ranked(group)):
+                for needs_services, _, index in (yield from self._ranked(shared, group)):
                     if not tasks or (needs_services and since == NEVER):
                         break
                     while tasks and self._try_reserve(
@@ -117,9 +118,9 @@ class Backfill:
         """Return whether the waiting tasks can expect to get the room of a task on a node."""
         return self._will_end(task, self._since)
 
-    def _ranked(self, group: TaskGroup) -> Steps[list[Rank]]:
+    def _ranked(self, shared: SharedAnswers, group: TaskGroup) -> Steps[list[Rank]]:
         """Return the nodes that are worth trying, best first."""
-        answers: NodeAnswers[Rank] = self._state._answers_for("backfill", group, self._since)
+        answers: NodeAnswers[Rank] = shared.get("backfill", group, self._since)
         shared_search, shape = Backfill(self._state, self._priority, answers.since), group.shape
 
         def evaluate(info: NodeInfo) -> tuple[Rank | None, bool]:
@@ -134,7 +135,7 @@ class Backfill:
         # Rank each node without the group's own reservations, so that they do not affect the order.
         ranks = dict((yield from answers.catch_up(self._state, evaluate)))
         for info in map(self._state.node_at, list(ranks) if self._may_have_reservations else ()):
-            yield 1 + len(info.tasks) // 8
+            yield 1 + len(info.tasks) // GLANCES_PER_UNIT
             if any(map(is_own, info.tasks.values())):
                 ranks[info.index] = evaluate(without(info, is_own))[0] or ranks[info.index]
         return sorted(ranks.values())
@@ -142,7 +143,7 @@ class Backfill:
     def _try_reserve(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
         """Reserve a node for a task if it will fit there, and return whether it will."""
         state = self._state
-        state._work += 4 + len(info.tasks)
+        state._work += COPY_WORK + len(info.tasks)
         if (trial := self._trials.get(info.index)) is None:
             trial = self._trials[info.index] = without(
                 info, lambda other: self._will_end(other, since)

@@ -10,9 +10,8 @@ undone unless all its tasks fit.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import chain, groupby, islice, takewhile
-from math import inf
 
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import KeptRoom, Task
@@ -20,7 +19,6 @@ from pyswarm.model.policies import Policy
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.base.steps import Steps
-from pyswarm.scheduler.matching.filters import Filter, FilterFunction
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
 from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, is_up
 from pyswarm.scheduler.matching.shape import (
@@ -31,10 +29,10 @@ from pyswarm.scheduler.matching.shape import (
     is_stricter,
     needs_of,
 )
+from pyswarm.scheduler.placing.answers import SharedAnswers
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.placing.preemption import Preemption, Waiting
-from pyswarm.scheduler.ranking.strategy import Strategy
 from pyswarm.scheduler.tracking.reservations import (
     KEPT,
     is_placeholder,
@@ -42,55 +40,67 @@ from pyswarm.scheduler.tracking.reservations import (
     room_of,
     without,
 )
-from pyswarm.scheduler.tracking.state import is_job
+from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 MESSAGE_GANG_STOPPED = "the rest of its gang has no room"
 
 
-class Contention(GroupPlacement):
-    """The part of the scheduler that serves one group, gang or preassigned task."""
+class Contention:
+    """The part of the scheduler that serves one group, gang or preassigned task.
+
+    ``unpark(group)`` adds parked tasks to a pending group, and returns whether there were any.
+    """
 
     def __init__(
-        self, strategy: Strategy | str, filters: Iterable[Filter | FilterFunction]
+        self, state: ClusterState, placement: GroupPlacement, unpark: Callable[[TaskGroup], bool]
     ) -> None:
-        super().__init__(strategy, filters)
-        self._has_freed_room = False  # whether the queue must be served again from its start
-        self._needs_another_pass = False  # whether it must be served again once its end is reached
-        self._has_rewritten = False  # whether a task may be in more than one decision
+        self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
+        self._placement, self._unpark = placement, unpark
+        self.answers: SharedAnswers = SharedAnswers(state)
+        self.has_rewritten: bool = False  # whether a task may be in more than one decision
         # An upper bound for the queue position of any task that has a reservation.
-        self._last_reserved: Turn | None = None
-        self._first_jobs: dict[Hashable, str] = {}
+        self.last_reserved: Turn | None = None
+        self.first_jobs: dict[Hashable, str] = {}
         """For each shape and priority, the id of the only waiting job task with a reservation."""
         self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
         """The shapes and priorities for which neither a node nor a reservation was found. Each
         value is the end position of the change log ``freed`` at that moment, and the time at which
         the refused task began to wait."""
-        self._held_back: dict[str, str] = {}
-        """The tasks that could preempt only beyond a budget, each with that budget's service."""
-        self._lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
+        self.lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
+
+    def begin_call(self) -> None:
+        """Forget what is valid only within one call of ``schedule``."""
+        self.lowest_placed = None
+        self._refused.clear()
 
     # Groups
 
-    def _serve_group(
+    def serve_group(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
     ) -> Steps[None]:
         """Serve the tasks of a group that are ahead of ``rival``, the next group's turn in the
         queue."""
+        state, agenda = self._state, self._agenda
         if group.policy.is_gang:
             yield from self._serve_gang(group.service_id, decisions)
             return
         start = len(decisions)
-        if self.reservations.kept:
+        if state.reservations.kept:
             yield from self._return_to_kept_room(group, decisions, limit)
-        if group.key in self.due and len(decisions) == start:
+        if group.key in agenda.due and len(decisions) == start:
             yield from self._place_first(group, rival, decisions, limit)
-        if self.reservations.owners:
+        if state.reservations.owners:
             self._release(decisions[start:])
             if group.max_replicas:
                 by_node = {one.new.node_id: one.new for one in decisions[start:] if one.placed}
-                self.reservations.must_renew |= any(map(self._displaces_sibling, by_node.values()))
-        if group.key in self.groups and group.key not in self.due and not self._has_read_more():
+                if any(map(self._displaces_sibling, by_node.values())):
+                    agenda.renew_reservations()
+        if (
+            group.key in state.groups
+            and group.key not in agenda.due
+            and not self._plugins.has_read_more()
+        ):
             yield from self._set_room_aside([group], decisions, limit)
 
     def _displaces_sibling(self, task: Task) -> bool:
@@ -98,16 +108,18 @@ class Contention(GroupPlacement):
         reserved. The limit of replicas per node may then make that reservation useless."""
         return any(
             other.service_id == task.service_id and other.spec_version != task.spec_version
-            for other in filter(is_reservation, self.by_id[task.node_id].tasks.values())
+            for other in filter(is_reservation, self._state.by_id[task.node_id].tasks.values())
         )
 
     def _place_first(
         self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
     ) -> Steps[None]:
         """Place the tasks of a group that are ahead of ``rival``, up to ``limit`` decisions."""
-        has_rules = self._has_plugins or group.policy.affinities or group.policy.max_replicas_per
+        has_rules = (
+            self._plugins.are_custom or group.policy.affinities or group.policy.max_replicas_per
+        )
         is_simple = len(group.tasks) == 1 and not has_rules
-        if is_simple and self._place_one(group, decisions):
+        if is_simple and self._placement.place_one(group, decisions):
             return
         tasks: Iterable[Task] = group.in_order().values()
         if rival is not None and group.oldest < len(group.tasks):
@@ -120,7 +132,9 @@ class Contention(GroupPlacement):
                 ),
                 tasks,
             )
-        yield from self._place(group, list(islice(tasks, limit - len(decisions))), decisions)
+        yield from self._placement.place(
+            group, list(islice(tasks, limit - len(decisions))), decisions
+        )
 
     # Kept room
 
@@ -129,15 +143,15 @@ class Contention(GroupPlacement):
     ) -> Steps[None]:
         """Place the tasks of a group whose predecessors have ended."""
         keepers = self._keepers(group, decisions)
-        lifted = (task for task in keepers if self.reservations.lift_kept(task.id))
+        lifted = (task for task in keepers if self._state.reservations.lift_kept(task.id))
         if returning := list(islice(lifted, limit - len(decisions))):
-            yield from self._place(group, returning, decisions)
+            yield from self._placement.place(group, returning, decisions)
             self._place_on_kept_nodes(group, returning, decisions)
             self._restore_kept(returning, decisions)
 
     def _keepers(self, group: TaskGroup, decisions: list[Decision]) -> list[Task]:
         """Return the tasks of a group that keep room. Room that a task cannot use is released."""
-        kept = self.reservations.kept
+        kept = self._state.reservations.kept
         keepers = []
         for task in [task for task in group.in_order().values() if task.id in kept]:
             if self._may_keep(group.shape, kept[task.id]):
@@ -149,50 +163,57 @@ class Contention(GroupPlacement):
     def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
         """Return whether a slot keeps its room. The slot loses the room if it must move to another
         node. If no node admits its new spec, it keeps the room for the rollback."""
+        state = self._state
 
         def is_allowed(info: NodeInfo) -> bool:
             return shape.class_fit(info) == FITS and shape.named(info)
 
-        info = self.by_id.get(room.node_id)
+        info = state.by_id.get(room.node_id)
         if info is None or is_invalid_node(info.node):
             return False
-        return is_allowed(info) or not any(map(is_allowed, self.by_id.values()))
+        return is_allowed(info) or not any(map(is_allowed, state.by_id.values()))
 
     def _place_on_kept_nodes(
         self, group: TaskGroup, returning: Sequence[Task], decisions: list[Decision]
     ) -> None:
         """Place tasks in their kept room even if the reservations of other tasks overlap it."""
+        state = self._state
         unplaced = [task for task in returning if task.id in group.tasks and _fits_kept_room(task)]
-        if not unplaced or not self.reservations.reserved or self._has_read_more():
+        if not unplaced or not state.reservations.reserved or self._plugins.has_read_more():
             return
         for task in returning:
-            info = self.by_id[self.reservations.kept[task.id].node_id]
-            info, group.counts = without(info, is_reservation), self.counts_of(group.service_id)
-            if unplaced and self.rejected_by(info, group) is None:
-                self._assign(unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions)
+            info = state.by_id[state.reservations.kept[task.id].node_id]
+            info, group.counts = without(info, is_reservation), state.counts_of(group.service_id)
+            if unplaced and state.rejected_by(info, group) is None:
+                self._placement.assign(
+                    unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions
+                )
         if not group.tasks:
-            self.close(group)
+            state.close(group)
 
     def _restore_kept(self, tasks: Iterable[Task], decisions: list[Decision]) -> None:
         """Set the kept room aside again for each task that still waits, if it is still free."""
+        state = self._state
         for task in tasks:
-            if task.id in self.tasks:
+            if task.id in state.tasks:
                 continue
-            room = self.reservations.kept[task.id]
-            if _shape_of(room).fits(without(self.by_id[room.node_id], is_reservation)):
-                self.reservations.restore_kept(task.id)
+            room = state.reservations.kept[task.id]
+            if _shape_of(room).fits(without(state.by_id[room.node_id], is_reservation)):
+                state.reservations.restore_kept(task.id)
             else:
                 self._give_up_kept_room(task, decisions)
 
     def _give_up_kept_room(self, task: Task, decisions: list[Decision]) -> None:
         self._rewrite(task, decisions, kept_room=None)
-        self._has_freed_room = True
+        self._agenda.restart_pass()
         # The pass ends here, possibly before it has renewed every reservation.
-        self.reservations.must_renew |= bool(self.reservations.reserved)
+        if self._state.reservations.reserved:
+            self._agenda.renew_reservations()
 
     def _release(self, decisions: Iterable[Decision]) -> None:
         """Release the room that was set aside for the tasks that these decisions place."""
-        reservations = self.reservations
+        state = self._state
+        reservations = state.reservations
         placed = [
             decision.new
             for decision in decisions
@@ -200,69 +221,75 @@ class Contention(GroupPlacement):
         ]
         for task in placed:
             room = reservations.kept.get(task.id)
-            if room is not None and (self.pending or self.preassigned):
-                self._has_freed_room |= not _is_used_up(room, task)
+            if (
+                room is not None
+                and (self._agenda.pending or state.preassigned)
+                and not _is_used_up(room, task)
+            ):
+                self._agenda.restart_pass()
             reservations.forget(task.id)
 
     # Tasks that were created for a node
 
-    def _serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> Steps[None]:
-        info = self.by_id.get(task.node_id)
+    def serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> Steps[None]:
+        state = self._state
+        info = state.by_id.get(task.node_id)
         if info is None:
             return  # the node is not known yet
-        group, start = self.group_of(task), len(decisions)
-        is_returning = self.reservations.lift_kept(task.id)
+        group, start = state.group_of(task), len(decisions)
+        is_returning = state.reservations.lift_kept(task.id)
         if is_returning and _fits_kept_room(task):
             info = without(info, is_reservation)
         if _restarts_during_drain(task, info):
             info = without(info, is_reservation)
             info.ready = is_up(info.node)
-        rejected = self.rejected_by(info, group)
+        rejected = state.rejected_by(info, group)
         if rejected is None:
-            self._assign(task, info, group.shape, MESSAGE_CONFIRMED, decisions)
+            self._placement.assign(task, info, group.shape, MESSAGE_CONFIRMED, decisions)
             self._release(decisions[start:])
             return
         if is_returning:
             self._restore_kept([task], decisions)
         yield from self._set_room_aside([group], decisions, limit)
-        if task.err != (text := rejected.explain(1) + self._budget_note(group)):
-            self._rewrite(task, decisions, err=text, status_at=self.now)
-        self.preassigned_due.pop(task.id, None)
+        if task.err != (text := rejected.explain(1) + self.budget_note(group)):
+            self._rewrite(task, decisions, err=text, status_at=state.now)
+        self._agenda.discard_task(task.id)
 
     # Gangs
 
     def _serve_gang(self, service_id: str, decisions: list[Decision]) -> Steps[None]:
         """Place all waiting tasks of a service, or none. A gang that cannot be completed stops."""
-        size, members = self.policy(service_id).gang_size, self.active_tasks_of(service_id)
-        groups = self._groups_of(service_id)
+        state = self._state
+        size, members = state.policy(service_id).gang_size, state.active_tasks_of(service_id)
+        groups = state._groups_of(service_id)
         waiting = [task for group in groups for task in group.tasks.values()]
         if len(members) + len(waiting) < size:
             self._record_reservations(groups, {}, decisions)
         elif (yield from self._try_gang(groups, decisions)):
             return
-        elif not self._has_read_more():
-            groups = self._groups_of(service_id)  # the trial may have given up kept room
+        elif not self._plugins.has_read_more():
+            groups = state._groups_of(service_id)  # the trial may have given up kept room
             waiting = [task for group in groups for task in group.tasks.values()]
             will_fit = yield from self._set_room_aside(groups, decisions, NO_LIMIT)
             if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
                 return
             is_incomplete = len(members) < (size or NO_LIMIT)
             may_stay = self._is_stuck_update(members, waiting) or _is_within_budget(
-                self.policy(service_id), members, waiting
+                state.policy(service_id), members, waiting
             )
             if not will_fit and is_incomplete and not may_stay:
                 self._stop(members, MESSAGE_GANG_STOPPED, decisions)
-                for task in waiting if members and self.may_evict else ():
-                    if task.id in self.reservations.kept:
+                for task in waiting if members and state.may_evict else ():
+                    if task.id in state.reservations.kept:
                         self._give_up_kept_room(task, decisions)
-        for group in self._groups_of(service_id):
-            self.due.pop(group.key, None)
-            self._keep_pending(group)
+        for group in state._groups_of(service_id):
+            state._keep_pending(group)
 
     def _is_stuck_update(self, members: Sequence[Task], waiting: Sequence[Task]) -> bool:
         """Return whether a gang may be incomplete only because its new spec finds no room, so that
         a rollback could complete it. A start-first update stops no member for a waiting task, so
         such a task in an empty slot stands for a member that was lost."""
+        state = self._state
         slots = {member.slot: None for member in members}
         one_per_spec = {member.spec_version: member for member in members}.values()
 
@@ -270,9 +297,9 @@ class Contention(GroupPlacement):
             return task.origin is TaskOrigin.UPDATED and bool(task.replaces or task.slot in slots)
 
         def may_need_more(task: Task, member: Task) -> bool:
-            if self.filters:  # a custom filter can read any part of the spec
+            if state.filters:  # a custom filter can read any part of the spec
                 return task.spec != member.spec
-            return is_stricter(task, member, self.drivers)
+            return is_stricter(task, member, state.drivers)
 
         return all(
             (is_of_update(task) or task.kept_room is not None)
@@ -282,19 +309,18 @@ class Contention(GroupPlacement):
 
     def _try_gang(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> Steps[bool]:
         """Place all tasks of these groups and return True, or leave them all waiting."""
-        reservations, preassigned_due = self.reservations, dict(self.preassigned_due)
+        reservations, preassigned_due = self._state.reservations, dict(self._agenda.preassigned_due)
         returning = {
             group: [t for t in self._keepers(group, decisions) if reservations.lift_kept(t.id)]
             for group in groups
         }
         trial: list[Decision] = []
         for group in groups:
-            self.due[group.key] = group
-            yield from self._place(group, list(group.in_order().values()), trial)
+            yield from self._placement.place(group, list(group.in_order().values()), trial)
             self._place_on_kept_nodes(group, returning[group], trial)
         if self._keep_or_undo(groups, trial, decisions):
             return True
-        self.preassigned_due: dict[str, None] = preassigned_due
+        self._agenda.reset_preassigned(preassigned_due)
         self._restore_kept(chain.from_iterable(returning.values()), decisions)
         return False
 
@@ -304,7 +330,8 @@ class Contention(GroupPlacement):
         If the tasks differ, giving each its best node can fail although another arrangement fits.
         The gang would then hold its reservations for ever, with nothing left to wait for.
         """
-        reservations, preassigned_due = self.reservations, dict(self.preassigned_due)
+        state = self._state
+        reservations, preassigned_due = state.reservations, dict(self._agenda.preassigned_due)
         waiting = [(group, task) for group in groups for task in group.in_order().values()]
         if not all(reservations.is_in_force(task.id) for _, task in waiting):
             return False
@@ -314,35 +341,32 @@ class Contention(GroupPlacement):
             return is_placeholder(task) and task.service_id == service_id
 
         for group, task in waiting:
-            info = without(self.by_id[reservations.reserved[task.id]], is_own)
-            group.counts = self.counts_of(service_id)
-            self.note_full_labels(group)
-            if self.rejected_by(info, group) is not None:
+            info = without(state.by_id[reservations.reserved[task.id]], is_own)
+            group.counts = state.counts_of(service_id)
+            state.note_full_labels(group)
+            if state.rejected_by(info, group) is not None:
                 break
-            self._assign(task, info, group.shape, MESSAGE_ASSIGNED, trial)
+            self._placement.assign(task, info, group.shape, MESSAGE_ASSIGNED, trial)
             if not group.tasks:
-                self.close(group)
+                state.close(group)
         if self._keep_or_undo(groups, trial, decisions):
             return True
-        self.preassigned_due = preassigned_due
+        self._agenda.reset_preassigned(preassigned_due)
         return False
 
     def _keep_or_undo(
         self, groups: Sequence[TaskGroup], trial: list[Decision], decisions: list[Decision]
     ) -> bool:
         """Accept the tentative placements of a gang if they are complete, and else undo them."""
+        state = self._state
         if not any(group.tasks for group in groups):
             decisions += trial
             self._release(trial)
             return True
         for old, _ in trial:
-            self.untrack(self.tasks[old.id])
-            self._wait_in_group(old)
+            state.untrack(state.tasks[old.id])
+            state._wait_in_group(old)
         return False
-
-    def _groups_of(self, service_id: str) -> list[TaskGroup]:
-        keys = sorted(key for key in self.groups if key[0] == service_id)
-        return [self.groups[key] for key in keys]
 
     # Reservations
 
@@ -351,10 +375,11 @@ class Contention(GroupPlacement):
     ) -> Steps[bool]:
         """Reserve room for the tasks of one service that have found no node. Return whether all of
         them need to wait only for tasks that are stopping."""
+        state = self._state
         policy, placeholders = groups[0].policy, dict[str, Task]()
-        may_preempt, may_backfill = self._may_preempt(groups[0]), self._may_backfill(groups)
-        may_reserve = may_preempt or may_backfill or policy.is_gang or self.reservations.owners
-        if not may_reserve and not any(map(self._running_predecessor, groups[0].tasks.values())):
+        may_preempt, may_backfill = self.may_preempt(groups[0]), self._may_backfill(groups)
+        may_reserve = may_preempt or may_backfill or policy.is_gang or state.reservations.owners
+        if not may_reserve and not any(map(state._running_predecessor, groups[0].tasks.values())):
             return False
         if len(groups[0].tasks) == 1:  # served again with its next tasks, a job would reserve twice
             self._unpark(groups[0])
@@ -365,14 +390,14 @@ class Contention(GroupPlacement):
         own = self._taken_over_by(task for _, task in waiting)
         is_ready = is_unfinished = False
         if waiting and (may_preempt or own):
-            search = Preemption(self, policy.priority, own)
-            yield from search.search(waiting, [self.by_id[node_id] for node_id in own.values()])
-            self._held_back |= search.held_back
+            search = Preemption(state, self.answers, policy.priority, own)
+            yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
+            self._agenda.hold_back(search.held_back)
             is_ready = len(search.reservations) == len(waiting)
             if is_ready and len(waiting) < limit - len(decisions) and self._unpark(groups[0]):
                 # The tasks choose their victims together.
                 return (yield from self._set_room_aside(groups, decisions, limit))
-            if (is_ready or not policy.is_gang) and not self._has_read_more():
+            if (is_ready or not policy.is_gang) and not self._plugins.has_read_more():
                 placeholders = search.reservations
                 why = f"preempted by {waiting[0][1].service_name}"
                 self._stop(
@@ -387,85 +412,89 @@ class Contention(GroupPlacement):
                     waiting if policy.is_gang else waiting[:1], own
                 )
         for group in groups:
-            group.counts = self.counts_of(group.service_id)
+            group.counts = state.counts_of(group.service_id)
             if group.tasks:
-                self.note_full_labels(group)
+                state.note_full_labels(group)
         self._record_reservations(groups, placeholders, decisions)
         if waiting and not placeholders and not own:
             self._note_refusal(*waiting[0])
         if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
-            self.reservations.must_renew = True  # more tasks may follow in the next call
+            self._agenda.renew_reservations()  # more tasks may follow in the next call
         return is_ready
-
-    def _unpark(self, group: TaskGroup) -> bool:
-        """Add parked tasks to a pending group, and return whether there were any."""
-        return False
 
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
         """Remember that a task found no room, if the same must be true for equal tasks of other
         services."""
         is_typical = not (task.node_id or is_job(task) or group.counts or group.shape.party)
-        if is_typical and self._is_plain(group) and not self._has_plugins:
-            self._refused[group.shape, group.policy.priority] = self.freed.end, task.created_at
+        if is_typical and self.is_plain(group) and not self._plugins.are_custom:
+            self._refused[group.shape, group.policy.priority] = (
+                self._state.freed.end,
+                task.created_at,
+            )
 
-    def _is_refused(self, group: TaskGroup) -> bool:
+    def is_refused(self, group: TaskGroup) -> bool:
         """If an equal task has just found no room, leave a due group pending and return True."""
+        state = self._state
         freed_end, since = self._refused.get((group.shape, group.policy.priority), (-1, 0.0))
-        if freed_end != self.freed.end or not self._is_plain(group):
+        if freed_end != state.freed.end or not self.is_plain(group):
             return False
         for task in group.tasks.values():
-            if task.created_at < since or task.replaces in self.tasks:
+            if task.created_at < since or task.replaces in state.tasks:
                 return False
-        del self.due[group.key]
-        self._keep_pending(group)
+        state._keep_pending(group)
         return True
 
-    def _is_plain(self, group: TaskGroup) -> bool:
+    def is_plain(self, group: TaskGroup) -> bool:
         """Return whether the shape of a group is all that decides which nodes can take it."""
         if group.policy.is_gang or group.has_limits or self._awaited_budget(group):
             return False
-        return self.reservations.owners.keys().isdisjoint(group.tasks)
+        return self._state.reservations.owners.keys().isdisjoint(group.tasks)
 
     def _awaited_budget(self, group: TaskGroup) -> str:
         """Return the name of a service whose budget keeps tasks of the group from preempting."""
-        return min((name for id, name in self._held_back.items() if id in group.tasks), default="")
+        return min(
+            (name for id, name in self._agenda.held_back.items() if id in group.tasks), default=""
+        )
 
-    def _budget_note(self, group: TaskGroup) -> str:
+    def budget_note(self, group: TaskGroup) -> str:
         """Return the last part of a waiting group's reason; "" unless it waits for a budget."""
         name = self._awaited_budget(group)
         return name and f"; preemption would exceed the budget max_unavailable of {name}"
 
-    def _may_preempt(self, group: TaskGroup) -> bool:
+    def may_preempt(self, group: TaskGroup) -> bool:
         """Return whether any task is stopping, or has a lower priority than ``group``."""
-        if not group.shape.dynamic and not self.filters:
+        state = self._state
+        if not group.shape.dynamic and not state.filters:
             return False
         priority = group.policy.priority
-        if self.stopping or not self.may_evict or priority <= self.lowest_priority:
-            return bool(self.stopping)
-        if self._lowest_placed is None:
-            keepers = (task.service_id for task in self.reservations.owners.values())
-            policies = map(self.policy, chain(self.services, keepers))
-            self._lowest_placed = min((policy.priority for policy in policies), default=priority)
-        return self._lowest_placed < priority
+        if state.stopping or not state.may_evict or priority <= state.lowest_priority:
+            return bool(state.stopping)
+        if self.lowest_placed is None:
+            keepers = (task.service_id for task in state.reservations.owners.values())
+            policies = map(state.policy, chain(state.services, keepers))
+            self.lowest_placed = min((policy.priority for policy in policies), default=priority)
+        return self.lowest_placed < priority
 
     def _may_backfill(self, groups: Sequence[TaskGroup]) -> bool:
         """Return whether any task that :class:`Backfill` expects to end may hold room, or keep it
         during a restart."""
+        state = self._state
         group = groups[0]
         if any(other.shape != group.shape for other in groups):
             return True  # the search may find an arrangement of a gang that fits at once
-        may_end = self.jobs or self.reservations.kept or self.latest_arrival > group.age
-        return group.shape.dynamic and bool(may_end or self._may_preempt(group))
+        may_end = state.jobs or state.reservations.kept or state.latest_arrival > group.age
+        return group.shape.dynamic and bool(may_end or self.may_preempt(group))
 
     def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
         """Return the tasks that need more room than is set aside for them, including at most
         ``new_max`` tasks that had no reservation."""
-        reservations, needing = self.reservations, []
+        state = self._state
+        reservations, needing = state.reservations, []
         for group, task in waiting:
             if reservations.is_in_force(task.id):
                 continue
             if task.id in reservations.kept and _fits_kept_room(task):
-                info = self.by_id.get(reservations.kept[task.id].node_id)
+                info = state.by_id.get(reservations.kept[task.id].node_id)
                 if info is not None and group.shape.admits(info):
                     continue
             new_max -= task.id not in reservations.reserved
@@ -477,26 +506,21 @@ class Contention(GroupPlacement):
     def _taken_over_by(self, tasks: Iterable[Task]) -> dict[str, str]:
         """Return the ids of the predecessors and placeholders whose room goes to these tasks, each
         with the id of its node."""
+        state = self._state
         node_ids = {}
         for task in tasks:
-            if (room := self.reservations.kept.get(task.id)) is not None:
+            if (room := state.reservations.kept.get(task.id)) is not None:
                 node_ids[room.task_id] = node_ids[KEPT + task.id] = room.node_id
-            if (old := self._running_predecessor(task)) is not None:
+            if (old := state._running_predecessor(task)) is not None:
                 node_ids[old.id] = old.node_id
-        return {id: node_id for id, node_id in node_ids.items() if node_id in self.by_id}
-
-    def _running_predecessor(self, task: Task) -> Task | None:
-        """Return the task that ``task`` replaces, unless it has lost its node or has been told to
-        stop. It is then stopped only once ``task`` has a node or a reservation."""
-        old = self.tasks.get(task.replaces)
-        if old is None or old.node_id not in self.by_id:
-            return None
-        return old if old.desired_state <= TaskState.COMPLETE else None
+        return {id: node_id for id, node_id in node_ids.items() if node_id in state.by_id}
 
     def _new_backfill(self, waiting: Waiting, since: float, own: dict[str, str]) -> Backfill:
         group, groups = waiting[0][0], dict.fromkeys(group for group, _ in waiting)
         is_held_back = any(map(self._awaited_budget, groups))  # a gang may have several groups
-        return Backfill(self, group.policy.priority, since, group.service_id, own, is_held_back)
+        return Backfill(
+            self._state, group.policy.priority, since, group.service_id, own, is_held_back
+        )
 
     def _backfill(self, waiting: Waiting, own: dict[str, str]) -> Steps[dict[str, Task]]:
         """Return reservations for all these tasks, or no reservations at all.
@@ -504,20 +528,21 @@ class Contention(GroupPlacement):
         Among job tasks with equal needs, only the first gets a reservation, since the other tasks
         can use its room when it ends.
         """
+        state = self._state
         group, task = waiting[0]
-        is_unique = group.policy.is_gang or group.has_limits or self.filters or task.node_id
+        is_unique = group.policy.is_gang or group.has_limits or state.filters or task.node_id
         kind = (group.shape, group.policy.priority)
-        if not is_unique and self.reservations.is_in_force(self._first_jobs.get(kind, "")):
+        if not is_unique and state.reservations.is_in_force(self.first_jobs.get(kind, "")):
             return {}
-        if any(self._running_predecessor(task) for _, task in waiting):
+        if any(state._running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task
         since = min(task.created_at for _, task in waiting)
         search = self._new_backfill(waiting, since, own)
-        yield from search.search(waiting)
-        if len(search.reservations) < len(waiting) or self._has_read_more():
+        yield from search.search(self.answers, waiting)
+        if len(search.reservations) < len(waiting) or self._plugins.has_read_more():
             return {}
         if not is_unique:
-            self._first_jobs[kind] = task.id
+            self.first_jobs[kind] = task.id
         return search.reservations
 
     def _backfill_each(
@@ -532,14 +557,14 @@ class Contention(GroupPlacement):
         remaining = (
             (group, task)
             for group, task in waiting
-            if task.id not in placeholders and self._running_predecessor(task) is None
+            if task.id not in placeholders and self._state._running_predecessor(task) is None
         )
         extended = placeholders
         for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
             tasks = list(equally_old)
             group = tasks[0][0]
             search = self._new_backfill(tasks, since, own)
-            yield from search.search(tasks, extended.values())
+            yield from search.search(self.answers, tasks, extended.values())
             extended = extended | search.reservations
             # If the tasks are equally old and wait only for jobs to end, they keep their
             # reservations instead of searching for better nodes.
@@ -550,22 +575,23 @@ class Contention(GroupPlacement):
             )
             if len(search.reservations) < len(tasks):
                 break
-        return placeholders if self._has_read_more() else extended
+        return placeholders if self._plugins.has_read_more() else extended
 
     def _record_reservations(
         self, groups: Sequence[TaskGroup], placeholders: dict[str, Task], decisions: list[Decision]
     ) -> None:
         """Give the tasks of ``groups`` the reservations in ``placeholders``, and cancel the
         reservations that were not renewed."""
-        reservations = self.reservations
+        state = self._state
+        reservations = state.reservations
         for group in groups if placeholders or reservations.reserved else ():
             for task in list(group.tasks.values()):
                 placeholder = placeholders.get(task.id)
                 node_id = "" if placeholder is None else placeholder.node_id
                 if placeholder is not None:
                     reservations.reserve(placeholder)
-                    turn = self.turn_of(task)
-                    self._last_reserved = max(self._last_reserved or turn, turn)
+                    turn = state.turn_of(task)
+                    self.last_reserved = max(self.last_reserved or turn, turn)
                 elif not group.policy.is_gang and reservations.is_in_force(task.id):
                     continue
                 elif task.id in reservations.reserved:
@@ -573,50 +599,42 @@ class Contention(GroupPlacement):
                 if task.reserved_on != node_id:
                     self._rewrite(task, decisions, reserved_on=node_id)
 
-    def turn_of(self, task: Task) -> Turn:
-        """Return the position of a waiting task in the queue; the smallest is served first."""
-        if (group := self.waiting.get(task.id)) is not None:
-            return group.turn
-        rank = -self.policy(task.service_id).priority
-        if not task.node_id:
-            return (rank, queue_time(task), task.service_name, self.key_of(task))
-        info = self.by_id.get(task.node_id)
-        order = f"{queue_time(task):020.6f} {task.service_name}"
-        return (rank, -inf, order, ("", -1 if info is None else info.index, f"{task.slot:09}"))
-
     # Decisions
 
     def _rewrite(self, task: Task, decisions: list[Decision], **changes: object) -> None:
         """Change fields of a task that keeps waiting, and record that as a decision."""
-        group = self.waiting.get(task.id)
-        old = self.preassigned.get(task.id, task) if group is None else group.tasks[task.id]
+        state = self._state
+        group = state.waiting.get(task.id)
+        old = state.preassigned.get(task.id, task) if group is None else group.tasks[task.id]
         new = replace(old, **changes)
         if group is not None:
-            self.replace_in_group(group, new)
-        elif task.id in self.preassigned:
-            self.preassigned[task.id] = new
-        self.reservations.note(new)
-        self._has_rewritten = True
+            state.replace_in_group(group, new)
+        elif task.id in state.preassigned:
+            state.preassigned[task.id] = new
+        state.reservations.note(new)
+        self.has_rewritten = True
         decisions.append(Decision(old, new))
 
     def _stop(self, tasks: Iterable[Task], reason: str, decisions: list[Decision]) -> None:
         """Evict running tasks, and take away kept room."""
-        for chosen in tasks if self.may_evict else ():
-            task = self.tasks.get(chosen.id, chosen)  # a cached victim may have an earlier state
-            keeper = self.reservations.keeper_of(task)
+        state = self._state
+        for chosen in tasks if state.may_evict else ():
+            task = state.tasks.get(chosen.id, chosen)  # a cached victim may have an earlier state
+            keeper = state.reservations.keeper_of(task)
             if keeper is not None and keeper.state > TaskState.RUNNING:
                 self._evict_task(keeper, keeper.err or reason, decisions)
             elif keeper is not None:
                 self._rewrite(keeper, decisions, kept_room=None)
             is_running = task.desired_state <= TaskState.COMPLETE and not is_placeholder(task)
-            if is_running and self.can_evict(task):
+            if is_running and state.can_evict(task):
                 self._evict_task(task, reason, decisions)
-            self._needs_another_pass = True
-            self._has_freed_room |= is_placeholder(task)
+            self._agenda.repeat_pass()
+            if is_placeholder(task):
+                self._agenda.restart_pass()
 
     def _evict_task(self, task: Task, reason: str, decisions: list[Decision]) -> None:
         new = replace(task, desired_state=TaskState.SHUTDOWN, err=reason)
-        self.upsert_task(new)
+        self._state.upsert_task(new)
         decisions.append(Decision(task, new))
 
 

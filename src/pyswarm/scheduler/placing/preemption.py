@@ -21,19 +21,19 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from heapq import heappop, heappush, nsmallest
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
-from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
 from pyswarm.scheduler.matching.group import TaskGroup, is_planned, queued_at
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.matching.verdicts import REPLICAS
-from pyswarm.scheduler.placing.answers import NodeAnswers, search_work
-from pyswarm.scheduler.placing.placement import GroupPlacement
+from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers, search_work
 from pyswarm.scheduler.ranking.strategy import BinPack, Path, count_branches, paths_of
 from pyswarm.scheduler.tracking.reservations import is_reservation, reservation_for, without
+from pyswarm.scheduler.tracking.state import ClusterState
 
 NO_VICTIM = -(1 << 62)  # below every priority
 OVER_BUDGET = 1 << 40  # added to the priority of a protected victim; above every priority
@@ -64,6 +64,23 @@ class Room(NamedTuple):
     """The sort key of this room for a service that has no tasks on the node and no preferences."""
 
 
+class Offer(NamedTuple):
+    """An entry in a heap of rooms. It is valid while ``room`` is the node's latest."""
+
+    priority: int
+    rank: tuple[float, ...]
+    node_index: int
+    serial: int  # keeps rooms from being compared
+    room: Room
+
+
+class Candidate(NamedTuple):
+    """A possible victim, and its part on the node that is being searched."""
+
+    victim: Victim
+    here: list[Task]
+
+
 def size_of(tasks: Iterable[Task]) -> Size:
     """Return what tasks reserve in total."""
     generic = nano_cpus = memory_bytes = 0
@@ -90,13 +107,15 @@ class Preemption:
     ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
     """
 
-    def __init__(self, state: GroupPlacement, priority: int, own: Collection[str] = ()) -> None:
+    def __init__(
+        self, state: ClusterState, answers: SharedAnswers, priority: int, own: Collection[str] = ()
+    ) -> None:
         self.reservations: dict[str, Task] = {}
         """The placeholders of the tasks that have found room, by task id."""
         self.victims: list[Victim] = []
         self.held_back: dict[str, str] = {}
         """For each task that waits only because of a budget, the name of that budget's service."""
-        self._state, self._priority, self._own = state, priority, own
+        self._state, self._answers, self._priority, self._own = state, answers, priority, own
         self._stopped: dict[str, None] = {}  # the ids of the victims' tasks
         self._taken: dict[int, list[tuple[TaskGroup, Task]]] = {}  # by node index
         self._counts: dict[int, int] = {}  # the service's tasks and reservations by node index
@@ -126,7 +145,7 @@ class Preemption:
                 )
         if self.held_back and waiting[0][0].policy.is_gang:
             # A gang that lacks room even beyond the budgets does not wait for a budget.
-            unbounded = Preemption(self._state, self._priority, self._own)
+            unbounded = Preemption(self._state, self._answers, self._priority, self._own)
             unbounded._respects_budgets = False
             yield from unbounded.search(waiting, own_nodes)
             if len(unbounded.reservations) < len(waiting):
@@ -154,7 +173,7 @@ class Preemption:
     def _fill_group(self, group: TaskGroup, tasks: Sequence[Task]) -> Steps[None]:
         """Give each task the best remaining room, until no node has any."""
         state = self._state
-        heaps: dict[Branch, list[tuple[int, Any, int, int, Room]]] = {}
+        heaps: dict[Branch, list[Offer]] = {}
         rooms: dict[int, Room | None] = {}
         offers = 0
         state.note_full_labels(group, self.reservations.values())
@@ -164,32 +183,32 @@ class Preemption:
             rooms[index] = room
             if room is not None and self._is_below_replica_limit(room.node, group):
                 info, offers = room.node, offers + 1
-                score = state.guarded_strategy.score(info, group)
+                score = state._plugins.strategy.score(info, group)
                 rank = (*state.preference(info, group), *room.loss, *score)
                 heap = heaps.setdefault(paths_of(group, info) if group.levels else (), [])
-                heappush(heap, (room.priority, rank, index, offers, room))
+                heappush(heap, Offer(room.priority, rank, index, offers, room))
 
         def rank_of(branch: Branch) -> tuple[object, ...]:
-            priority, *rest = heaps[branch][0][:3]
-            return priority, [levels.get(path, 0) for path in branch], rest
+            top = heaps[branch][0]
+            return top.priority, [levels.get(path, 0) for path in branch], top.rank, top.node_index
 
         candidates = yield from self._rooms(group, tasks[0].node_id, len(tasks))
         for index, room in candidates.items():
             offer(index, room)
-            yield 4
+            yield SCORE_WORK
         replaced = state.replaced_by(tasks) if group.levels and not self._own else ()
         levels = count_branches(group, state.nodes, self._counts, replaced)
         for task in tasks:
             yield len(heaps)
             for branch, heap in list(heaps.items()):
-                while heap and rooms[heap[0][2]] is not heap[0][4]:
+                while heap and rooms[heap[0].node_index] is not heap[0].room:
                     heappop(heap)
                 if not heap:
                     del heaps[branch]
             if not heaps:
                 return
             branch = min(heaps, key=rank_of)
-            best = heaps[branch][0][4]
+            best = heaps[branch][0].room
             if best.priority > self._priority and self._respects_budgets and is_planned(task):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = protected.tasks[0].service_name
@@ -209,13 +228,13 @@ class Preemption:
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
             return (yield from self._uncached_rooms(infos, group))
-        shared_search = Preemption(state, self._priority)
+        shared_search = Preemption(state, self._answers, self._priority)
 
         def evaluate(info: NodeInfo) -> tuple[Room | None, bool]:
             shared_search._is_volatile = False
             return shared_search._room(info, group), not shared_search._is_volatile
 
-        answers: NodeAnswers[Room] = state._answers_for("rooms", group)
+        answers: NodeAnswers[Room] = self._answers.get("rooms", group)
         cached = yield from answers.catch_up(state, evaluate)
         has_preferences = (
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
@@ -301,20 +320,24 @@ class Preemption:
             state.filters and self._spare_required(trial, group, lower)
         ):
             return None
-        candidates = [(self._victim(tasks[0]), tasks) for tasks in lower.values()]
-        candidates.sort(key=lambda candidate: _sparing_order(candidate[0]))
+        candidates = [Candidate(self._victim(tasks[0]), tasks) for tasks in lower.values()]
+        candidates.sort(key=lambda candidate: _sparing_order(candidate.victim))
         if any(state.policy(tasks[0].service_id).budget for _, tasks in candidates):
             # The tasks that would be spared last use up the budget first.
             protected = self._with_protection([victim for victim, _ in reversed(candidates)])
-            marked = [(v, c[1]) for v, c in zip(reversed(protected), candidates, strict=True)]
-            marked.sort(key=lambda candidate: _sparing_order(candidate[0]))
+            marked = [
+                Candidate(v, c.here) for v, c in zip(reversed(protected), candidates, strict=True)
+            ]
+            marked.sort(key=lambda candidate: _sparing_order(candidate.victim))
             victims = self._with_protection(self._choose(trial, group, marked))
         else:
             victims = self._choose(trial, group, candidates)
         stopped = [task for victim in victims for task in victim.tasks]
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
         loss = (len(stopped), *size_of(stopped))
-        score = state.guarded_strategy.score(trial, group) if self._packs else (trial.active_tasks,)
+        score = (
+            state._plugins.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
+        )
         return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
 
     def _spare_required(
@@ -356,7 +379,7 @@ class Preemption:
         return self._budgets.get(service_id)
 
     def _choose(
-        self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[tuple[Victim, list[Task]]]
+        self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[Candidate]
     ) -> tuple[Victim, ...]:
         """Put as many candidates back on ``trial`` as still leave room for the task. Return the
         remaining candidates, which are the victims."""
@@ -374,21 +397,21 @@ class Preemption:
                 trial.add(task)
             return False
 
-        kept: list[tuple[Victim, list[Task]]] = []
-        stopped: list[tuple[Victim, list[Task]]] = []
+        kept: list[Candidate] = []
+        stopped: list[Candidate] = []
         for candidate in candidates:
-            (kept if exchange(candidate[1], []) else stopped).append(candidate)
+            (kept if exchange(candidate.here, []) else stopped).append(candidate)
         victims = []
         for victim, tasks in stopped:
             cost = _cost(victim)
-            smaller = [spared for spared in reversed(kept) if _cost(spared[0]) < cost]
-            smaller.sort(key=lambda spared: _cost(spared[0]))
-            other = next((spared for spared in smaller if exchange(tasks, spared[1])), None)
+            smaller = [spared for spared in reversed(kept) if _cost(spared.victim) < cost]
+            smaller.sort(key=lambda spared: _cost(spared.victim))
+            other = next((spared for spared in smaller if exchange(tasks, spared.here)), None)
             if other is not None:
                 kept.remove(other)
-            victims.append(other or (victim, tasks))
+            victims.append(other or Candidate(victim, tasks))
         if victims != stopped:  # an exchange may have made another victim needless
-            victims = [entry for entry in victims if not exchange(entry[1], [])]
+            victims = [entry for entry in victims if not exchange(entry.here, [])]
         return tuple(victim for victim, _ in victims)
 
     def _may_preempt(self, task: Task) -> bool:

@@ -9,9 +9,15 @@ from collections.abc import Hashable, Iterable, Sequence
 
 import attrs
 
-from pyswarm.model.objects import Node
 from pyswarm.scheduler.base.changelog import ChangeLog
-from pyswarm.scheduler.base.steps import CORRECTIONS_MAX, Interrupted, Steps, batches
+from pyswarm.scheduler.base.steps import (
+    CORRECTIONS_MAX,
+    FILTER_WORK,
+    TREE_WORK,
+    Interrupted,
+    Steps,
+    batches,
+)
 from pyswarm.scheduler.matching.filters import Filter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo
@@ -73,11 +79,11 @@ class Exclusions:
         self.shapes: dict[Needs, Shape] = {}
 
 
-class Rankings(ClusterState):
-    """The cluster's state, with the caches that can be derived from it."""
+class Rankings:
+    """The rankings that are derived from a scheduler's state."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, state: ClusterState) -> None:
+        self._state = state
         self.pools: dict[Shape, Pool] = {}
         self.last_pool: Pool | None = None
         self.views: dict[GroupKey, ServicePool] = {}
@@ -89,35 +95,36 @@ class Rankings(ClusterState):
         every node, the demand for generic resources on which the scores depend)."""
         self.equivalents: EquivalentNodes = EquivalentNodes()
         self._exclusions: dict[Hashable, Exclusions] = {}
-        self._nodes_changed = ChangeLog()
         self._unsized_needs: dict[Shape, Needs] = {}
         self._trims_to_skip = 0
 
-    def upsert_node(self, node: Node) -> None:
-        super().upsert_node(node)
-        self._nodes_changed.record(self.by_id[node.id].index, len(self.by_id))
+    def forget_plugin_answers(self) -> None:
+        self._exclusions.clear()
+        self.scored.clear()
+        self._cached_trees.clear()
+        self._state.trees.clear()
 
-    def remove_service(self, service_id: str) -> None:
-        super().remove_service(service_id)
-        for tree in list(self.trees.get(service_id, ())):
+    def forget_service(self, service_id: str) -> None:
+        for tree in list(self._state.trees.get(service_id, ())):
             self._lend(tree, NO_SERVICE, {}, {})
 
-    def _filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Steps[Shape]:
+    def filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Steps[Shape]:
         """Return the group's shape without the nodes that ``filters`` reject.
 
         The result is valid only if the scope of ``reads`` is still ``NODE`` afterwards.
         """
+        state = self._state
         parts = len(reads.service_parts)
         exclusions = self._exclusions.pop(reads.key(group), None) or Exclusions()
-        changed = self._nodes_changed.since(exclusions.position)
-        exclusions.position = self._nodes_changed.end
-        for index in range(len(self.nodes)) if changed is None else changed:
-            info = self.nodes[index]
+        changed = state._nodes_changed.since(exclusions.position)
+        exclusions.position = state._nodes_changed.end
+        for index in range(len(state.nodes)) if changed is None else changed:
+            info = state.nodes[index]
             if info is None or all(plugin.check(info, group) for plugin in filters):
                 exclusions.nodes.pop(index, None)
             else:
                 exclusions.nodes[index] = None
-            yield 2
+            yield FILTER_WORK
         # The filters have read a further attribute of the service.
         if len(reads.service_parts) != parts:
             self._exclusions.clear()
@@ -134,58 +141,63 @@ class Rankings(ClusterState):
     def _candidates(self, shape: Shape) -> Steps[Iterable[NodeInfo | None]]:
         """Return the nodes to check: the nodes that a constraint names, or else all nodes of the
         classes that fit."""
+        state = self._state
         for constraint in shape.node_constraints:
             key = direct_key(constraint)
             if key is not None:
-                return [self.nodes[index] for index in self.named.get(key, ())]
-        if len(self.members) * NODES_PER_CLASS_MIN > len(self.by_id):
-            return self.nodes
+                return [state.nodes[index] for index in state.named.get(key, ())]
+        if len(state.members) * NODES_PER_CLASS_MIN > len(state.by_id):
+            return state.nodes
         candidates: list[NodeInfo | None] = []
-        for members in self.members.values():
-            sample = self.nodes[next(iter(members))]
+        for members in state.members.values():
+            sample = state.nodes[next(iter(members))]
             if sample is not None and shape.class_fit(sample) == FITS:
-                candidates += [self.nodes[index] for index in members]
+                candidates += [state.nodes[index] for index in members]
             yield 1
         return candidates
 
-    def _unsized(self, shape: Shape) -> Shape:
+    def unsized(self, shape: Shape) -> Shape:
         """Return the shape without its CPUs and memory, if it is worth asking its ranking first.
 
         Each placement outdates an entry in every ranking, so they should be few. If the best node
         for the result has room for ``shape``, it is also the best node for ``shape``.
         """
-        if len(self.shapes) <= FEW_SHAPES or not self.is_cached(shape):
+        state = self._state
+        if len(state.shapes) <= FEW_SHAPES or not state.is_cached(shape):
             return shape
         if (needs := self._unsized_needs.get(shape)) is None:
             needs = self._unsized_needs[shape] = attrs.evolve(
                 shape.needs, nano_cpus=0, memory_bytes=0
             )
-        return self.shapes.get(needs) or self.shapes.setdefault(needs, Shape(needs))
+        return state.shapes.get(needs) or state.shapes.setdefault(needs, Shape(needs))
 
-    def _pool(self, shape: Shape) -> Steps[Pool]:
-        pool = self.pools.pop(shape, None) or Pool(self.nodes, shape)
-        if not (yield from pool.catch_up(self.freed)):
-            yield from pool.fill((yield from self._candidates(shape)), self.freed.end)
+    def pool(self, shape: Shape) -> Steps[Pool]:
+        state = self._state
+        pool = self.pools.pop(shape, None) or Pool(state.nodes, shape)
+        if not (yield from pool.catch_up(state.freed)):
+            yield from pool.fill((yield from self._candidates(shape)), state.freed.end)
         self.pools[shape] = self.last_pool = pool  # at the end: the dict is in order of use
         return pool
 
-    def _quick_top(self, shape: Shape) -> NodeInfo | None:
+    def quick_top(self, shape: Shape) -> NodeInfo | None:
         """Return the best node for a shape, or None unless one is found without a pause."""
+        state = self._state
         pool = self.pools.get(shape)
-        if pool is None or (behind := self.freed.end - pool.position) > QUICK_CHANGES_MAX:
+        if pool is None or (behind := state.freed.end - pool.position) > QUICK_CHANGES_MAX:
             return None
         if behind:
-            self._work += sum(self._pool(shape))
+            state._work += sum(self.pool(shape))
         elif pool is not self.last_pool:
             self.pools[shape] = self.last_pool = self.pools.pop(shape)
         try:
             return pool.top()
         except Interrupted:
-            self._work += CORRECTIONS_MAX
+            state._work += CORRECTIONS_MAX
             return None
 
-    def _view(self, group: TaskGroup, penalties: dict[str, int]) -> Steps[ServicePool]:
+    def view(self, group: TaskGroup, penalties: dict[str, int]) -> Steps[ServicePool]:
         """Return the pool for this group alone, created or brought up to date."""
+        state = self._state
         view = self.views.pop(key := view_key(group), None)
         shape, counts = group.shape, group.counts
         if not (
@@ -193,15 +205,15 @@ class Rankings(ClusterState):
             and view.shape is shape
             and view.counts is counts
             and view.penalties is penalties
-            and (yield from view.catch_up(self.freed))
+            and (yield from view.catch_up(state.freed))
         ):
-            view = ServicePool(self.nodes, shape, counts, penalties, group.max_replicas)
-            pool = yield from self._pool(shape)
-            yield from view.fill(map(self.nodes.__getitem__, pool.live()), self.freed.end)
+            view = ServicePool(state.nodes, shape, counts, penalties, group.max_replicas)
+            pool = yield from self.pool(shape)
+            yield from view.fill(map(state.nodes.__getitem__, pool.live()), state.freed.end)
         self.views[key] = view
         return view
 
-    def _tree(
+    def tree(
         self,
         group: TaskGroup,
         shape: Shape,
@@ -212,18 +224,19 @@ class Rankings(ClusterState):
         demand: Hashable,
     ) -> Steps[Tree]:
         """Return a tree that ranks for this group, and is up to date with ``changes``."""
+        state = self._state
         service_id, limit = group.service_id, group.max_replicas
         owner = service_id if len(group.counts) > SHARED_TREE_NODES_MAX else ""
         key = owner, (shape, levels, limit, group.policy.affinities, demand)
         tree = self._cached_trees.get(key)
-        changed = changes.since(tree.position) if tree and tree.layout == self.layout else None
+        changed = changes.since(tree.position) if tree and tree.layout == state.layout else None
         is_new = changed is None
         if tree is None or changed is None:
             if tree is not None:
                 self._take_back(tree)
-            changed = (yield from self._pool(shape)).live()
-            tree = Tree(self.nodes, shape, levels, limit, bool(score), self.layout, len(changed))
-            self.trees.setdefault(tree.service_id, []).append(tree)
+            changed = (yield from self.pool(shape)).live()
+            tree = Tree(state.nodes, shape, levels, limit, bool(score), state.layout, len(changed))
+            state.trees.setdefault(tree.service_id, []).append(tree)
         self._cached_trees.pop(key, None)
         self._cached_trees[key] = tree  # at the end: the dict is in order of use
         if tree.counts is not group.counts or tree.penalties is not penalties:
@@ -234,32 +247,36 @@ class Rankings(ClusterState):
         tree.outdated = []
         for batch in batches(changed):
             tree.refresh(batch, score, is_new=is_new)
-            yield len(batch) * 3
+            yield len(batch) * TREE_WORK
         tree.position = changes.end
         return tree
 
     def _lend(
         self, tree: Tree, service_id: str, counts: dict[int, int], penalties: dict[str, int]
     ) -> None:
+        state = self._state
         self._take_back(tree)
-        for index, count in (previous := self.counts_of(tree.service_id)).items():
+        for index, count in (previous := state.counts_of(tree.service_id)).items():
             tree.count(index, -count)
         tree.outdated += [*previous, *self._indexes(tree.penalties)]
         tree.lend(service_id, counts, penalties)
-        self.trees.setdefault(service_id, []).append(tree)
+        state.trees.setdefault(service_id, []).append(tree)
 
     def _indexes(self, node_ids: Iterable[str]) -> list[int]:
-        return [self.by_id[id].index for id in node_ids if id in self.by_id]
+        state = self._state
+        return [state.by_id[id].index for id in node_ids if id in state.by_id]
 
     def _take_back(self, tree: Tree) -> None:
         """Stop counting the tasks of the service that a tree was lent to."""
-        trees = self.trees[service_id := tree.service_id]
+        state = self._state
+        trees = state.trees[service_id := tree.service_id]
         trees.remove(tree)
         if not trees:
-            del self.trees[service_id]
+            del state.trees[service_id]
 
-    def _trim_rankings(self) -> None:
+    def trim(self) -> None:
         """Drop the least recently used rankings if they take too much memory."""
+        state = self._state
         if self._trims_to_skip > 0:
             self._trims_to_skip -= 1
             return
@@ -267,8 +284,8 @@ class Rankings(ClusterState):
         # are many.
         rankings = len(self.pools) + len(self.scored) + len(self.views) + len(self._cached_trees)
         self._trims_to_skip = rankings // RANKINGS_PER_SKIP
-        wanted = min(POOLS_WANTED * len(self.by_id), POOLS_WANTED_ENTRIES_MAX)
-        budget = max(POOL_ENTRIES_MIN, wanted, POOL_ENTRIES_PER_NODE * len(self.by_id))
+        wanted = min(POOLS_WANTED * len(state.by_id), POOLS_WANTED_ENTRIES_MAX)
+        budget = max(POOL_ENTRIES_MIN, wanted, POOL_ENTRIES_PER_NODE * len(state.by_id))
         pools = sum(pool.members + 1 for pool in self.pools.values())
         views = sum(view.members for view in self.views.values())
         while pools > budget and len(self.pools) > 1:
@@ -280,26 +297,29 @@ class Rankings(ClusterState):
         latest = {key[0]: key for key in self.views}
         for key, view in list(self.views.items()):
             # A service's ranking is of no use once it has no tasks, or a newer spec was placed.
-            is_current = latest[key[0]] == key and view.counts is self.services.get(key[0])
-            if (views > budget and len(self.views) > 1) or not (is_current or key in self.groups):
+            is_current = latest[key[0]] == key and view.counts is state.services.get(key[0])
+            if (views > budget and len(self.views) > 1) or not (is_current or key in state.groups):
                 views -= self.views.pop(key).members
         self._trim_trees(budget)
         for shape in self.pools:
-            if len(shape.classes) > 2 * len(self.members) + CLASSES_SLACK:
+            if len(shape.classes) > 2 * len(state.members) + CLASSES_SLACK:
                 shape.classes.clear()  # most belong to deleted classes
-        if self.trim_shapes(SHAPES_MAX):
+        if state.trim_shapes(SHAPES_MAX):
             self._unsized_needs.clear()
-            self.pools = {key: pool for key, pool in self.pools.items() if self.is_cached(key)}
-            self.scored = {key: pool for key, pool in self.scored.items() if self.is_cached(key[0])}
+            self.pools = {key: pool for key, pool in self.pools.items() if state.is_cached(key)}
+            self.scored = {
+                key: pool for key, pool in self.scored.items() if state.is_cached(key[0])
+            }
 
     def _trim_trees(self, budget: int) -> None:
+        state = self._state
         trees = self._cached_trees
         size = sum(tree.members + TREE_OVERHEAD for tree in trees.values())
         for key, tree in list(trees.items()):
-            has_lost_owner = key[0] and key[0] not in self.services
+            has_lost_owner = key[0] and key[0] not in state.services
             if (
                 has_lost_owner
-                or tree.layout != self.layout
+                or tree.layout != state.layout
                 or size > max(budget, tree.members + TREE_OVERHEAD)
             ):
                 size -= tree.members + TREE_OVERHEAD

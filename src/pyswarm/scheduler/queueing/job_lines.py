@@ -22,13 +22,13 @@ import attrs
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.base.steps import GROUP_WORK, TASK_WORK, Steps
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key
 from pyswarm.scheduler.matching.shape import Needs
-from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.queueing.parked_jobs import ParkedJobs
 from pyswarm.scheduler.ranking.plugins import Scope
+from pyswarm.scheduler.tracking.state import ClusterState
 
 FRONT_TASKS = 64
 WHOLE_TASKS_MAX = 1024  # a larger job gets its own line at once
@@ -56,7 +56,7 @@ class JobLines:
         self.whole: ParkedJobs = ParkedJobs(FRONT_TASKS)
         self.has_work: bool = False
 
-    def park(self, state: Contention, task: Task) -> bool:
+    def park(self, state: ClusterState, task: Task) -> bool:
         """Take a new version of a job's task, or return False if it is for the scheduler."""
         self.remove(task)
         if not _may_park(state, task):
@@ -71,7 +71,7 @@ class JobLines:
             self._release(state, self.whole.take(task.service_id))
         return True
 
-    def _release(self, state: Contention, tasks: list[Task]) -> None:
+    def _release(self, state: ClusterState, tasks: list[Task]) -> None:
         """Take the tasks of a job that no longer waits as a whole."""
         lines: dict[_Line, None] = {}
         for task in tasks:
@@ -99,19 +99,19 @@ class JobLines:
             del line.orders[bisect_left(line.orders, _order(line.parked.pop(task_id)))]
             line.without_reason.pop(task_id, None)
 
-    def fill_fronts(self, state: Contention) -> Steps[None]:
+    def fill_fronts(self, state: ClusterState) -> Steps[None]:
         for line in list(self._lines.values()) if state.on_neighbours else ():
             yield from self._move_changed(state, line)
         for tasks in self.whole.advance(state) if self.whole.is_used else ():
             self._release(state, tasks)
-            yield 4 + 4 * len(tasks)
+            yield GROUP_WORK + TASK_WORK * len(tasks)
         for line in list(self._lines.values()):
             yield len(line.front)
             self._advance(state, line)
             if not line.front:
                 del self._lines[line.kind]
 
-    def _move_changed(self, state: Contention, line: _Line) -> Steps[None]:
+    def _move_changed(self, state: ClusterState, line: _Line) -> Steps[None]:
         """Park the next tasks of a line again if a new constraint on neighbours names them. They
         could not hold up this line, so all of them would enter its front."""
         position, missing = 0, FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
@@ -121,20 +121,20 @@ class JobLines:
                 position += 1
             elif not self.park(state, task):
                 state.upsert_task(task)
-            yield 4
+            yield TASK_WORK
 
-    def follow(self, state: Contention, served: TaskGroup) -> Steps[None]:
+    def follow(self, state: ClusterState, served: TaskGroup) -> Steps[None]:
         """Fill the front of a served group's line if nothing holds the line up any more."""
         for tasks in self.whole.follow(state, served.service_id):
             self._release(state, tasks)
-            yield 4 + 4 * len(tasks)
+            yield GROUP_WORK + TASK_WORK * len(tasks)
         line = self._lines.get(_kind_of_group(state, served))
         if line is not None and not self._blockers(state, line, 1):
             self._advance(state, line)
         elif line is not None and not state.reservations.owners.keys().isdisjoint(served.tasks):
             self._admit_next_job(state, line)
 
-    def double(self, state: Contention, group: TaskGroup) -> None:
+    def double(self, state: ClusterState, group: TaskGroup) -> None:
         """Give a group as many tasks again as it has, if they are next in its line."""
         line, size = self._lines.get(_kind_of_group(state, group)), len(group.tasks)
         if line is not None and line.orders and line.orders[0][2] == group.key:
@@ -142,7 +142,7 @@ class JobLines:
                 if order[2] == group.key:
                     self._admit(state, line, order)
 
-    def write_reasons(self, state: Contention, decisions: list[Decision], limit: int) -> None:
+    def write_reasons(self, state: ClusterState, decisions: list[Decision], limit: int) -> None:
         self.has_work = self.whole.is_used and self.whole.write_reasons(state, decisions, limit)
         for line in self._lines.values():
             for first in self._blockers(state, line, 1) if line.without_reason else ():
@@ -154,14 +154,14 @@ class JobLines:
                     decisions.append(Decision(old, line.parked[id]))
             self.has_work |= bool(line.without_reason)
 
-    def _advance(self, state: Contention, line: _Line) -> None:
+    def _advance(self, state: ClusterState, line: _Line) -> None:
         line.front = {id: order for id, order in line.front.items() if id in state.waiting}
         missing = FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
         while missing and line.parked:
             missing -= self._admit(state, line, line.orders[0])
         self._admit_next_job(state, line)
 
-    def _admit_next_job(self, state: Contention, line: _Line) -> None:
+    def _admit_next_job(self, state: ClusterState, line: _Line) -> None:
         """Let the front reach beyond a large job. While some of that job's tasks wait for stopping
         tasks, the line's backfill reservation goes to the next job."""
         front = [order for id, order in line.front.items() if id in state.waiting]
@@ -172,7 +172,7 @@ class JobLines:
             if not any(job < order[:3] and order < first for order in front):
                 self._admit(state, line, first)
 
-    def _admit(self, state: Contention, line: _Line, order: Order) -> bool:
+    def _admit(self, state: ClusterState, line: _Line, order: Order) -> bool:
         """Give the scheduler a parked task. Return whether it now holds up the line."""
         task = line.parked[order[-1]]
         self._leave_line(task.id)
@@ -180,7 +180,7 @@ class JobLines:
         line.front[task.id] = order
         return _is_blocking(state, task.id, line.kind)  # a new neighbour may have changed its needs
 
-    def _blockers(self, state: Contention, line: _Line, most: int) -> list[Task]:
+    def _blockers(self, state: ClusterState, line: _Line, most: int) -> list[Task]:
         """Return tasks of the front that are ahead of all parked tasks, and hold them up."""
         if not line.orders:
             return []
@@ -189,16 +189,16 @@ class JobLines:
         return [state.waiting[id].tasks[id] for id in islice(blocking, most)]
 
 
-def _is_blocking(state: Contention, task_id: str, kind: Kind) -> bool:
+def _is_blocking(state: ClusterState, task_id: str, kind: Kind) -> bool:
     group = state.waiting.get(task_id)
-    if group is None or task_id in state.reservations.owners or task_id in state._held_back:
+    if group is None or task_id in state.reservations.owners or task_id in state._agenda.held_back:
         return False
-    if group._is_refused_by_filter and state._filter_reads.scope is Scope.TASK:
+    if group._is_refused_by_filter and state._plugins.filter_reads.scope is Scope.TASK:
         return False  # the filter may accept the next task
     return _kind_of_group(state, group) == kind
 
 
-def _kind_of_group(state: Contention, group: TaskGroup) -> Kind | None:
+def _kind_of_group(state: ClusterState, group: TaskGroup) -> Kind | None:
     """Return the line of a group's tasks, or None if they cannot wait in one."""
     if group.policy.is_gang:
         return None
@@ -206,11 +206,11 @@ def _kind_of_group(state: Contention, group: TaskGroup) -> Kind | None:
     return group.shape.needs, group.policy.priority, job
 
 
-def _kind_of(state: Contention, task: Task) -> Kind | None:
+def _kind_of(state: ClusterState, task: Task) -> Kind | None:
     return _kind_of_group(state, state.new_group(group_key(task), task))
 
 
-def _may_park(state: Contention, task: Task) -> bool:
+def _may_park(state: ClusterState, task: Task) -> bool:
     """Return whether a task waits for its first node."""
     if task.state is not TaskState.PENDING or task.desired_state is not TaskState.COMPLETE:
         return False

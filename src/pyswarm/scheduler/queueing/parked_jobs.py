@@ -21,9 +21,9 @@ from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
 from pyswarm.scheduler.matching.group import group_key
 from pyswarm.scheduler.matching.neighbours import mentions
-from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.ranking.plugins import Scope
+from pyswarm.scheduler.tracking.state import ClusterState
 
 _UNIQUE_PARTS = frozenset({"service_id", "service_name", "task.service_id", "task.service_name"})
 
@@ -88,7 +88,7 @@ class ParkedJobs:
         self._without_reason.pop(service_id, None)
         return list(self.jobs.pop(service_id).tasks.values())
 
-    def advance(self, state: Contention) -> Iterator[list[Task]]:
+    def advance(self, state: ClusterState) -> Iterator[list[Task]]:
         """Put the changed jobs into their lines, and fill all fronts. An empty list stands for a
         job that stays parked, so that the caller can pause."""
         for line in self._lines.values() if state.on_neighbours else ():
@@ -122,7 +122,7 @@ class ParkedJobs:
             if not line.front:
                 del self._lines[line.kind, line.inputs]
 
-    def _find_changed(self, state: Contention, line: _Line) -> Iterator[list[Task]]:
+    def _find_changed(self, state: ClusterState, line: _Line) -> Iterator[list[Task]]:
         """Take the next jobs out of a line if a new constraint on neighbours names them."""
         position, blockers = 0, list(islice(_blockers(state, line), self._front_tasks))
         while position < min(self._front_tasks - len(blockers), len(line.orders)):
@@ -133,7 +133,7 @@ class ParkedJobs:
                 self.note_change(id)
             yield []
 
-    def follow(self, state: Contention, service_id: str) -> Iterator[list[Task]]:
+    def follow(self, state: ClusterState, service_id: str) -> Iterator[list[Task]]:
         """Yield the next job if nothing holds up the line of a job that was just served."""
         if (line := self._in_front.get(service_id)) is None:
             return
@@ -146,7 +146,7 @@ class ParkedJobs:
             own.front[service_id], self._in_front[service_id] = line.front.pop(service_id), own
         yield from self._fill(state, line, 1)
 
-    def write_reasons(self, state: Contention, decisions: list[Decision], limit: int) -> bool:
+    def write_reasons(self, state: ClusterState, decisions: list[Decision], limit: int) -> bool:
         """Give new jobs the reason of their front. Return whether any work is left."""
         firsts = {line: next(_blockers(state, line), None) for line in self._lines.values()}
         for id in list(self._without_reason):
@@ -159,7 +159,7 @@ class ParkedJobs:
         is_free = any(line.orders and first is None for line, first in firsts.items())
         return is_free or bool(self._without_reason)
 
-    def _fill(self, state: Contention, line: _Line, wanted: int) -> Iterator[list[Task]]:
+    def _fill(self, state: ClusterState, line: _Line, wanted: int) -> Iterator[list[Task]]:
         missing = wanted - len(list(islice(_blockers(state, line), wanted)))
         while missing > 0 and line.orders:
             id = line.orders[0][-1]
@@ -175,29 +175,31 @@ class ParkedJobs:
             missing -= len(_blocking_tasks(state, job, line))
 
 
-def _blockers(state: Contention, line: _Line) -> Iterator[Task]:
+def _blockers(state: ClusterState, line: _Line) -> Iterator[Task]:
     return _blockers_before(state, line, line.orders[0]) if line.orders else iter(())
 
 
-def _blockers_before(state: Contention, line: _Line, order: Order) -> Iterator[Task]:
+def _blockers_before(state: ClusterState, line: _Line, order: Order) -> Iterator[Task]:
     for job in reversed(line.front.values()):
         if job.order < order:
             yield from _blocking_tasks(state, job, line)
 
 
-def _blocking_tasks(state: Contention, job: _Job, line: _Line) -> list[Task]:
+def _blocking_tasks(state: ClusterState, job: _Job, line: _Line) -> list[Task]:
     """Return the waiting tasks of a job if they hold up all later jobs of this line."""
     tasks = [state.waiting[id].tasks[id] for id in job.tasks if id in state.waiting]
     if not tasks or _has_placed_tasks(state, tasks[0].service_id):
         return []
-    if any(task.id in state.reservations.owners or task.id in state._held_back for task in tasks):
+    if any(
+        task.id in state.reservations.owners or task.id in state._agenda.held_back for task in tasks
+    ):
         return []
     if _is_refused(state, job) and _inputs_of(state, job) != line.inputs:
         return []
     return tasks if _kind_of(state, tasks[0], len(tasks)) == line.kind else []
 
 
-def _has_placed_tasks(state: Contention, service_id: str) -> bool:
+def _has_placed_tasks(state: ClusterState, service_id: str) -> bool:
     """Return whether a job's own tasks set it apart. Some rules also count stopping tasks."""
     counts_stopping = state.on_neighbours or state.policy(service_id).max_replicas_per
     if counts_stopping and state.stopping:
@@ -205,20 +207,20 @@ def _has_placed_tasks(state: Contention, service_id: str) -> bool:
     return bool(state.counts_of(service_id))
 
 
-def _is_refused(state: Contention, job: _Job) -> bool:
+def _is_refused(state: ClusterState, job: _Job) -> bool:
     groups = filter(None, map(state.waiting.get, job.tasks))
     return bool(state.filters) and any(group._is_refused_by_filter for group in groups)
 
 
-def _inputs_of(state: Contention, job: _Job) -> Hashable:
+def _inputs_of(state: ClusterState, job: _Job) -> Hashable:
     """Return what the custom filters read of a job, or None if no other job can agree with it."""
-    reads, task = state._filter_reads, next(iter(job.tasks.values()))
+    reads, task = state._plugins.filter_reads, next(iter(job.tasks.values()))
     if reads.scope is Scope.TASK or not _UNIQUE_PARTS.isdisjoint(reads.service_parts):
         return None
     return reads.key(state.new_group(group_key(task), task)) if reads.service_parts else ()
 
 
-def _kind_of(state: Contention, task: Task, count: int) -> Hashable:
+def _kind_of(state: ClusterState, task: Task, count: int) -> Hashable:
     """Return everything but the custom filters' inputs that decides whether a job with ``count``
     such tasks can start."""
     policy, needs = state.policy(task.service_id), state.shape(task).needs

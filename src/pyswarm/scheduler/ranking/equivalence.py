@@ -11,7 +11,7 @@ from bisect import bisect_left, insort
 from collections.abc import Hashable, Mapping, Sequence
 
 from pyswarm.scheduler.base.changelog import ChangeLog
-from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.base.steps import RESCORE_WORK, Steps
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.matching.shape import Needs
 
@@ -70,7 +70,7 @@ class EquivalentNodes:
                 insort(members, index)
                 touched[new] = None
             if is_long:
-                yield 2
+                yield RESCORE_WORK
         for key in touched:
             if is_long:
                 yield 1

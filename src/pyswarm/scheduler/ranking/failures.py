@@ -20,6 +20,7 @@ from pyswarm.model.states import TaskState
 
 FAILURES_PENALISED = 5  # SwarmKit's maxFailures
 FAILURE_SECONDS = 300.0  # SwarmKit's monitorFailures
+NO_PENALTIES: dict[str, int] = {}
 
 Version = tuple[str, int]  # a service id and a version of its spec
 

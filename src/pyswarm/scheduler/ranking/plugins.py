@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Hashable, Sized
+from collections.abc import Callable, Hashable, Iterable, Sized
 from enum import IntEnum
 from numbers import Real
 from operator import attrgetter
@@ -27,7 +27,15 @@ from pyswarm.model.strings import quantity
 from pyswarm.scheduler.matching.filters import Filter
 from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo
-from pyswarm.scheduler.ranking.strategy import Score, Strategy, as_score
+from pyswarm.scheduler.ranking.strategy import (
+    BinPack,
+    CheckedStrategy,
+    LeastFragmentation,
+    Score,
+    Spread,
+    Strategy,
+    as_score,
+)
 
 ERROR_CHARACTERS_MAX = 300
 
@@ -203,6 +211,51 @@ class GuardedStrategy:
         except Exception as error:
             return _failure(f"strategy {self.name}", node, error)
         return ""
+
+
+class Plugins:
+    """A scheduler's strategy and custom filters behind their guards, and what they have read."""
+
+    def __init__(self, strategy: Strategy, filters: Iterable[Filter]) -> None:
+        self.filter_reads: Reads = Reads()
+        self.strategy_reads: Reads = Reads()
+        self.errors: PluginErrors = {}
+        self.filters: tuple[Filter, ...] = tuple(
+            GuardedFilter(plugin, self.filter_reads, self.errors) for plugin in filters
+        )
+        self.strategy: CheckedStrategy = (
+            cast("CheckedStrategy", strategy)
+            if type(strategy) in (Spread, BinPack, LeastFragmentation)
+            else GuardedStrategy(strategy, self.strategy_reads, self.errors)
+        )
+        self.are_custom: bool = bool(self.filters) or self.strategy is not strategy
+        self.scope: Scope = Scope.NODE
+        """What the scheduler's groups and caches assume that the answers depend on."""
+        self.watches_load: bool = False  # whether an answer can change when a task is placed
+        self.watches_tasks: bool = False  # whether a filter may read any field of a placed task
+        self.has_refused: bool = False  # in this turn; see `TaskGroup._is_refused_by_filter`
+
+    def refusing_filter(self, info: NodeInfo, group: TaskGroup) -> Filter | None:
+        for plugin in self.filters:
+            if not plugin.check(info, group):
+                self.has_refused = True
+                return plugin
+        return None
+
+    def has_read_more(self) -> bool:
+        """Return whether a plug-in has read more than ``scope``. If so, placing must stop until
+        the groups and caches are adapted."""
+        return self.are_custom and self._needed_scope() > self.scope
+
+    def widen_scope(self) -> bool:
+        """Adopt what the plug-ins have read, and return whether ``scope`` has changed."""
+        before, self.scope = self.scope, self._needed_scope()
+        self.watches_load = self.scope is not Scope.NODE
+        self.watches_tasks = self.filter_reads.sees_tasks or self.filter_reads.sees_cluster
+        return self.scope is not before
+
+    def _needed_scope(self) -> Scope:
+        return Scope.TASK if self.strategy_reads.scope is Scope.TASK else self.filter_reads.scope
 
 
 def mistake_in_verdict(answer: object, node: NodeInfo) -> MisleadingResult | None:

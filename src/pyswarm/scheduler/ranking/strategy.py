@@ -32,7 +32,8 @@ import attrs
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.resources import UNIT
 from pyswarm.scheduler.base.changelog import ChangeLog
-from pyswarm.scheduler.base.steps import Steps, batches
+from pyswarm.scheduler.base.steps import RESCORE_WORK, SCORE_WORK, Steps, batches
+from pyswarm.scheduler.matching.constraint import parse_all
 from pyswarm.scheduler.matching.filters import check_interface
 from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo
@@ -273,7 +274,7 @@ class ScoredPool:
                     heappush(heap, (score, index))
                 elif index in scores:
                     del scores[index]
-            yield 2 * len(batch)
+            yield RESCORE_WORK * len(batch)
         if len(heap) > 2 * len(scores) + SLACK:
             self.heap = [(score, index) for index, score in scores.items()]
             heapify(self.heap)
@@ -295,6 +296,15 @@ class ScoredPool:
         """Put entries that were set aside back on the heap."""
         for entry in entries:
             heappush(self.heap, entry)
+
+
+def affinity(info: NodeInfo, group: TaskGroup) -> int:
+    """Return the sum of the weights of the group's affinities that a node meets."""
+    return sum(
+        weight
+        for text, weight in group.policy.affinities
+        if all(constraint.matches(info.node) for constraint in parse_all((text,)) or ())
+    )
 
 
 def paths_of(group: TaskGroup, info: NodeInfo) -> tuple[Path, ...]:
@@ -334,7 +344,7 @@ def best_nodes(
     for batch in batches(filter(None, nodes)):
         for info in filter(accepts, batch):
             leaves.setdefault(paths_of(group, info), []).append((score(info, group), info.index))
-        yield 4 * len(batch)
+        yield SCORE_WORK * len(batch)
     for heap in leaves.values():
         heapify(heap)
 

@@ -23,6 +23,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.resources import ResourceRequirements
 from pyswarm.model.states import PublishMode, TaskState
 from pyswarm.scheduler.matching.node import NodeInfo, host_ports
+from pyswarm.scheduler.tracking.agenda import Agenda
 
 KEPT, RESERVED = "kept/", "reserved/"  # the prefixes of the ids of placeholders
 
@@ -101,14 +102,12 @@ class Reservations:
 
     _nodes: Mapping[str, NodeInfo]
     _placed: Mapping[str, Task]
+    _agenda: Agenda
     _touch: Callable[[NodeInfo, bool], None]
     owners: dict[str, Task] = attrs.Factory(dict)
     """All tasks that keep room or have a reservation, by id."""
     kept: dict[str, KeptRoom] = attrs.Factory(dict)  # by the id of the owner
     reserved: dict[str, str] = attrs.Factory(dict)  # node ids, by the id of the owner
-    must_renew: bool = False
-    """Whether the reservations must be searched again, for example because they were read from the
-    tasks and have not been checked yet."""
     _successors: dict[str, str] = attrs.Factory(dict)  # owners, by the task whose room they keep
     _placeholders: dict[str, Task] = attrs.Factory(dict)  # the placeholders that are on their nodes
     _lifted: dict[str, Task] = attrs.Factory(dict)
@@ -145,12 +144,13 @@ class Reservations:
             self.cancel(task_id)
             if node_id:
                 self.reserved[task_id] = node_id
-                self.must_renew = True
+                self._agenda.renew_reservations()
 
     def leave_node(self, info: NodeInfo) -> None:
         """Take the placeholders off a node that is being removed."""
         for task in list(filter(is_placeholder, info.tasks.values())):
-            self.must_renew |= is_reservation(task)
+            if is_reservation(task):
+                self._agenda.renew_reservations()
             self._take(task.id)
 
     def update_nodes(self) -> None:
@@ -158,7 +158,7 @@ class Reservations:
         for task_id in self.kept:
             self.restore_kept(task_id)
         lifted, self._lifted = self._lifted, {}
-        for task_id in self.reserved if self.must_renew else lifted:
+        for task_id in self.reserved if self._agenda.must_renew else lifted:
             info = self._nodes.get(self.reserved[task_id])
             if info is not None and RESERVED + task_id not in self._placeholders:
                 empty = NodeInfo(info.index, info.node, info.class_id)

@@ -24,7 +24,15 @@ from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpe
 from pyswarm.model.states import NodeState, TaskState
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.matching.constraint import fold
-from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key, queue_time, single_key
+from pyswarm.scheduler.matching.filters import FILTERS, Filter, FilterFunction, as_filter
+from pyswarm.scheduler.matching.group import (
+    GroupKey,
+    TaskGroup,
+    Turn,
+    group_key,
+    queue_time,
+    single_key,
+)
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
 from pyswarm.scheduler.matching.node import ClassKey, NodeInfo, class_key
 from pyswarm.scheduler.matching.shape import (
@@ -36,9 +44,13 @@ from pyswarm.scheduler.matching.shape import (
     network_needs,
 )
 from pyswarm.scheduler.matching.units import same_units
+from pyswarm.scheduler.matching.verdicts import LABEL_LIMITS, PASSES, REPLICAS, first_rejection
 from pyswarm.scheduler.matching.view import ClusterView
-from pyswarm.scheduler.ranking.failures import Failures, is_failure
+from pyswarm.scheduler.ranking.failures import NO_PENALTIES, Failures, is_failure
+from pyswarm.scheduler.ranking.plugins import Plugins, Scope
+from pyswarm.scheduler.ranking.strategy import Score, Spread, Strategy, affinity, strategy_of
 from pyswarm.scheduler.ranking.tree import Tree
+from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.scheduler.tracking.reservations import Reservations
 from pyswarm.scheduler.tracking.slots import SlotIndex
 
@@ -62,7 +74,17 @@ def is_job(task: Task) -> bool:
 class ClusterState:
     """The nodes, tasks and networks that placement decisions are based on."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, strategy: Strategy | str, filters: Iterable[Filter | FilterFunction]
+    ) -> None:
+        self.strategy: Strategy = strategy_of(strategy)
+        self.filters: tuple[Filter, ...] = tuple(map(as_filter, filters))
+        self.spreads: bool = type(self.strategy) is Spread
+        self._plugins = Plugins(self.strategy, self.filters)
+        self._agenda = Agenda()
+        self.may_evict: bool = True
+        self.now: float = 0.0
+        self.version: int | None = None
         self.nodes: list[NodeInfo | None] = []
         self.by_id: dict[str, NodeInfo] = {}
         self.named: dict[tuple[str, str], dict[int, None]] = {}
@@ -90,19 +112,18 @@ class ClusterState:
         self.drivers: dict[str, tuple[PluginNeed, ...]] = {}
         self.waiting: dict[str, TaskGroup] = {}  # the group of each waiting task, by task id
         self.groups: dict[GroupKey, TaskGroup] = {}
-        self.due: dict[GroupKey, TaskGroup] = {}  # the groups that need a decision
-        self.fresh: list[TaskGroup] = []
-        """Groups that became due, or gained an older task, since the queue was last sorted."""
         self.preassigned: dict[str, Task] = {}
         """Tasks that were created for a node and wait to be confirmed there."""
         self.preassigned_by_node: dict[str, dict[str, None]] = {}
-        self.preassigned_due: dict[str, None] = {}
-        self.to_shut_down: dict[str, Task] = {}  # waiting tasks that are to be shut down
         self._work = 0
         """Counts the work so far, in units of about one node's check (a few microseconds)."""
         self.failures: Failures = Failures()
         self.freed: ChangeLog = ChangeLog()
         self.altered: ChangeLog = ChangeLog()
+        self._logs_load = not self.spreads
+        self.load_changed: ChangeLog = ChangeLog()
+        """Nodes that changed or whose load changed, for strategies with scores."""
+        self._nodes_changed = ChangeLog()
         self.fewer_tasks: dict[str, list[int]] = {}
         """For each service, the nodes that lost tasks of that service since the last decision.
         Tasks that a limit of replicas per node kept off these nodes may now fit."""
@@ -116,7 +137,9 @@ class ClusterState:
         self._unreported: dict[str, Task] = {}  # the latest task of each such service
         self.global_jobs: dict[str, None] = {}
         self.by_task: bool = False  # whether every task is a group of its own
-        self.reservations: Reservations = Reservations(self.by_id, self.tasks, self._touch_reserved)
+        self.reservations: Reservations = Reservations(
+            self.by_id, self.tasks, self._agenda, self._touch_reserved
+        )
         self.stopping: dict[str, None] = {}  # the placed tasks that are being shut down
         self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
         self.ended_jobs: list[str] = []
@@ -125,7 +148,6 @@ class ClusterState:
         """The latest time at which any slot that has held room was first queued, not counting
         jobs."""
         # The number of services with each non-zero priority.
-        self._watches_tasks = False  # whether a custom filter may read any field of a placed task
         self._priorities: Counter[int] = Counter()
         self._changed_policies: dict[str, None] = {}  # services whose groups may be out of date
 
@@ -210,10 +232,10 @@ class ClusterState:
                 self._regroup(group)
         for task in self.preassigned.values() if changed else ():
             if task.service_id in changed:
-                self.preassigned_due[task.id] = None
+                self._agenda.add_preassigned([task.id])
         owners = self.reservations.owners.values() if changed else ()
         if any(task.service_id in changed for task in owners):
-            self.reservations.must_renew = True
+            self._agenda.renew_reservations()
 
     def policy(self, service_id: str) -> Policy:
         """Return the scheduling policies of a service."""
@@ -344,6 +366,7 @@ class ClusterState:
             self._index_names(info)
         self.touch_freed(info)
         self.touch_altered(info)
+        self._nodes_changed.record(info.index, len(self.by_id))
 
     def remove_node(self, node_id: str) -> None:
         """Remove a node. Its tasks stay until they are removed themselves."""
@@ -368,7 +391,7 @@ class ClusterState:
         if keepers := [id for id, room in kept.items() if room.node_id == node_id]:
             for group in self.groups.values():  # these tasks must give up their room
                 if any(id in group.tasks for id in keepers):
-                    self.make_due(group)
+                    self._agenda.add(group)
 
     def _regroup_sticky(self) -> None:
         """Regroup the sticky services after a node was added or removed, because a sticky slot
@@ -417,18 +440,26 @@ class ClusterState:
     def touch_freed(self, info: NodeInfo) -> None:
         """Note that a node may rank better, or fit where it did not."""
         self.freed.record(info.index, len(self.by_id))
+        self._note_load_change(info)
+        if self.filters:
+            self._agenda.add_preassigned(self.preassigned_by_node.get(info.id, {}))
 
     def touch_altered(self, info: NodeInfo) -> None:
         """Note that a node changed, or that the resources reserved on it changed."""
         self.altered.record(info.index, len(self.by_id))
         if self.preassigned_by_node:
-            self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
+            self._agenda.add_preassigned(self.preassigned_by_node.get(info.id, {}))
 
     def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
         """Note that the room that is set aside on a node has changed."""
         self.altered.record(info.index, len(self.by_id))
+        self._note_load_change(info)
         if is_freed:
             self.freed.record(info.index, len(self.by_id))
+
+    def _note_load_change(self, info: NodeInfo) -> None:
+        if self._logs_load:
+            self.load_changed.record(info.index, len(self.by_id))
 
     def upsert_network(self, network: Network) -> None:
         """Add or update a network, which decides what its tasks need of a node."""
@@ -440,9 +471,7 @@ class ClusterState:
         for group in self.groups.values():
             if group.task.networks and self.shape(group.task) is not group.shape:
                 self.reshape(group)
-        self.preassigned_due.update(
-            (task.id, None) for task in self.preassigned.values() if task.networks
-        )
+        self._agenda.add_preassigned(task.id for task in self.preassigned.values() if task.networks)
 
     def remove_network(self, network_id: str) -> None:
         self.drivers.pop(network_id, None)
@@ -471,7 +500,7 @@ class ClusterState:
                     task.desired_state <= COMPLETE
                 ):
                     self._recount(info, task)
-                if self._watches_tasks and info is not None and old != task:
+                if self._plugins.watches_tasks and info is not None and old != task:
                     self.touch_freed(info)
                 return
             self.untrack(old)
@@ -565,6 +594,9 @@ class ClusterState:
             self._count_active(info, task.service_id)
         else:
             self.stopping[task.id] = None
+        self._note_load_change(info)
+        if self._plugins.watches_load:  # a custom filter may depend on a node's other tasks
+            self.touch_freed(info)
 
     def _uncount(self, info: NodeInfo, task: Task) -> None:
         if self._slots and task.service_id in self._slots:
@@ -601,6 +633,7 @@ class ClusterState:
 
     def _recount(self, info: NodeInfo, task: Task) -> None:
         """Adjust the active tasks after a change of the desired state alone."""
+        self._note_load_change(info)
         if self.on_neighbours:
             self._touch_neighbours(info)
         if task.desired_state <= COMPLETE:
@@ -632,7 +665,7 @@ class ClusterState:
         self.fewer_tasks.setdefault(service_id, []).append(info.index)
         for task_id in self.preassigned_by_node.get(info.id, ()):
             if self.preassigned[task_id].service_id == service_id:
-                self.preassigned_due[task_id] = None
+                self._agenda.add_preassigned([task_id])
 
     # Waiting tasks
 
@@ -642,14 +675,14 @@ class ClusterState:
         if task.desired_state > COMPLETE:
             self._leave(task.id)
             if task.desired_state is TaskState.SHUTDOWN:
-                self.to_shut_down[task.id] = task
+                self._agenda.add_shutdown(task)
         else:
             known = self.preassigned.get(task.id)
             self.preassigned[task.id] = task
             if known is None or not self._same_needs(known, task):
                 self._leave_group(task.id)
                 self.preassigned_by_node.setdefault(task.node_id, {})[task.id] = None
-                self.preassigned_due[task.id] = None
+                self._agenda.add_preassigned([task.id])
 
     def _wait_in_group(self, task: Task) -> None:
         group = self.waiting.get(task.id)
@@ -664,16 +697,39 @@ class ClusterState:
             group = self.groups[key] = self.new_group(key, task)
         else:
             group.put(task)
-        self.waiting[task.id] = self.due[key] = group
-        # This inlines make_due(), and adds the group only once for consecutive tasks.
-        if not self.fresh or self.fresh[-1] is not group:
-            self.fresh.append(group)
+        self.waiting[task.id] = group
+        self._agenda.add(group)
 
     def key_of(self, task: Task) -> GroupKey:
         """Return the key of the group that a task belongs to."""
         policy = self.policy(task.service_id)
         is_single = self.by_task or policy.is_sticky or policy.max_replicas_per
         return single_key(task) if is_single else group_key(task)
+
+    def group_of(self, task: Task) -> TaskGroup:
+        """Return the group that ``task`` belongs to; a task that is not waiting gets a new
+        group."""
+        group = self.waiting.get(task.id)
+        if group is None:
+            group = self.new_group(self.key_of(task), task)
+        group.counts = self.services.get(task.service_id, {})
+        self.note_full_labels(group)
+        return group
+
+    def _groups_of(self, service_id: str) -> list[TaskGroup]:
+        keys = sorted(key for key in self.groups if key[0] == service_id)
+        return [self.groups[key] for key in keys]
+
+    def turn_of(self, task: Task) -> Turn:
+        """Return the position of a waiting task in the queue; the smallest is served first."""
+        if (group := self.waiting.get(task.id)) is not None:
+            return group.turn
+        rank = -self.policy(task.service_id).priority
+        if not task.node_id:
+            return (rank, queue_time(task), task.service_name, self.key_of(task))
+        info = self.by_id.get(task.node_id)
+        order = f"{queue_time(task):020.6f} {task.service_name}"
+        return (rank, -inf, order, ("", -1 if info is None else info.index, f"{task.slot:09}"))
 
     def new_group(self, key: GroupKey, task: Task) -> TaskGroup:
         """Return a group of one task."""
@@ -689,7 +745,7 @@ class ClusterState:
             self._regroup(group)
         for task in self.preassigned.values():
             if service_id in ("", task.service_id):
-                self.preassigned_due[task.id] = None
+                self._agenda.add_preassigned([task.id])
 
     def _regroup(self, group: TaskGroup) -> None:
         tasks = list(group.tasks.values())
@@ -705,7 +761,7 @@ class ClusterState:
         else:
             group.drop(task.id)
             group.put(task)
-            self.make_due(group)
+            self._agenda.add(group)
 
     @staticmethod
     def _same_needs(old: Task, new: Task) -> bool:
@@ -721,19 +777,19 @@ class ClusterState:
 
     def _leave(self, task_id: str) -> None:
         """Remove a task from all collections of waiting tasks."""
-        self.to_shut_down.pop(task_id, None)
+        self._agenda.discard_task(task_id)
         if (group := self.waiting.get(task_id)) is not None:
             self._leave_group(task_id)
             if group.policy.is_gang:  # its other waiting tasks may fit without this one
                 # Its turn may now be too late for `_must_lift` to lift its own reservations.
-                self.reservations.must_renew |= bool(self.reservations.reserved)
+                if self.reservations.reserved:
+                    self._agenda.renew_reservations()
                 for other in [group] if group.tasks else self.groups.values():
                     if other.service_id == group.service_id:
-                        self.make_due(other)
+                        self._agenda.add(other)
                         break  # a gang is served as a whole
         task = self.preassigned.pop(task_id, None)
         if task is not None:
-            self.preassigned_due.pop(task_id, None)
             ids = self.preassigned_by_node[task.node_id]
             del ids[task_id]
             if not ids:
@@ -741,8 +797,25 @@ class ClusterState:
 
     def make_due(self, group: TaskGroup) -> None:
         """Queue a group for a decision."""
-        self.due[group.key] = group
-        self.fresh.append(group)
+        self._agenda.add(group)
+
+    def _keep_pending(self, group: TaskGroup) -> None:
+        self._agenda.keep_pending(group, self.freed.end)
+        if group._has_successors:
+            group._has_successors = any(map(self._has_active_predecessor, group.tasks.values()))
+
+    def _has_active_predecessor(self, task: Task) -> bool:
+        if (old := self.tasks.get(task.replaces)) is None:
+            return task.replaces in self.waiting
+        return old.desired_state <= TaskState.COMPLETE
+
+    def _running_predecessor(self, task: Task) -> Task | None:
+        """Return the task that ``task`` replaces, unless it has lost its node or has been told to
+        stop. It is then stopped only once ``task`` has a node or a reservation."""
+        old = self.tasks.get(task.replaces)
+        if old is None or old.node_id not in self.by_id:
+            return None
+        return old if old.desired_state <= TaskState.COMPLETE else None
 
     def _leave_group(self, task_id: str) -> None:
         group = self.waiting.pop(task_id, None)
@@ -754,13 +827,14 @@ class ClusterState:
     def close(self, group: TaskGroup) -> None:
         """Delete a group that has no waiting tasks left."""
         del self.groups[group.key]
-        self.due.pop(group.key, None)
+        self._agenda.forget(group)
 
     def reshape(self, group: TaskGroup) -> None:
         """Update a group's shape, after a change that may affect the needs of its tasks."""
+        self._agenda.forget(group)
         group.shape = self.shape(group.task)
         group.text = None
-        self.make_due(group)
+        self._agenda.add(group)
 
     def shape(self, task: Task) -> Shape:
         """Return the shape of a task; tasks with equal needs share one object."""
@@ -820,3 +894,48 @@ class ClusterState:
         ):
             return attrs.evolve(needs, party=ConstrainedService.of(task))
         return needs
+
+    # Filters and scores
+
+    def rejected_by(self, info: NodeInfo, group: TaskGroup) -> Filter | None:
+        """Return the first filter that rejects a node for tasks of ``group``; None if none does."""
+        verdict = first_rejection(info, group.shape)
+        if verdict != PASSES:
+            return FILTERS[verdict]
+        if group.max_replicas and not FILTERS[REPLICAS].check(info, group):
+            return FILTERS[REPLICAS]
+        if group.full and not FILTERS[LABEL_LIMITS].check(info, group):
+            return FILTERS[LABEL_LIMITS]
+        return self._plugins.refusing_filter(info, group) if self.filters else None
+
+    def has_room(self, info: NodeInfo, group: TaskGroup) -> bool:
+        """Return whether a node passes all filters but the limits of replicas."""
+        passes = first_rejection(info, group.shape) == PASSES
+        return passes and self._plugins.refusing_filter(info, group) is None
+
+    def preference(self, info: NodeInfo, group: TaskGroup) -> tuple[int, int]:
+        """Return the part of a node's score that comes before any strategy: first the service's
+        recent failures there, then its affinities."""
+        penalty = self.failures.penalties.get(group.key[:2], NO_PENALTIES).get(info.id, 0)
+        return penalty, -affinity(info, group) if group.policy.affinities else 0
+
+    def score(self, info: NodeInfo, group: TaskGroup) -> Score:
+        """Return a node's score within its branch."""
+        return (*self.preference(info, group), *self._plugins.strategy.score(info, group))
+
+    @property
+    def reads_tasks(self) -> bool:
+        """Whether a plug-in has read anything that differs between the tasks of one service."""
+        return Scope.TASK in (self._plugins.filter_reads.scope, self._plugins.strategy_reads.scope)
+
+    @property
+    def filters_read_tasks(self) -> bool:
+        """Whether the answer of a custom filter has depended on any task."""
+        return self._plugins.filter_reads.scope is not Scope.NODE
+
+    def _follow_reads(self) -> bool:
+        """Adapt to what the plug-ins have read; return whether the groups were formed again."""
+        if has_widened := self._plugins.widen_scope():
+            self.by_task = self.reads_tasks
+            self.regroup()
+        return has_widened

@@ -26,7 +26,7 @@ def raise_plugin_errors(scheduler: Scheduler) -> None:
     """Raise an exception of the strategy, or a failed assertion of a filter. A filter's other
     exceptions reject their nodes, which tests may rely on, so they are only logged."""
     __tracebackhide__ = True
-    errors = scheduler._plugin_errors
+    errors = scheduler._plugins.errors
     for key, error in list(errors.items()):
         kind, name, _ = key
         if isinstance(error, MisleadingResult):

@@ -19,6 +19,7 @@ from pyswarm.model.specs import NetworkSpec, NodeSpec, Placement, Preference, Ta
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
 from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.placing.placement import GroupPlacement
 
 WHY = Reason("test")
 
@@ -128,14 +129,14 @@ def test_pending_task_is_not_retried_without_a_relevant_change(
     swarm = Swarm()
     swarm.turn(node("a"), *[task(f"t{n}", n, 3) for n in range(1, 5)])
     asked: list[Any] = []
-    place = Scheduler._place
+    place = GroupPlacement.place
 
-    def spy(self: Scheduler, group: Any, *rest: Any) -> Any:
-        if self is swarm.placer.scheduler:  # ignore the rebuilt twin
+    def spy(self: GroupPlacement, group: Any, *rest: Any) -> Any:
+        if self._state is swarm.placer.scheduler:  # ignore the rebuilt twin
             asked.append(group.key)
         return place(self, group, *rest)
 
-    monkeypatch.setattr(Scheduler, "_place", spy)
+    monkeypatch.setattr(GroupPlacement, "place", spy)
     swarm.turn()
     swarm.turn(Network("n", NetworkSpec("net")))
     swarm.turn(replace(swarm.task("t1"), message="starting"))
@@ -303,14 +304,14 @@ def test_task_blocked_by_the_replica_limit_is_retried_when_a_sibling_ends(
     swarm.turn(node("a"), node("b"), other, *[task(f"t{n}", n, spec=spec) for n in range(1, 5)])
     assert sorted(at for id, at in swarm.places().items() if id != "other") == ["", "", "a", "b"]
     tried: list[Any] = []
-    place = Scheduler._place
+    place = GroupPlacement.place
 
-    def spy(self: Scheduler, group: Any, *rest: Any) -> Any:
-        if self is swarm.placer.scheduler:
+    def spy(self: GroupPlacement, group: Any, *rest: Any) -> Any:
+        if self._state is swarm.placer.scheduler:
             tried.append(group.key)
         return place(self, group, *rest)
 
-    monkeypatch.setattr(Scheduler, "_place", spy)
+    monkeypatch.setattr(GroupPlacement, "place", spy)
     swarm.turn(replace(swarm.task("other"), state=TaskState.COMPLETE))
     swarm.turn(replace(node("b"), spec=NodeSpec(labels={"x": "y"})))
     assert tried == []

@@ -1,0 +1,136 @@
+"""Writes why tasks are pending, and again whenever the filters' verdicts have changed."""
+
+from __future__ import annotations
+
+from pyswarm.model.replace import replace
+from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
+from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.matching.verdicts import (
+    LABEL_LIMITS,
+    PASSES,
+    REPLICAS,
+    Verdicts,
+    first_rejection,
+    sentence,
+)
+from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.tracking.reservations import is_placeholder, without
+from pyswarm.scheduler.tracking.state import ClusterState
+
+MESSAGE_GANG = "the gang needs room for all its tasks at once"
+
+
+class Reasons:
+    """The part of the scheduler that keeps ``Task.err`` of pending tasks up to date."""
+
+    def __init__(self, state: ClusterState, contention: Contention) -> None:
+        self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
+        self._contention = contention
+        self.explained: int = 0  # the position in `altered` up to which reasons were written
+
+    def write(self, decisions: list[Decision], limit: int) -> Steps[None]:
+        """Write the reasons of pending tasks, where they have changed."""
+        state, agenda = self._state, self._agenda
+        freed_end = state.freed.end
+        owners = yield from self._owners_on_changed_nodes()
+        for shape, pending in agenda.pending.items():
+            verdicts = pending.verdicts
+            changed = yield from verdicts.catch_up(state.nodes, state.altered, freed_end)
+            newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
+            if newly_fits and verdicts.passing and state.on_neighbours:
+                # A task that was just placed may satisfy these groups' constraints on neighbours.
+                # Gangs are left out, because they can be pending even if some nodes pass.
+                others = [g for g in pending.groups.values() if not g.policy.is_gang]
+                agenda.add_all(others)
+                if len(others) == len(pending.groups):
+                    continue
+            # Otherwise the nodes that pass have just been tried.
+            groups = pending.groups if changed or pending.stale else owners.get(shape)
+            if not groups:
+                continue
+            pending.stale = False
+            common = ""  # shared by the groups whose reason depends only on the shape
+            for group in groups.values():
+                yield GROUP_WORK
+                if state.filters or not self._contention.is_plain(group):
+                    text = yield from self.text_for(group, verdicts)
+                else:
+                    text = common = common or finish(self.text_for(group, verdicts))
+                if text == group.text:
+                    continue
+                group.text = text
+                for task in list(group.tasks.values()):
+                    if task.err == text:
+                        continue
+                    if len(decisions) >= limit:
+                        group.text = None
+                        pending.stale = True
+                        agenda.add(group)
+                        break
+                    new = group.tasks[task.id] = replace(task, err=text, status_at=state.now)
+                    decisions.append(Decision(task, new))
+
+    def _owners_on_changed_nodes(self) -> Steps[dict[Shape, dict[GroupKey, TaskGroup]]]:
+        """Return the pending groups with room set aside on a changed node. A reason leaves that
+        room out, so it can change although the verdicts stay the same."""
+        state = self._state
+        owners: dict[Shape, dict[GroupKey, TaskGroup]] = {}
+        seen, self.explained = self.explained, state.altered.end
+        indexes = state.altered.since(seen) if state.reservations.owners else ()
+        infos = state.nodes if indexes is None else map(state.nodes.__getitem__, indexes)
+        for info in filter(None, infos):
+            for placeholder in filter(is_placeholder, info.tasks.values()):
+                group = state.waiting.get(placeholder.replaces)
+                if group is None or group.shape not in self._agenda.pending:
+                    continue
+                if group.key in self._agenda.pending[group.shape].groups:
+                    owners.setdefault(group.shape, {})[group.key] = group
+            yield 1
+        return owners
+
+    def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
+        """Return copies of the nodes on which room is set aside for a group, as if that room were
+        free, by index. A group's own room must not appear as a reason why it waits."""
+        state = self._state
+        reservations, node_ids = state.reservations, dict[str, None]()
+        for task_id in group.tasks if reservations.owners else ():
+            if (room := reservations.kept.get(task_id)) is not None:
+                node_ids[room.node_id] = None
+            node_ids[reservations.reserved.get(task_id, "")] = None
+        return {
+            info.index: without(info, lambda t: is_placeholder(t) and t.replaces in group.tasks)
+            for info in filter(None, map(state.by_id.get, node_ids))
+        }
+
+    def text_for(self, group: TaskGroup, verdicts: Verdicts) -> Steps[str]:
+        state = self._state
+        own = self.without_own_room(group)
+        if state.filters or group.policy.max_replicas_per:
+            group.counts = state.counts_of(group.service_id)
+            state.note_full_labels(group)
+            counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self._plugins.filters), 0)
+            for info in state.by_id.values():
+                rejected = state.rejected_by(own.get(info.index, info), group)
+                if rejected is not None:
+                    counts[rejected] += 1
+                yield FILTER_WORK
+            numbers = list(counts.items())
+            labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
+            numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])
+        else:
+            totals = list(verdicts.counts)
+            for index, info in own.items():
+                totals[verdicts.by_node[index]] -= 1
+                totals[first_rejection(info, group.shape)] += 1
+            numbers = list(zip(FILTERS, totals, strict=False))
+            if group.max_replicas and totals[PASSES] and not group.policy.is_gang:
+                numbers[REPLICAS] = (FILTERS[REPLICAS], totals[PASSES])
+        explanation = sentence(numbers)
+        if group.policy.is_gang:
+            explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
+        explanation += self._contention.budget_note(group)
+        return f"no suitable node ({explanation})" if explanation else "no suitable node"

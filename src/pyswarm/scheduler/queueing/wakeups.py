@@ -1,0 +1,331 @@
+"""Decides which pending tasks a change may have helped, and puts them on the agenda.
+
+A group that finds no node becomes *pending*, and is filed under its shape. It is tried again only
+after a change that may give it a node or a reservation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
+
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.group import TaskGroup, Turn
+from pyswarm.scheduler.matching.neighbours import mentions
+from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.ranking.plugins import Scope
+from pyswarm.scheduler.tracking.agenda import PendingShape
+from pyswarm.scheduler.tracking.reservations import is_reservation, without
+from pyswarm.scheduler.tracking.state import ClusterState
+
+
+class Wakeups:
+    """The rules by which pending tasks become due."""
+
+    def __init__(self, state: ClusterState, contention: Contention) -> None:
+        self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
+        self._contention = contention
+        self.seen: int = 0  # the position in `freed` up to which pending groups were woken
+
+    def begin_pass(self) -> Steps[list[tuple[Turn, str]]]:
+        """Queue the groups that a change may have helped. Return the turns and ids of the
+        preassigned tasks that are due, in reverse order."""
+        state, agenda = self._state, self._agenda
+        is_repeated = agenda.begin_pass()
+        if self._plugins.are_custom:
+            state._follow_reads()
+            is_repeated |= yield from self._wake_for_filters()
+        reservations = state.reservations
+        if reservations.owners:
+            reservations.update_nodes()
+        jobs = state.ended_jobs.copy()
+        state.ended_jobs.clear()
+        if jobs and not is_repeated and self._are_only_change(jobs):
+            yield from self._wake_after_jobs()
+            return []
+        freed = yield from self._wake_pending(is_repeated)
+        if reservations.reserved and self._must_lift(freed):
+            agenda.begin_renewal()
+            for task in reservations.lift(reservations.reserved):
+                if task.id in state.waiting:
+                    agenda.add(state.waiting[task.id])
+                else:
+                    agenda.add_preassigned([task.id])
+            self._contention.first_jobs.clear()
+            yield from self._wake_pending(is_repeated)
+        elif not reservations.reserved:
+            agenda.begin_renewal()
+            self._contention.last_reserved = None
+        due = (state.preassigned[task_id] for task_id in agenda.preassigned_due)
+        return sorted(((state.turn_of(task), task.id) for task in due), reverse=True)
+
+    def _wake_for_filters(self) -> Steps[bool]:
+        """Return whether custom filters must be asked about the pending groups again, because tasks
+        have changed or are about to be placed. Those groups are then served at their turn, as in a
+        new scheduler."""
+        state, agenda = self._state, self._agenda
+        may_change = self.seen != state.freed.end or agenda.due or agenda.preassigned_due
+        if not (may_change and state.filters_read_tasks):
+            return False
+        if self._plugins.filter_reads.scope is Scope.TASK:  # the answer may change for any node
+            agenda.add_preassigned(state.preassigned)
+            agenda.renew_reservations()
+            for pending in agenda.pending.values():
+                if (yield from self._may_reserve(pending, list(state.by_id.values()))):
+                    agenda.add_all(pending.groups.values())
+        else:
+            for task_id in list(agenda.preassigned_due):
+                neighbours = state.preassigned_by_node[state.preassigned[task_id].node_id]
+                agenda.add_preassigned(neighbours)
+        return True
+
+    def wake_held_back(self) -> None:
+        """Queue the tasks that wait for a budget, since any change may have freed it."""
+        state, agenda = self._state, self._agenda
+        for task_id in agenda.take_held_back():
+            if task_id in state.preassigned:
+                agenda.add_preassigned([task_id])
+            elif (group := state.waiting.get(task_id)) is not None and group.key not in agenda.due:
+                agenda.add(group)
+
+    def _wake_pending(self, is_repeated: bool) -> Steps[Sequence[NodeInfo]]:
+        """Queue the pending groups that may get room; return the nodes with newly freed room."""
+        state, agenda = self._state, self._agenda
+        # A removed node is not among the freed ones, but may have counted for a limit per label.
+        may_lift_limit = state.policies and self.seen != state.freed.end
+        freed, freed_end = self._freed_nodes(), state.freed.end
+        may_fit = freed or is_repeated or state.fewer_tasks or may_lift_limit
+        # A rejected node can pass the built-in filters only after room was freed. Otherwise this
+        # loop is skipped, and `_write_reasons` updates the verdicts later.
+        for pending in agenda.pending.values() if may_fit else ():
+            verdicts = pending.verdicts
+            yield 1
+            if (yield from verdicts.catch_up(state.nodes, state.altered, freed_end)):
+                pending.stale = True
+            if freed and (yield from self._may_reserve(pending, freed)):
+                agenda.add_all(pending.groups.values())
+            elif freed or state.fewer_tasks:
+                for group in pending.groups.values():
+                    if self._is_successor_helped(group, freed):
+                        agenda.add(group)
+            if state.policies:
+                self._wake_limited(pending, freed)
+                self._wake_gangs(pending)
+            if not verdicts.passing:
+                continue
+            newly_fits = verdicts.newly_fits or (state.filters and pending.freed != state.freed.end)
+            verdicts.newly_fits, pending.freed = False, state.freed.end
+            for key, group in pending.groups.items():
+                nodes = state.fewer_tasks.get(key[0], []) if group.max_replicas else []
+                # A gang can be pending even though some nodes pass the filters, so any freed room
+                # may help it.
+                if group.policy.is_gang:
+                    nodes = [*nodes, *(info.index for info in freed)]
+                if newly_fits or is_repeated or any(map(verdicts.can_take, nodes)):
+                    agenda.add(group)
+        state.fewer_tasks.clear()
+        for task_id in state.reservations.kept if freed else ():
+            if (keeper := state.waiting.get(task_id)) is not None and keeper.key not in agenda.due:
+                agenda.add(keeper)
+        for info in freed if state.preassigned else ():
+            agenda.add_preassigned(state.preassigned_by_node.get(info.id, {}))
+        depends_on_neighbours = (due_group.shape.needs.party for due_group in agenda.due.values())
+        if state.on_neighbours and (agenda.preassigned_due or any(depends_on_neighbours)):
+            self._wake_neighbours()
+        if state.policies and agenda.pending:
+            self._wake_whole_gangs()
+        agenda.enqueue()
+        return freed
+
+    def _wake_limited(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
+        """Queue the groups for which ``max_replicas_per`` may now allow other nodes. A gang may
+        also have lacked room under a label whose limit was not reached, and a reservation may now
+        belong to a slot that is ahead of its owner."""
+        state = self._state
+        for group in pending.groups.values():
+            if group.policy.max_replicas_per and group.policy.is_gang:
+                self._agenda.add(group)
+            elif group.policy.max_replicas_per:
+                was_full = group.full
+                state.note_full_labels(group)
+                own = state.reservations.placeholders_of(group.service_id)
+                may_change = group.full != was_full or any(map(is_reservation, own))
+                if may_change or any(not state.rejected_by(info, group) for info in freed):
+                    self._agenda.add(group)
+
+    def _wake_gangs(self, pending: PendingShape) -> None:
+        """Queue the gangs that have lost a task: their other tasks may have to stop, even if the
+        freed room is of no use, as on a drained node."""
+        state = self._state
+        for (service_id, *_), group in pending.groups.items():
+            has_shrunk = service_id in state.fewer_tasks and service_id in state.services
+            if has_shrunk and group.policy.is_gang:
+                self._agenda.add(group)
+
+    def _is_successor_helped(self, group: TaskGroup, freed: Iterable[NodeInfo]) -> bool:
+        """Return whether a task may now reserve the room of its running predecessor, as when that
+        full node is available again, or may use backfill because its predecessor has stopped."""
+        state = self._state
+        if not group._has_successors:
+            return False
+        if group.service_id in state.fewer_tasks:
+            return True
+        predecessors = filter(None, map(state._running_predecessor, group.tasks.values()))
+        node_ids = {task.node_id: None for task in predecessors}
+        return bool(node_ids) and any(
+            info.id in node_ids and group.shape.admits(info) for info in freed
+        )
+
+    def _freed_nodes(self) -> Sequence[NodeInfo]:
+        """Return the nodes that may have more room than at the last call, if any task waits."""
+        state = self._state
+        seen, self.seen = self.seen, state.freed.end
+        if seen == self.seen or not (
+            self._agenda.pending or state.preassigned or state.reservations.owners
+        ):
+            return ()
+        indexes = state.freed.since(seen)
+        infos = state.nodes if indexes is None else map(state.nodes.__getitem__, indexes)
+        return [info for info in infos if info is not None]
+
+    def _are_only_change(self, jobs: Sequence[str]) -> bool:
+        """Return whether only tasks of these jobs have freed room, and every search for a
+        reservation has expected them to end."""
+        state = self._state
+        reservations = state.reservations
+        if state.freed.end - self.seen != len(jobs) or state.freed.since(self.seen) is None:
+            return False
+        if self._plugins.are_custom or state.on_neighbours or state.preassigned or not state.jobs:
+            return False
+        if state.stopping or reservations.kept or self._agenda.must_renew:
+            return False
+        freed = list(filter(None, map(state.nodes.__getitem__, state.freed.since(self.seen) or ())))
+        return not any(
+            self._contention.may_preempt(group)
+            or self._is_successor_helped(group, freed)
+            or (key[0] in jobs and (group.has_limits or group.policy.is_gang))
+            or (group.policy.is_gang and len(state._groups_of(key[0])) > 1)
+            for key, group in state.groups.items()
+        )
+
+    def _wake_after_jobs(self) -> Steps[None]:
+        """Queue the groups that are affected by ended job tasks, and lift only their reservations.
+
+        An expected end changes no reservation by itself. So only the groups from the first affected
+        group onwards are queued. A group is affected if it is due anyway, or can start a task now.
+        """
+        state, agenda = self._state, self._agenda
+        freed = [state.node_at(index) for index in state.freed.since(self.seen) or ()]
+        affected = [*agenda.due.values(), *(g for info in freed for g in self._may_start(info))]
+        if not affected:
+            self.seen = state.freed.end
+            state.fewer_tasks.clear()
+            return
+        first = min(affected, key=attrgetter("turn"))
+        turn, reservations = first.turn, state.reservations
+        for group in [g for g in state.groups.values() if g.turn >= turn]:
+            task_ids: Iterable[str] = group.tasks
+            if group is first and group.keeps_reservations and group.key not in agenda.due:
+                placeholders = (task for info in freed for task in info.tasks.values())
+                task_ids = [
+                    placeholder.replaces
+                    for placeholder in placeholders
+                    if is_reservation(placeholder)
+                ]
+            reservations.lift(id for id in task_ids if id in group.tasks)
+            agenda.add(group)
+        yield from self._wake_pending(is_repeated=False)
+        for group in [group for group in agenda.due.values() if group.turn < turn]:
+            agenda.discard(group)
+
+    def _may_start(self, info: NodeInfo) -> Iterator[TaskGroup]:
+        """Yield the first group of each pending shape that fits on a node, beside the reservations
+        of the tasks that are ahead of it in the queue."""
+        state = self._state
+        reserved = filter(is_reservation, info.tasks.values())
+        turns = {
+            task.id: state.turn_of(state.reservations.owners[task.replaces]) for task in reserved
+        }
+        for shape, pending in self._agenda.pending.items():
+            if shape.admits(info):
+                first = min(pending.groups.values(), key=attrgetter("turn"))
+                later = {id for id, turn in turns.items() if turn >= first.turn}
+                if shape.fits(without(info, lambda task: task.id in later)):  # noqa: B023
+                    yield first
+
+    def _may_reserve(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> Steps[bool]:
+        """Return whether a group of a pending shape may get a reservation on one of these nodes."""
+        state = self._state
+        shape, groups = pending.verdicts.shape, pending.groups.values()
+        if not shape.dynamic and not state.filters:
+            return False
+        priority = max(group.policy.priority for group in groups) if state.policies else 0
+        since = min(group.age for group in groups)
+        may_end = (
+            state.stopping or state.jobs or state.reservations.kept or state.latest_arrival > since
+        )
+        if not may_end and priority <= state.lowest_priority:
+            return False
+        backfill = Backfill(state, priority, since)
+        for info in freed:
+            if backfill.may_gain_room(info, shape):
+                return True
+            yield 1 + len(info.tasks)
+        return False
+
+    def _must_lift(self, freed: Sequence[NodeInfo]) -> bool:
+        """Return whether the reservations may change, or a due task is ahead of one of their owners
+        in the queue."""
+        state, agenda = self._state, self._agenda
+        last = self._contention.last_reserved
+        if last is None or agenda.must_renew or (agenda.queue and agenda.queue[-1] <= last):
+            return True
+        if any(state.turn_of(state.preassigned[id]) <= last for id in agenda.preassigned_due):
+            return True
+        return any(is_reservation(task) for info in freed for task in info.tasks.values())
+
+    def _wake_neighbours(self) -> None:
+        """Queue the pending groups that may fit once a due group is placed as their neighbour. They
+        are then served in the order of their age, as in a new scheduler, and not after all younger
+        groups."""
+        for shape, pending in self._agenda.pending.items():
+            if shape.needs.party is not None:
+                self._agenda.add_all(pending.groups.values())
+
+    def _wake_whole_gangs(self) -> None:
+        """Queue the other groups of each due gang. The gang is served at the turn of its first
+        group, and its reservations must be lifted before that."""
+        agenda = self._agenda
+        gangs = {group.service_id: None for group in agenda.fresh if group.policy.is_gang}
+        for key, group in self._state.groups.items() if gangs else ():
+            if key[0] in gangs and key not in agenda.due:
+                agenda.add(group)
+
+    def end_pass(self, decisions: list[Decision]) -> bool:
+        """Take the decisions of a pass, and return whether another pass must follow."""
+        state, agenda = self._state, self._agenda
+        if state.filters and state.filters_read_tasks and (agenda.pending or state.preassigned):
+            # A filter may accept a waiting task now that it sees the new ones.
+            if any(one.placed for one in decisions):
+                agenda.repeat_pass()
+            self._contention.lowest_placed = None
+        if state.on_neighbours and state.policies and self._may_help_gang(decisions):
+            agenda.repeat_pass()
+        if not agenda.needs_pass:
+            state.ended_jobs.clear()
+            # Tentative placements and renewals free no room overall.
+            self.seen = state.freed.end
+        return agenda.needs_pass
+
+    def _may_help_gang(self, decisions: list[Decision]) -> bool:
+        """Return whether a task was placed that a pending gang may need as its neighbour."""
+        names = {d.new.service_name or d.new.service_id: None for d in decisions if d.placed}
+        constraints = {
+            shape.needs.constraints: None
+            for shape, pending in (self._agenda.pending.items() if names else ())
+            if shape.party and any(group.policy.is_gang for group in pending.groups.values())
+        }
+        return any(any(mentions(texts, name)) for texts in constraints for name in names)
