@@ -81,8 +81,8 @@ def lets_later_work_overtake_for_ever(patch: Patch) -> None:
 def ignores_reservations(patch: Patch) -> None:
     """A reservation is recorded in the task, but not set aside on the node."""
 
-    def record(self: Reservations, placeholder: Any) -> None:
-        self.reserved[placeholder.replaces] = placeholder.node_id
+    def record(self: Reservations, reservation: Any) -> None:
+        self.reserved[reservation.owner.id] = reservation.node_id
 
     patch.setattr(Reservations, "reserve", record)
 

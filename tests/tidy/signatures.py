@@ -39,6 +39,7 @@ INTERNAL_MEMBERS = {
     *("KeyRing.codec_for", "KeyRing.codec_for_new_file", "StateFile.write"),
     *("DiskThread.write_here", "DiskThread.submit", "Constraint.matches", "Constraint.test"),
     *("ClusterState.shape", "ClusterState.is_cached", "Scheduler.reason"),
+    *("ClusterState.room_holders_of", "ClusterState.note_full_labels"),
     *("MemoryNetwork.detach", "TaskGroup.__init__"),
 }
 

@@ -24,12 +24,12 @@ from pyswarm.model.strings import abridged, printable_lines, quantity
 from pyswarm.model.value import since
 from pyswarm.scheduler.matching.filters import FILTERS, Filter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, holders, without
+from pyswarm.scheduler.matching.reservation import Holder, Reservation, is_set_aside, task_of
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.ranking.plugins import GuardedStrategy
 from pyswarm.scheduler.ranking.strategy import Path, affinity, count_branches, paths_of
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.tracking.reservations import is_placeholder, is_reservation, without
 
 RANKED = 5  # how many of the best nodes an explanation shows
 SHOWN_MAX = 5  # rejected nodes shown in text for each filter; all are in `rejections`
@@ -187,30 +187,30 @@ def rejection_of(
     if not failed:
         return None
     also = tuple(rejecter.name for rejecter in failed[1:])
-    placeholders = [task for task in info.tasks.values() if is_placeholder(task)]
-    if placeholders and failed[0].check(actual := without(info, is_placeholder), group):
-        missing = f"the room on {info.name} is reserved for {abridged(_services(placeholders))}"
+    reservations = info._reservations.values()
+    if reservations and failed[0].check(actual := without(info, is_set_aside), group):
+        missing = f"the room on {info.name} is reserved for {abridged(_services(reservations))}"
     else:
-        missing = failed[0].missing(actual if placeholders else info, group)
+        missing = failed[0].missing(actual if reservations else info, group)
     return failed[0].name, Rejected(info.name, missing, also)
 
 
 def waits_behind(scheduler: Scheduler, group: TaskGroup, node_id: str = "") -> tuple[str, ...]:
     """Return the other services whose reserved or kept room a task of ``group`` could take, on
     any node or on ``node_id``."""
-    ahead: list[Task] = []
+    ahead: list[Reservation] = []
     if not scheduler.reservations.owners:
         return ()
     turn, owners = scheduler.turn_of(group.task), scheduler.reservations.owners
     for info in scheduler.by_id.values():
         others = [
-            task
-            for task in info.tasks.values()
-            if is_placeholder(task) and task.service_id != group.service_id
-            if not is_reservation(task) or scheduler.turn_of(owners[task.replaces]) < turn
+            one
+            for one in info._reservations.values()
+            if one.service_id != group.service_id
+            if one.is_kept or scheduler.turn_of(owners[one.owner.id]) < turn
         ]
         if others and node_id in ("", info.id) and scheduler.rejected_by(info, group):  # noqa: SIM102
-            if scheduler.rejected_by(without(info, is_placeholder), group) is None:
+            if scheduler.rejected_by(without(info, is_set_aside), group) is None:
                 ahead += others
     return _services(ahead)
 
@@ -224,13 +224,14 @@ def describe_reservation(scheduler: Scheduler, task: Task) -> str:
         return f"its slot keeps its room on {info.name}"
     priority = scheduler.policy(task.service_id).priority
     backfill = Backfill(scheduler, priority, task.created_at, task.service_id)
-    stopping = list(filter(scheduler.reservations.is_leaving, info.tasks.values()))
-    awaited = _services(stopping or filter(backfill.is_expected_to_end, info.tasks.values()))
+    stopping = list(filter(scheduler.reservations.is_leaving, holders(info)))
+    awaited = _services(stopping or filter(backfill.is_expected_to_end, holders(info)))
     ending = f", where it waits for tasks of {abridged(awaited)} to end" if awaited else ""
     return f"room is reserved for it on {info.name}{ending}"
 
 
-def _services(tasks: Iterable[Task]) -> tuple[str, ...]:
+def _services(found: Iterable[Holder]) -> tuple[str, ...]:
+    tasks = map(task_of, found)
     return tuple(sorted({task.service_name or task.service_id: None for task in tasks}))
 
 

@@ -33,7 +33,7 @@ from pyswarm.scheduler import saving
 from pyswarm.scheduler.base.steps import DECISION_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import Filter, FilterFunction
 from pyswarm.scheduler.matching.group import TaskGroup, Turn
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, holders
 from pyswarm.scheduler.matching.verdicts import Verdicts
 from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import NO_LIMIT, Decision, GroupPlacement
@@ -113,7 +113,7 @@ class Scheduler(ClusterState):
         if reads.sees_cluster or "service_labels" in reads.service_parts:
             self.regroup(service_id)
         for info in self.by_id.values() if reads.sees_cluster else ():
-            if any(task.service_id == service_id for task in info.tasks.values()):
+            if any(task.service_id == service_id for task in holders(info)):
                 self.touch_freed(info)
 
     def dump(self) -> bytes:

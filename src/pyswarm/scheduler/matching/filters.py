@@ -24,7 +24,7 @@ from pyswarm.model.states import Availability
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler.matching.constraint import Constraint
 from pyswarm.scheduler.matching.group import TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo, is_up
+from pyswarm.scheduler.matching.node import NodeInfo, is_up, tasks_and_owners
 from pyswarm.scheduler.matching.shape import NodeTest, Shape, has_plugin
 
 
@@ -188,7 +188,7 @@ class ConstraintFilter(ShapeFilter):
 
     @staticmethod
     def _neighbours(node: NodeInfo, group: TaskGroup) -> Iterator[str]:
-        party, tasks = group.shape.party, node.tasks.values()
+        party, tasks = group.shape.party, tasks_and_owners(node)
         if party is None:
             return
         for constraint in party.unmet(node.node, tasks):

@@ -13,7 +13,8 @@ checked once per class.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from copy import copy
 
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
@@ -21,6 +22,7 @@ from pyswarm.model.session import TUNNEL_LABEL
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
 from pyswarm.model.stored_texts import RECONNECTING as RECONNECTING
 from pyswarm.scheduler.matching.constraint import IPAddress, parse_ip
+from pyswarm.scheduler.matching.reservation import Holder, Reservation, resources_of
 from pyswarm.scheduler.matching.units import Free, Units, units_of
 
 Port = tuple[str, int]  # a host port: protocol and number
@@ -32,7 +34,7 @@ NO_RESOURCES = Resources()
 NO_UNITS: Mapping[str, Units] = {}
 
 
-def host_ports(task: Task) -> tuple[Port, ...]:
+def host_ports(task: Holder) -> tuple[Port, ...]:
     """Return the host ports with fixed numbers that ``task`` uses."""
     if task.endpoint is None:
         return ()
@@ -96,6 +98,7 @@ class NodeInfo:
         "units",
         "ports",
         "tasks",
+        "_reservations",
     )
 
     class_id: int
@@ -106,6 +109,7 @@ class NodeInfo:
         # The position in the order in which nodes became known; it decides ties.
         self.index: int = index
         self.tasks: dict[str, Task] = {}
+        self._reservations: dict[str, Reservation] = {}
         self.active_tasks: int = 0
         self.replaced: int = 0
         """How many active tasks of the service that is being placed have a successor. They still
@@ -125,8 +129,8 @@ class NodeInfo:
         self.nano_cpus: int = offer.nano_cpus
         self.memory_bytes: int = offer.memory_bytes
         self.units: Mapping[str, Units] = units_of(offer) if offer.generic else NO_UNITS
-        for task in self.tasks.values():
-            reserved = task.spec.resources.reservations
+        for task in holders(self):
+            reserved = resources_of(task)
             self.nano_cpus -= reserved.nano_cpus
             self.memory_bytes -= reserved.memory_bytes
             self._hold_units(task, 1)
@@ -178,7 +182,7 @@ class NodeInfo:
         self.tasks[task.id] = task
         if task.desired_state <= TaskState.COMPLETE:
             self.active_tasks += 1
-        return self._hold(task, 1)
+        return self._hold(task, task.spec.resources.reservations, 1)
 
     def remove(self, task: Task) -> bool:
         """Remove a task, in the version that was last added. Returns whether it held resources or
@@ -186,10 +190,22 @@ class NodeInfo:
         del self.tasks[task.id]
         if task.desired_state <= TaskState.COMPLETE:
             self.active_tasks -= 1
-        return self._hold(task, -1)
+        return self._hold(task, task.spec.resources.reservations, -1)
 
-    def _hold(self, task: Task, sign: int) -> bool:
-        reserved = task.spec.resources.reservations
+    def _put(self, holder: Holder) -> None:
+        if isinstance(holder, Reservation):
+            self._reservations[holder.id] = holder
+            self._hold(holder, holder.resources, 1)
+        else:
+            self.add(holder)
+
+    def _take(self, holder: Holder) -> None:
+        if isinstance(holder, Reservation):
+            self._hold(holder, self._reservations.pop(holder.id).resources, -1)
+        else:
+            self.remove(holder)
+
+    def _hold(self, task: Holder, reserved: Resources, sign: int) -> bool:
         holds = bool(reserved.nano_cpus or reserved.memory_bytes)
         if holds:
             self.nano_cpus -= sign * reserved.nano_cpus
@@ -206,7 +222,7 @@ class NodeInfo:
                 holds = True
         return holds
 
-    def _hold_units(self, task: Task, sign: int) -> None:
+    def _hold_units(self, task: Holder, sign: int) -> None:
         for held in task.assigned_generic:
             if held.kind in self.units:
                 self.units[held.kind].hold(held, sign)
@@ -214,3 +230,40 @@ class NodeInfo:
     def __repr__(self) -> str:
         cpus = self.nano_cpus / NANO
         return f"<NodeInfo {self.name}: {self.active_tasks} tasks, {cpus:g} CPUs free>"
+
+
+def holders(info: NodeInfo) -> Collection[Holder]:
+    """Return a node's tasks and reservations."""
+    tasks = info.tasks.values()
+    return [*tasks, *info._reservations.values()] if info._reservations else tasks
+
+
+def queued_on(info: NodeInfo) -> list[Reservation]:
+    """Return a node's reservations, apart from kept room."""
+    return [one for one in info._reservations.values() if not one.is_kept]
+
+
+def without(info: NodeInfo, is_gone: Callable[[Holder], bool]) -> NodeInfo:
+    """Return a copy of a node without some of its tasks and reservations."""
+    result = NodeInfo(info.index, info.node, info.class_id)
+    for task in info.tasks.values():
+        if not is_gone(task):
+            result.add(task)
+    for reservation in info._reservations.values():
+        if not is_gone(reservation):
+            result._put(reservation)
+    return result
+
+
+def tasks_and_owners(info: NodeInfo) -> list[Task]:
+    """Return a node's tasks, and a stand-in for the owner of each reservation."""
+    return [*info.tasks.values(), *map(Reservation.stand_in, info._reservations.values())]
+
+
+def with_owners(info: NodeInfo) -> NodeInfo:
+    """Return a read-only version of a node whose ``tasks`` are its :func:`tasks_and_owners`."""
+    if not info._reservations:
+        return info
+    result = copy(info)
+    result.tasks = {task.id: task for task in tasks_and_owners(info)}
+    return result

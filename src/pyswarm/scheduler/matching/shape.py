@@ -27,7 +27,7 @@ from pyswarm.model.states import MountType
 from pyswarm.model.value import INT_MAX, since
 from pyswarm.scheduler.matching.constraint import NODE_KEYS, Constraint, fold, parse_all, parse_ip
 from pyswarm.scheduler.matching.neighbours import ConstrainedService
-from pyswarm.scheduler.matching.node import NodeInfo, Port, host_ports
+from pyswarm.scheduler.matching.node import NodeInfo, Port, host_ports, tasks_and_owners
 
 BUILT_IN_NETWORKS = ("overlay", "bridge", "host", "null")
 """Network drivers that pyswarm's own nodes have without listing a plugin."""
@@ -339,7 +339,7 @@ class Shape:
 
     def neighbours_fit(self, info: NodeInfo) -> bool:
         """Return whether the task may be placed beside the tasks on the node."""
-        return self.party is None or self.party.fits(info.node, info.tasks.values())
+        return self.party is None or self.party.fits(info.node, tasks_and_owners(info))
 
     def fits(self, info: NodeInfo) -> bool:
         """Return whether an admitted node can take one more such task."""

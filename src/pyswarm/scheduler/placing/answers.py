@@ -18,7 +18,7 @@ ANSWERS_OVERHEAD = 32  # the fixed cost of each cache, measured in answers
 
 def search_work(info: NodeInfo) -> int:
     """Return the work of finding out which of a node's tasks would have to end."""
-    return COPY_WORK + VICTIM_WORK * len(info.tasks)
+    return COPY_WORK + VICTIM_WORK * (len(info.tasks) + len(info._reservations))
 
 
 class NodeAnswers(Generic[T]):

@@ -24,11 +24,18 @@ import attrs
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import COPY_WORK, GLANCES_PER_UNIT, Steps
 from pyswarm.scheduler.matching.group import TaskGroup, queued_at
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, holders, without
+from pyswarm.scheduler.matching.reservation import (
+    Holder,
+    Reservation,
+    is_queued,
+    resources_of,
+    task_of,
+)
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers
 from pyswarm.scheduler.placing.preemption import Waiting
-from pyswarm.scheduler.tracking.reservations import holds_room, is_reservation, without
+from pyswarm.scheduler.tracking.reservations import holds_room, reservation_for
 from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 NEVER = float("inf")
@@ -41,7 +48,7 @@ class Backfill:
     """One search for reservations for tasks of ``service_id``, which have been waiting since the
     cluster time ``since``.
 
-    ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
+    ``own`` has the ids of the tasks and reservations whose room the waiting tasks take over.
     If they wait for a budget (``is_held_back``), no task of lower priority that has a budget is
     expected to end. A reservation could otherwise take the room that the budget needs to recover.
     """
@@ -52,25 +59,25 @@ class Backfill:
     _service_id: str = ""
     _own: Collection[str] = ()
     _is_held_back: bool = False
-    reservations: dict[str, Task] = attrs.Factory(dict)
-    """The placeholders of the tasks that have found room, by task id."""
+    reservations: dict[str, Reservation] = attrs.Factory(dict)
+    """The reservations of the tasks that have found room, by task id."""
     awaits_services: bool = False
     """Whether a task has found room only because later work is expected to end."""
-    _taken: dict[int, list[Task]] = attrs.Factory(dict)  # placeholders by node index
-    _trials: dict[int, NodeInfo] = attrs.Factory(dict)  # nodes as they will be, with placeholders
+    _taken: dict[int, list[Reservation]] = attrs.Factory(dict)  # reservations by node index
+    _trials: dict[int, NodeInfo] = attrs.Factory(dict)  # nodes as they will be, with reservations
     _counts: dict[int, int] = attrs.Factory(dict)
     _may_have_reservations: bool = False  # whether the service may have reservations in force
 
     def search(
-        self, shared: SharedAnswers, waiting: Waiting, earlier: Iterable[Task] = ()
+        self, shared: SharedAnswers, waiting: Waiting, earlier: Iterable[Reservation] = ()
     ) -> Steps[None]:
-        """Find a node for as many tasks as possible. ``earlier`` has the service's placeholders
+        """Find a node for as many tasks as possible. ``earlier`` has the service's reservations
         from previous searches, which take room although they are not on their nodes yet."""
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
         self._may_have_reservations = len(waiting) < len(waiting[0][0].tasks)
-        for placeholder in earlier:
-            self._add(state.by_id[placeholder.node_id], placeholder)
+        for reservation in earlier:
+            self._add(state.by_id[reservation.node_id], reservation)
         for since in (NEVER, self._since):  # at first, no service is expected to end
             remaining: dict[TaskGroup, list[Task]] = {}
             self._trials = {}
@@ -103,7 +110,7 @@ class Backfill:
     def may_gain_room(self, info: NodeInfo, shape: Shape) -> bool:
         """Return whether a task of this shape may fit on a node once the expected tasks there
         end."""
-        ending = filter(self.is_expected_to_end, info.tasks.values())
+        ending = filter(self.is_expected_to_end, holders(info))
         if not any(self._state.filters or _competes(task, shape) for task in ending):
             return False
         return self._may_fit(info, shape)
@@ -114,7 +121,7 @@ class Backfill:
         trial = self._future_node(info, self._since)
         return shape.has_room(trial) and shape.ports_free(trial)
 
-    def is_expected_to_end(self, task: Task) -> bool:
+    def is_expected_to_end(self, task: Holder) -> bool:
         """Return whether the waiting tasks can expect to get the room of a task on a node."""
         return self._will_end(task, self._since)
 
@@ -129,14 +136,14 @@ class Backfill:
             needs_services = not shape.fits(shared_search._future_node(info, NEVER))
             return (needs_services, _shortage(info, shape), info.index), True
 
-        def is_own(task: Task) -> bool:
-            return is_reservation(task) and task.replaces in group.tasks
+        def is_own(task: Holder) -> bool:
+            return is_queued(task) and task_of(task).id in group.tasks
 
         # Rank each node without the group's own reservations, so that they do not affect the order.
         ranks = dict((yield from answers.catch_up(self._state, evaluate)))
         for info in map(self._state.node_at, list(ranks) if self._may_have_reservations else ()):
             yield 1 + len(info.tasks) // GLANCES_PER_UNIT
-            if any(map(is_own, info.tasks.values())):
+            if any(map(is_own, holders(info))):
                 ranks[info.index] = evaluate(without(info, is_own))[0] or ranks[info.index]
         return sorted(ranks.values())
 
@@ -148,47 +155,47 @@ class Backfill:
             trial = self._trials[info.index] = without(
                 info, lambda other: self._will_end(other, since)
             )
-            for placeholder in self._taken.get(info.index, ()):
-                trial.add(placeholder)
+            for reservation in self._taken.get(info.index, ()):
+                trial._put(reservation)
         if state.rejected_by(trial, group) is not None:
             return False
-        placeholder = self.reservations[task.id] = state.reservations.placeholder_for(task, trial)
+        reservation = self.reservations[task.id] = reservation_for(task, trial)
         self.awaits_services |= since != NEVER
-        trial.add(placeholder)
-        self._add(info, placeholder)
+        trial._put(reservation)
+        self._add(info, reservation)
         return True
 
-    def _add(self, info: NodeInfo, placeholder: Task) -> None:
-        self._taken.setdefault(info.index, []).append(placeholder)
+    def _add(self, info: NodeInfo, reservation: Reservation) -> None:
+        self._taken.setdefault(info.index, []).append(reservation)
         self._counts[info.index] = self._counts.get(info.index, 0) + 1
 
     def _future_node(self, info: NodeInfo, since: float) -> NodeInfo:
         """Return a copy of a node without the tasks that are expected to end, or the node itself if
         it has no such tasks."""
-        if not any(self._will_end(task, since) for task in info.tasks.values()):
+        if not any(self._will_end(task, since) for task in holders(info)):
             return info
         return without(info, lambda task: self._will_end(task, since))
 
-    def _will_end(self, task: Task, since: float) -> bool:
+    def _will_end(self, holder: Holder, since: float) -> bool:
         """Return whether a task is expected to free its room. Tasks whose slots were queued after
         ``since`` count as later work."""
-        state = self._state
-        if is_reservation(task):
+        state, task = self._state, task_of(holder)
+        if is_queued(holder):
             return False
-        if task.id in self._own or state.reservations.is_leaving(task):
+        if holder.id in self._own or state.reservations.is_leaving(holder):
             return True
         policy, is_own = state.policy(task.service_id), task.service_id == self._service_id
         is_rival = not is_own and policy.priority <= self._priority and state.can_evict(task)
         if is_rival and policy.priority < self._priority and state.may_evict:
             return not (self._is_held_back and policy.budget)
         if is_job(task):
-            return not (is_own and policy.is_gang) and holds_room(task)
-        return is_rival and queued_at(task) > since and holds_room(task)
+            return not (is_own and policy.is_gang) and holds_room(holder)
+        return is_rival and queued_at(task) > since and holds_room(holder)
 
 
-def _competes(task: Task, shape: Shape) -> bool:
+def _competes(task: Holder, shape: Shape) -> bool:
     """Return whether a task may hold something that tasks of a shape need."""
-    held, needs = task.spec.resources.reservations, shape.needs
+    held, needs = resources_of(task), shape.needs
     return bool(
         (needs.nano_cpus and held.nano_cpus)
         or (needs.memory_bytes and held.memory_bytes)

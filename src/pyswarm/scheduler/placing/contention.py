@@ -20,7 +20,14 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
-from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, is_up
+from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, is_up, queued_on, without
+from pyswarm.scheduler.matching.reservation import (
+    KEPT,
+    Holder,
+    Reservation,
+    is_queued,
+    is_set_aside,
+)
 from pyswarm.scheduler.matching.shape import (
     FITS,
     Needs,
@@ -33,13 +40,7 @@ from pyswarm.scheduler.placing.answers import SharedAnswers
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.placing.preemption import Preemption, Waiting
-from pyswarm.scheduler.tracking.reservations import (
-    KEPT,
-    is_placeholder,
-    is_reservation,
-    room_of,
-    without,
-)
+from pyswarm.scheduler.tracking.reservations import room_of
 from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
@@ -107,8 +108,8 @@ class Contention:
         """Return whether a task was placed on a node that an older or newer spec of its service has
         reserved. The limit of replicas per node may then make that reservation useless."""
         return any(
-            other.service_id == task.service_id and other.spec_version != task.spec_version
-            for other in filter(is_reservation, self._state.by_id[task.node_id].tasks.values())
+            other.service_id == task.service_id and other.owner.spec_version != task.spec_version
+            for other in queued_on(self._state.by_id[task.node_id])
         )
 
     def _place_first(
@@ -183,7 +184,7 @@ class Contention:
             return
         for task in returning:
             info = state.by_id[state.reservations.kept[task.id].node_id]
-            info, group.counts = without(info, is_reservation), state.counts_of(group.service_id)
+            info, group.counts = without(info, is_queued), state.counts_of(group.service_id)
             if unplaced and state.rejected_by(info, group) is None:
                 self._placement.assign(
                     unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions
@@ -198,7 +199,7 @@ class Contention:
             if task.id in state.tasks:
                 continue
             room = state.reservations.kept[task.id]
-            if _shape_of(room).fits(without(state.by_id[room.node_id], is_reservation)):
+            if _shape_of(room).fits(without(state.by_id[room.node_id], is_queued)):
                 state.reservations.restore_kept(task.id)
             else:
                 self._give_up_kept_room(task, decisions)
@@ -239,9 +240,9 @@ class Contention:
         group, start = state.group_of(task), len(decisions)
         is_returning = state.reservations.lift_kept(task.id)
         if is_returning and _fits_kept_room(task):
-            info = without(info, is_reservation)
+            info = without(info, is_queued)
         if _restarts_during_drain(task, info):
-            info = without(info, is_reservation)
+            info = without(info, is_queued)
             info.ready = is_up(info.node)
         rejected = state.rejected_by(info, group)
         if rejected is None:
@@ -337,8 +338,8 @@ class Contention:
             return False
         service_id, trial = groups[0].service_id, list[Decision]()
 
-        def is_own(task: Task) -> bool:
-            return is_placeholder(task) and task.service_id == service_id
+        def is_own(task: Holder) -> bool:
+            return is_set_aside(task) and task.service_id == service_id
 
         for group, task in waiting:
             info = without(state.by_id[reservations.reserved[task.id]], is_own)
@@ -376,7 +377,7 @@ class Contention:
         """Reserve room for the tasks of one service that have found no node. Return whether all of
         them need to wait only for tasks that are stopping."""
         state = self._state
-        policy, placeholders = groups[0].policy, dict[str, Task]()
+        policy, found = groups[0].policy, dict[str, Reservation]()
         may_preempt, may_backfill = self.may_preempt(groups[0]), self._may_backfill(groups)
         may_reserve = may_preempt or may_backfill or policy.is_gang or state.reservations.owners
         if not may_reserve and not any(map(state._running_predecessor, groups[0].tasks.values())):
@@ -398,25 +399,23 @@ class Contention:
                 # The tasks choose their victims together.
                 return (yield from self._set_room_aside(groups, decisions, limit))
             if (is_ready or not policy.is_gang) and not self._plugins.has_read_more():
-                placeholders = search.reservations
+                found = search.reservations
                 why = f"preempted by {waiting[0][1].service_name}"
                 self._stop(
                     [task for victim in search.victims for task in victim.tasks], why, decisions
                 )
-        if may_backfill and len(placeholders) < len(waiting):
+        if may_backfill and len(found) < len(waiting):
             if not policy.is_gang and not is_job(waiting[0][1]):
-                placeholders = yield from self._backfill_each(waiting, own, placeholders)
-                is_unfinished = len(placeholders) == len(waiting)
-            elif not placeholders:
-                placeholders = yield from self._backfill(
-                    waiting if policy.is_gang else waiting[:1], own
-                )
+                found = yield from self._backfill_each(waiting, own, found)
+                is_unfinished = len(found) == len(waiting)
+            elif not found:
+                found = yield from self._backfill(waiting if policy.is_gang else waiting[:1], own)
         for group in groups:
             group.counts = state.counts_of(group.service_id)
             if group.tasks:
                 state.note_full_labels(group)
-        self._record_reservations(groups, placeholders, decisions)
-        if waiting and not placeholders and not own:
+        self._record_reservations(groups, found, decisions)
+        if waiting and not found and not own:
             self._note_refusal(*waiting[0])
         if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
             self._agenda.renew_reservations()  # more tasks may follow in the next call
@@ -504,7 +503,7 @@ class Contention:
         return needing
 
     def _taken_over_by(self, tasks: Iterable[Task]) -> dict[str, str]:
-        """Return the ids of the predecessors and placeholders whose room goes to these tasks, each
+        """Return the ids of the predecessors and the kept room that these tasks take over, each
         with the id of its node."""
         state = self._state
         node_ids = {}
@@ -522,7 +521,7 @@ class Contention:
             self._state, group.policy.priority, since, group.service_id, own, is_held_back
         )
 
-    def _backfill(self, waiting: Waiting, own: dict[str, str]) -> Steps[dict[str, Task]]:
+    def _backfill(self, waiting: Waiting, own: dict[str, str]) -> Steps[dict[str, Reservation]]:
         """Return reservations for all these tasks, or no reservations at all.
 
         Among job tasks with equal needs, only the first gets a reservation, since the other tasks
@@ -546,9 +545,9 @@ class Contention:
         return search.reservations
 
     def _backfill_each(
-        self, waiting: Waiting, own: dict[str, str], placeholders: dict[str, Task]
-    ) -> Steps[dict[str, Task]]:
-        """Return ``placeholders`` extended by reservations for as many more tasks of a service as
+        self, waiting: Waiting, own: dict[str, str], found: dict[str, Reservation]
+    ) -> Steps[dict[str, Reservation]]:
+        """Return ``found`` extended by reservations for as many more tasks of a service as
         possible.
 
         Each task needs a separate reservation, because a service's task does not end and so never
@@ -557,9 +556,9 @@ class Contention:
         remaining = (
             (group, task)
             for group, task in waiting
-            if task.id not in placeholders and self._state._running_predecessor(task) is None
+            if task.id not in found and self._state._running_predecessor(task) is None
         )
-        extended = placeholders
+        extended = found
         for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
             tasks = list(equally_old)
             group = tasks[0][0]
@@ -569,27 +568,27 @@ class Contention:
             # If the tasks are equally old and wait only for jobs to end, they keep their
             # reservations instead of searching for better nodes.
             group.keeps_reservations = (
-                not (placeholders or own or search.awaits_services or group.has_limits)
+                not (found or own or search.awaits_services or group.has_limits)
                 and group.oldest == len(group.tasks)
                 and all(task.created_at == since for task in group.tasks.values())
             )
             if len(search.reservations) < len(tasks):
                 break
-        return placeholders if self._plugins.has_read_more() else extended
+        return found if self._plugins.has_read_more() else extended
 
     def _record_reservations(
-        self, groups: Sequence[TaskGroup], placeholders: dict[str, Task], decisions: list[Decision]
+        self, groups: Sequence[TaskGroup], found: dict[str, Reservation], decisions: list[Decision]
     ) -> None:
-        """Give the tasks of ``groups`` the reservations in ``placeholders``, and cancel the
+        """Give the tasks of ``groups`` the reservations in ``found``, and cancel the
         reservations that were not renewed."""
         state = self._state
         reservations = state.reservations
-        for group in groups if placeholders or reservations.reserved else ():
+        for group in groups if found or reservations.reserved else ():
             for task in list(group.tasks.values()):
-                placeholder = placeholders.get(task.id)
-                node_id = "" if placeholder is None else placeholder.node_id
-                if placeholder is not None:
-                    reservations.reserve(placeholder)
+                reservation = found.get(task.id)
+                node_id = "" if reservation is None else reservation.node_id
+                if reservation is not None:
+                    reservations.reserve(reservation)
                     turn = state.turn_of(task)
                     self.last_reserved = max(self.last_reserved or turn, turn)
                 elif not group.policy.is_gang and reservations.is_in_force(task.id):
@@ -615,7 +614,7 @@ class Contention:
         self.has_rewritten = True
         decisions.append(Decision(old, new))
 
-    def _stop(self, tasks: Iterable[Task], reason: str, decisions: list[Decision]) -> None:
+    def _stop(self, tasks: Iterable[Holder], reason: str, decisions: list[Decision]) -> None:
         """Evict running tasks, and take away kept room."""
         state = self._state
         for chosen in tasks if state.may_evict else ():
@@ -625,12 +624,11 @@ class Contention:
                 self._evict_task(keeper, keeper.err or reason, decisions)
             elif keeper is not None:
                 self._rewrite(keeper, decisions, kept_room=None)
-            is_running = task.desired_state <= TaskState.COMPLETE and not is_placeholder(task)
-            if is_running and state.can_evict(task):
+            if isinstance(task, Reservation):
+                self._agenda.restart_pass()
+            elif task.desired_state <= TaskState.COMPLETE and state.can_evict(task):
                 self._evict_task(task, reason, decisions)
             self._agenda.repeat_pass()
-            if is_placeholder(task):
-                self._agenda.restart_pass()
 
     def _evict_task(self, task: Task, reason: str, decisions: list[Decision]) -> None:
         new = replace(task, desired_state=TaskState.SHUTDOWN, err=reason)

@@ -22,7 +22,8 @@ from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps, batches, resumed
 from pyswarm.scheduler.matching.group import TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, without
+from pyswarm.scheduler.matching.reservation import KEPT, is_queued
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import PASSES, first_rejection
 from pyswarm.scheduler.placing.rankings import Rankings, limit_levels, view_key
@@ -30,7 +31,6 @@ from pyswarm.scheduler.ranking.failures import NO_PENALTIES
 from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
 from pyswarm.scheduler.ranking.strategy import LeastFragmentation, Score, ScoredPool, best_nodes
 from pyswarm.scheduler.ranking.tree import Scorer, Tree
-from pyswarm.scheduler.tracking.reservations import KEPT, is_reservation, without
 from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
@@ -161,7 +161,7 @@ class GroupPlacement:
             return False
         room = state.reservations.kept.get(task.id)
         if room is not None and room.node_id == info.id:  # kept room comes before reservations
-            info = without(info, lambda other: is_reservation(other) or other.id == KEPT + task.id)
+            info = without(info, lambda other: is_queued(other) or other.id == KEPT + task.id)
         if state.rejected_by(info, group) is None:
             if not self._plugins.has_read_more():
                 self.assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
@@ -172,7 +172,7 @@ class GroupPlacement:
         if not leaving:
             return False
         counts, group.counts = group.counts, state.counts_without(task.service_id, leaving)
-        vacated = without(info, lambda other: other.id in leaving or is_reservation(other))
+        vacated = without(info, lambda other: other.id in leaving or is_queued(other))
         will_fit = state.rejected_by(vacated, group) is None
         group.counts = counts
         return will_fit

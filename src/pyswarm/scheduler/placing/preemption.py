@@ -28,11 +28,18 @@ from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
 from pyswarm.scheduler.matching.group import TaskGroup, is_planned, queued_at
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, holders, without
+from pyswarm.scheduler.matching.reservation import (
+    Holder,
+    Reservation,
+    is_queued,
+    resources_of,
+    task_of,
+)
 from pyswarm.scheduler.matching.verdicts import REPLICAS
 from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers, search_work
 from pyswarm.scheduler.ranking.strategy import BinPack, Path, count_branches, paths_of
-from pyswarm.scheduler.tracking.reservations import is_reservation, reservation_for, without
+from pyswarm.scheduler.tracking.reservations import reservation_for
 from pyswarm.scheduler.tracking.state import ClusterState
 
 NO_VICTIM = -(1 << 62)  # below every priority
@@ -49,8 +56,13 @@ class Victim(NamedTuple):
     """Tasks that stop together: a single task, or all tasks of a gang."""
 
     priority: int  # includes OVER_BUDGET if the victim is protected
-    tasks: tuple[Task, ...]
+    tasks: tuple[Holder, ...]
     size: Size
+
+    @property
+    def placed(self) -> list[Task]:
+        """Its tasks, without the room that is kept for its slots."""
+        return [task for task in self.tasks if isinstance(task, Task)]
 
 
 class Room(NamedTuple):
@@ -78,14 +90,14 @@ class Candidate(NamedTuple):
     """A possible victim, and its part on the node that is being searched."""
 
     victim: Victim
-    here: list[Task]
+    here: list[Holder]
 
 
-def size_of(tasks: Iterable[Task]) -> Size:
+def size_of(tasks: Iterable[Holder]) -> Size:
     """Return what tasks reserve in total."""
     generic = nano_cpus = memory_bytes = 0
     for task in tasks:
-        reserved = task.spec.resources.reservations
+        reserved = resources_of(task)
         nano_cpus += reserved.nano_cpus
         memory_bytes += reserved.memory_bytes
         for need in reserved.generic:
@@ -96,22 +108,22 @@ def size_of(tasks: Iterable[Task]) -> Size:
 def _sparing_order(victim: Victim) -> tuple[object, ...]:
     """Return the sort key for sparing victims. Within a priority, sparing gangs and small tasks
     first leaves few victims."""
-    first = victim.tasks[0]
-    seniority = (queued_at(first), first.service_name, first.slot, first.id)
+    first = task_of(victim.tasks[0])
+    seniority = (queued_at(first), first.service_name, first.slot, victim.tasks[0].id)
     return (-victim.priority, -len(victim.tasks), victim.size, *seniority)
 
 
 class Preemption:
     """One search for room for waiting tasks of one service. It changes nothing on the nodes.
 
-    ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
+    ``own`` has the ids of the tasks and reservations whose room the waiting tasks take over.
     """
 
     def __init__(
         self, state: ClusterState, answers: SharedAnswers, priority: int, own: Collection[str] = ()
     ) -> None:
-        self.reservations: dict[str, Task] = {}
-        """The placeholders of the tasks that have found room, by task id."""
+        self.reservations: dict[str, Reservation] = {}
+        """The reservations of the tasks that have found room, by task id."""
         self.victims: list[Victim] = []
         self.held_back: dict[str, str] = {}
         """For each task that waits only because of a budget, the name of that budget's service."""
@@ -211,7 +223,7 @@ class Preemption:
             best = heaps[branch][0].room
             if best.priority > self._priority and self._respects_budgets and is_planned(task):
                 protected = max(best.victims, key=attrgetter("priority"))
-                self.held_back[task.id] = protected.tasks[0].service_name
+                self.held_back[task.id] = task_of(protected.tasks[0]).service_name
                 continue
             changed = self._take(group, task, best)
             for path in branch:
@@ -292,7 +304,7 @@ class Preemption:
     def _nodes_of(self, victim: Victim) -> dict[int, None]:
         return dict.fromkeys(self._state.by_id[task.node_id].index for task in victim.tasks)
 
-    def _is_gone(self, task: Task) -> bool:
+    def _is_gone(self, task: Holder) -> bool:
         """Return whether the room of a task will be available to the waiting tasks."""
         is_leaving = self._state.reservations.is_leaving(task)
         return is_leaving or task.id in self._stopped or task.id in self._own
@@ -305,17 +317,17 @@ class Preemption:
         if not group.shape.admits(info):
             return None
         trial = NodeInfo(info.index, info.node, info.class_id)
-        lower: dict[str, list[Task]] = {}  # by the id of the task, or of the service for a gang
-        for task in info.tasks.values():
+        lower: dict[str, list[Holder]] = {}  # by the id of the task, or of the service for a gang
+        for task in holders(info):
             if self._is_gone(task):
                 continue
             if may_preempt and self._may_preempt(task):
                 is_gang = state.policy(task.service_id).is_gang
                 lower.setdefault(task.service_id if is_gang else task.id, []).append(task)
             else:
-                trial.add(task)
+                trial._put(task)
         for _, task in self._taken.get(info.index, ()):
-            trial.add(self.reservations[task.id])
+            trial._put(self.reservations[task.id])
         if not state.has_room(trial, group) and not (
             state.filters and self._spare_required(trial, group, lower)
         ):
@@ -341,30 +353,30 @@ class Preemption:
         return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
 
     def _spare_required(
-        self, trial: NodeInfo, group: TaskGroup, lower: dict[str, list[Task]]
+        self, trial: NodeInfo, group: TaskGroup, lower: dict[str, list[Holder]]
     ) -> bool:
         """Move one candidate from ``lower`` back to ``trial`` if a custom filter accepts the node
         only with it. Return whether there is such a candidate."""
         for key, tasks in lower.items() if self._state.filters_read_tasks else ():
             for task in tasks:
-                trial.add(task)
+                trial._put(task)
             if self._state.has_room(trial, group):
                 del lower[key]
                 return True
             for task in tasks:
-                trial.remove(task)
+                trial._take(task)
         return False
 
     def _with_protection(self, victims: Iterable[Victim]) -> tuple[Victim, ...]:
         """Return the victims with the priorities that they have if they stop in this order."""
         self._is_volatile = True
-        stopped = [task for victim in self.victims for task in victim.tasks]
+        stopped = [task for victim in self.victims for task in victim.placed]
         result = []
         for victim in victims:
             service_id = victim.tasks[0].service_id
             budget, priority = self._budget(service_id), self._state.policy(service_id).priority
-            stopped += victim.tasks
-            if budget is not None and any(task.takes_traffic for task in victim.tasks):
+            stopped += victim.placed
+            if budget is not None and any(task.takes_traffic for task in victim.placed):
                 own = (task for task in stopped if task.service_id == service_id)
                 priority += 0 if budget.allows_stopping(own) else OVER_BUDGET
             result.append(victim._replace(priority=priority))
@@ -384,17 +396,17 @@ class Preemption:
         """Put as many candidates back on ``trial`` as still leave room for the task. Return the
         remaining candidates, which are the victims."""
 
-        def exchange(added: list[Task], removed: list[Task]) -> bool:
+        def exchange(added: list[Holder], removed: list[Holder]) -> bool:
             for task in removed:
-                trial.remove(task)
+                trial._take(task)
             for task in added:
-                trial.add(task)
+                trial._put(task)
             if self._state.has_room(trial, group):
                 return True
             for task in added:
-                trial.remove(task)
+                trial._take(task)
             for task in removed:
-                trial.add(task)
+                trial._put(task)
             return False
 
         kept: list[Candidate] = []
@@ -414,12 +426,14 @@ class Preemption:
             victims = [entry for entry in victims if not exchange(entry.here, [])]
         return tuple(victim for victim, _ in victims)
 
-    def _may_preempt(self, task: Task) -> bool:
+    def _may_preempt(self, task: Holder) -> bool:
         state = self._state
         is_lower = state.policy(task.service_id).priority < self._priority
-        return is_lower and state.may_evict and state.can_evict(task) and not is_reservation(task)
+        return (
+            is_lower and state.may_evict and state.can_evict(task_of(task)) and not is_queued(task)
+        )
 
-    def _victim(self, task: Task) -> Victim:
+    def _victim(self, task: Holder) -> Victim:
         state, service_id = self._state, task.service_id
         policy = state.policy(service_id)
         if not policy.is_gang:
@@ -443,7 +457,7 @@ class Preemption:
                     self._stopped |= dict.fromkeys(ids)
                     return
                 renewed[task.id] = reservation_for(task, trial)
-                trial.add(renewed[task.id])
+                trial._put(renewed[task.id])
         self.victims.remove(victim)
         self.reservations |= renewed
 

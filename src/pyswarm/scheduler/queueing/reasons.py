@@ -6,7 +6,8 @@ from pyswarm.model.replace import replace
 from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, without
+from pyswarm.scheduler.matching.reservation import is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import (
     LABEL_LIMITS,
@@ -18,7 +19,6 @@ from pyswarm.scheduler.matching.verdicts import (
 )
 from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
-from pyswarm.scheduler.tracking.reservations import is_placeholder, without
 from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
@@ -83,8 +83,8 @@ class Reasons:
         indexes = state.altered.since(seen) if state.reservations.owners else ()
         infos = state.nodes if indexes is None else map(state.nodes.__getitem__, indexes)
         for info in filter(None, infos):
-            for placeholder in filter(is_placeholder, info.tasks.values()):
-                group = state.waiting.get(placeholder.replaces)
+            for reservation in info._reservations.values():
+                group = state.waiting.get(reservation.owner.id)
                 if group is None or group.shape not in self._agenda.pending:
                     continue
                 if group.key in self._agenda.pending[group.shape].groups:
@@ -102,7 +102,7 @@ class Reasons:
                 node_ids[room.node_id] = None
             node_ids[reservations.reserved.get(task_id, "")] = None
         return {
-            info.index: without(info, lambda t: is_placeholder(t) and t.replaces in group.tasks)
+            info.index: without(info, lambda t: is_set_aside(t) and task_of(t).id in group.tasks)
             for info in filter(None, map(state.by_id.get, node_ids))
         }
 

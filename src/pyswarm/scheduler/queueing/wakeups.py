@@ -12,13 +12,13 @@ from operator import attrgetter
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, Turn
 from pyswarm.scheduler.matching.neighbours import mentions
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, queued_on, without
+from pyswarm.scheduler.matching.reservation import is_queued
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.tracking.agenda import PendingShape
-from pyswarm.scheduler.tracking.reservations import is_reservation, without
 from pyswarm.scheduler.tracking.state import ClusterState
 
 
@@ -151,8 +151,8 @@ class Wakeups:
             elif group.policy.max_replicas_per:
                 was_full = group.full
                 state.note_full_labels(group)
-                own = state.reservations.placeholders_of(group.service_id)
-                may_change = group.full != was_full or any(map(is_reservation, own))
+                own = state.reservations.of_service(group.service_id)
+                may_change = group.full != was_full or any(map(is_queued, own))
                 if may_change or any(not state.rejected_by(info, group) for info in freed):
                     self._agenda.add(group)
 
@@ -229,12 +229,7 @@ class Wakeups:
         for group in [g for g in state.groups.values() if g.turn >= turn]:
             task_ids: Iterable[str] = group.tasks
             if group is first and group.keeps_reservations and group.key not in agenda.due:
-                placeholders = (task for info in freed for task in info.tasks.values())
-                task_ids = [
-                    placeholder.replaces
-                    for placeholder in placeholders
-                    if is_reservation(placeholder)
-                ]
+                task_ids = [one.owner.id for info in freed for one in queued_on(info)]
             reservations.lift(id for id in task_ids if id in group.tasks)
             agenda.add(group)
         yield from self._wake_pending(is_repeated=False)
@@ -245,9 +240,9 @@ class Wakeups:
         """Yield the first group of each pending shape that fits on a node, beside the reservations
         of the tasks that are ahead of it in the queue."""
         state = self._state
-        reserved = filter(is_reservation, info.tasks.values())
+        reserved = queued_on(info)
         turns = {
-            task.id: state.turn_of(state.reservations.owners[task.replaces]) for task in reserved
+            task.id: state.turn_of(state.reservations.owners[task.owner.id]) for task in reserved
         }
         for shape, pending in self._agenda.pending.items():
             if shape.admits(info):
@@ -285,7 +280,7 @@ class Wakeups:
             return True
         if any(state.turn_of(state.preassigned[id]) <= last for id in agenda.preassigned_due):
             return True
-        return any(is_reservation(task) for info in freed for task in info.tasks.values())
+        return any(map(queued_on, freed))
 
     def _wake_neighbours(self) -> None:
         """Queue the pending groups that may fit once a due group is placed as their neighbour. They

@@ -26,7 +26,7 @@ from pyswarm.model.objects import Task
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler.matching.filters import Filter
 from pyswarm.scheduler.matching.group import TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, with_owners
 from pyswarm.scheduler.ranking.strategy import (
     BinPack,
     CheckedStrategy,
@@ -150,7 +150,9 @@ class GuardedFilter:
         # that copy too, or a task would preempt the very task that its filter requires.
         actual = group.cluster._substitute(node)
         try:
-            answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
+            answer: object = self._plugin.check(
+                self._reads.node(with_owners(node)), self._reads.group(group)
+            )
         finally:
             if actual is not node:
                 group.cluster._substitute(actual)

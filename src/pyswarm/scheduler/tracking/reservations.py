@@ -8,8 +8,8 @@ It keeps out only the tasks that come later in the queue. So before an earlier t
 reservations are *lifted* (taken off their nodes), and each *owner* (the waiting task) renews its
 reservation when its turn comes.
 
-On a node, either kind is a *placeholder*: a pending copy of its owner that holds resources and host
-ports, but is not active. Filters and rankings therefore need not know about reservations.
+On a node, either kind is a ``Reservation``, which takes resources and host ports. Filters and
+rankings see only what is left.
 """
 
 from __future__ import annotations
@@ -19,18 +19,15 @@ from collections.abc import Callable, Iterable, Mapping
 import attrs
 
 from pyswarm.model.objects import Endpoint, KeptRoom, Task
-from pyswarm.model.replace import replace
-from pyswarm.model.resources import ResourceRequirements
 from pyswarm.model.states import PublishMode, TaskState
-from pyswarm.scheduler.matching.node import NodeInfo, host_ports
+from pyswarm.scheduler.matching.node import NodeInfo, host_ports, queued_on
+from pyswarm.scheduler.matching.reservation import KEPT, RESERVED, Holder, Reservation, resources_of
 from pyswarm.scheduler.tracking.agenda import Agenda
 
-KEPT, RESERVED = "kept/", "reserved/"  # the prefixes of the ids of placeholders
 
-
-def holds_room(task: Task) -> bool:
+def holds_room(task: Holder) -> bool:
     """Return whether an assigned task holds resources or host ports."""
-    reserved = task.spec.resources.reservations
+    reserved = resources_of(task)
     has_resources = reserved.nano_cpus or reserved.memory_bytes or task.assigned_generic
     return bool(has_resources or host_ports(task))
 
@@ -45,57 +42,17 @@ def room_of(task: Task) -> KeptRoom | None:
     return KeptRoom(task.id, task.node_id, reserved, task.assigned_generic, ports)
 
 
-def is_placeholder(task: Task) -> bool:
-    """Return whether a task on a node stands for room that is set aside."""
-    return task.state is TaskState.PENDING
-
-
-def is_reservation(task: Task) -> bool:
-    """Return whether a task on a node is the placeholder of a reservation."""
-    return task.state is TaskState.PENDING and task.id.startswith(RESERVED)
-
-
-def reservation_for(task: Task, node: NodeInfo) -> Task:
-    """Return the placeholder for a task on ``node``. The node must be passed without the tasks that
+def reservation_for(task: Task, node: NodeInfo) -> Reservation:
+    """Return the reservation for a task on ``node``. The node must be passed without the tasks that
     are expected to end."""
     needs = task.spec.resources.reservations.generic
     units = node.claim(needs) if node.has(needs) else ()
-    return replace(_placeholder(RESERVED, task, node.id), assigned_generic=units)
-
-
-def _kept_for(task: Task, room: KeptRoom) -> Task:
-    resources = ResourceRequirements(reservations=room.reservations)
-    return replace(
-        _placeholder(KEPT, task, room.node_id),
-        spec=attrs.evolve(task.spec, resources=resources),
-        endpoint=Endpoint(ports=room.ports),
-        assigned_generic=room.assigned_generic,
-    )
-
-
-def _placeholder(prefix: str, task: Task, node_id: str) -> Task:
-    return replace(
-        task,
-        id=prefix + task.id,
-        replaces=task.id,
-        node_id=node_id,
-        state=TaskState.PENDING,
-        desired_state=TaskState.SHUTDOWN,
-    )
-
-
-def without(info: NodeInfo, is_gone: Callable[[Task], bool]) -> NodeInfo:
-    """Return a copy of a node without some of its tasks."""
-    copy = NodeInfo(info.index, info.node, info.class_id)
-    for task in info.tasks.values():
-        if not is_gone(task):
-            copy.add(task)
-    return copy
+    return Reservation(task, node.id, task.spec.resources.reservations, units, task.endpoint)
 
 
 @attrs.define(eq=False, repr=False)
 class Reservations:
-    """The tasks that have room set aside, and their placeholders on the nodes.
+    """The tasks that have room set aside, and their reservations on the nodes.
 
     ``touch(node, is_freed)`` is called for every node on which that room changes.
     """
@@ -109,8 +66,8 @@ class Reservations:
     kept: dict[str, KeptRoom] = attrs.Factory(dict)  # by the id of the owner
     reserved: dict[str, str] = attrs.Factory(dict)  # node ids, by the id of the owner
     _successors: dict[str, str] = attrs.Factory(dict)  # owners, by the task whose room they keep
-    _placeholders: dict[str, Task] = attrs.Factory(dict)  # the placeholders that are on their nodes
-    _lifted: dict[str, Task] = attrs.Factory(dict)
+    in_force: dict[str, Reservation] = attrs.Factory(dict)  # on their nodes, by their own ids
+    lifted: dict[str, Reservation] = attrs.Factory(dict)  # by the id of the owner
 
     # Changes of tasks and nodes
 
@@ -147,51 +104,53 @@ class Reservations:
                 self._agenda.renew_reservations()
 
     def leave_node(self, info: NodeInfo) -> None:
-        """Take the placeholders off a node that is being removed."""
-        for task in list(filter(is_placeholder, info.tasks.values())):
-            if is_reservation(task):
-                self._agenda.renew_reservations()
-            self._take(task.id)
+        """Take the reservations off a node that is being removed."""
+        if queued_on(info):
+            self._agenda.renew_reservations()
+        for id in list(info._reservations):
+            self._take(id)
 
     def update_nodes(self) -> None:
-        """Add all missing placeholders to their nodes."""
+        """Add all missing reservations to their nodes."""
         for task_id in self.kept:
             self.restore_kept(task_id)
-        lifted, self._lifted = self._lifted, {}
+        lifted, self.lifted = self.lifted, {}
         for task_id in self.reserved if self._agenda.must_renew else lifted:
             info = self._nodes.get(self.reserved[task_id])
-            if info is not None and RESERVED + task_id not in self._placeholders:
+            if info is not None and RESERVED + task_id not in self.in_force:
                 empty = NodeInfo(info.index, info.node, info.class_id)
                 self._put(lifted.get(task_id) or reservation_for(self.owners[task_id], empty))
 
     # Kept room
 
-    def keeper_of(self, task: Task) -> Task | None:
-        """Return the task for which a placeholder or a stopping task keeps its room, if any."""
-        if task.state is TaskState.PENDING:
-            owner = task.replaces if task.id.startswith(KEPT) else ""
-        else:
-            owner = self._successors.get(task.id, "")
-        return self.owners.get(owner)
+    def keeper_of(self, holder: Holder) -> Task | None:
+        """Return the task for which a reservation or a stopping task keeps its room, if any."""
+        if isinstance(holder, Reservation):
+            return self.owners.get(holder.owner.id) if holder.is_kept else None
+        return self.owners.get(self._successors.get(holder.id, ""))
 
-    def holders_of_kept_room(self, service_id: str) -> dict[str, Task]:
-        """Return the placeholders and predecessors that keep room for a service, by id."""
-        holders = {}
+    def holders_of_kept_room(self, service_id: str) -> dict[str, Holder]:
+        """Return the reservations and predecessors that keep room for a service, by id."""
+        found = {}
         for task_id, room in self.kept.items():
             if self.owners[task_id].service_id == service_id and room.node_id in self._nodes:
-                holder = self._placeholders.get(KEPT + task_id) or self._placed.get(room.task_id)
+                holder = self.in_force.get(KEPT + task_id) or self._placed.get(room.task_id)
                 if holder is not None:
-                    holders[holder.id] = holder
-        return holders
+                    found[holder.id] = holder
+        return found
 
-    def is_leaving(self, task: Task) -> bool:
+    def is_leaving(self, task: Holder) -> bool:
         """Return whether a task on a node is about to give its room to any waiting task."""
-        if task.desired_state <= TaskState.COMPLETE or is_reservation(task):
+        if (
+            not task.is_kept
+            if isinstance(task, Reservation)
+            else task.desired_state <= TaskState.COMPLETE
+        ):
             return False
         keeper = self.keeper_of(task)
         if keeper is None:
             return True
-        reservation = self._placeholders.get(RESERVED + keeper.id)
+        reservation = self.in_force.get(RESERVED + keeper.id)
         # If the successor has a reservation on the same node, that reservation holds the room, and
         # this task no longer needs to.
         return reservation is not None and reservation.node_id == task.node_id
@@ -203,63 +162,54 @@ class Reservations:
     def restore_kept(self, task_id: str) -> None:
         """Set a task's kept room aside, unless its predecessor still holds it."""
         room = self.kept[task_id]
-        is_held = room.task_id in self._placed or KEPT + task_id in self._placeholders
+        is_held = room.task_id in self._placed or KEPT + task_id in self.in_force
         if not is_held and room.node_id in self._nodes:
-            self._put(_kept_for(self.owners[task_id], room))
+            held = room.reservations, room.assigned_generic, Endpoint(ports=room.ports)
+            self._put(Reservation(self.owners[task_id], room.node_id, *held, is_kept=True))
 
     # Reservations
 
-    def placeholder_for(self, task: Task, node: NodeInfo) -> Task:
-        """Return the result of :func:`reservation_for`, reusing the task's lifted placeholder if it
-        is equivalent."""
-        lifted = self._lifted.get(task.id)
-        is_same = lifted is not None and lifted.node_id == node.id and lifted.spec is task.spec
-        needs_units = task.spec.resources.reservations.generic
-        if lifted and is_same and lifted.endpoint is task.endpoint and not needs_units:
-            return lifted
-        return reservation_for(task, node)
-
-    def reserve(self, placeholder: Task) -> None:
+    def reserve(self, reservation: Reservation) -> None:
         """Make or renew the reservation of a task."""
-        self.cancel(placeholder.replaces)
-        self.reserved[placeholder.replaces] = placeholder.node_id
-        self._put(placeholder)
+        self.cancel(reservation.owner.id)
+        self.reserved[reservation.owner.id] = reservation.node_id
+        self._put(reservation)
 
     def cancel(self, task_id: str) -> None:
         """Cancel the reservation of a task."""
         self.reserved.pop(task_id, None)
-        self._lifted.pop(task_id, None)
+        self.lifted.pop(task_id, None)
         self._take(RESERVED + task_id)
 
-    def placeholders_of(self, service_id: str) -> list[Task]:
-        """Return the placeholders of a service that are on their nodes."""
-        return [task for task in self._placeholders.values() if task.service_id == service_id]
+    def of_service(self, service_id: str) -> list[Reservation]:
+        """Return the reservations of a service that are on their nodes."""
+        return [one for one in self.in_force.values() if one.service_id == service_id]
 
     def is_in_force(self, task_id: str) -> bool:
         """Return whether a task has a reservation that is not lifted."""
-        return RESERVED + task_id in self._placeholders
+        return RESERVED + task_id in self.in_force
 
     def lift(self, task_ids: Iterable[str]) -> list[Task]:
         """Lift the reservations of these tasks until they are renewed; return the owners."""
         owners = [self.owners[task_id] for task_id in task_ids if task_id in self.reserved]
         for owner in owners:
-            if (placeholder := self._take(RESERVED + owner.id)) is not None:
-                self._lifted[owner.id] = placeholder
+            if (reservation := self._take(RESERVED + owner.id)) is not None:
+                self.lifted[owner.id] = reservation
         return owners
 
-    def _put(self, placeholder: Task) -> None:
-        info = self._nodes[placeholder.node_id]
-        self._placeholders[placeholder.id] = placeholder
-        info.add(placeholder)
+    def _put(self, reservation: Reservation) -> None:
+        info = self._nodes[reservation.node_id]
+        self.in_force[reservation.id] = reservation
+        info._put(reservation)
         self._touch(info, False)
 
-    def _take(self, placeholder_id: str) -> Task | None:
-        placeholder = self._placeholders.pop(placeholder_id, None)
-        if placeholder is not None:
-            info = self._nodes[placeholder.node_id]
-            info.remove(placeholder)
+    def _take(self, reservation_id: str) -> Reservation | None:
+        reservation = self.in_force.pop(reservation_id, None)
+        if reservation is not None:
+            info = self._nodes[reservation.node_id]
+            info._take(reservation)
             self._touch(info, True)
-        return placeholder
+        return reservation
 
     def _touch_id(self, node_id: str, is_freed: bool) -> None:
         if (info := self._nodes.get(node_id)) is not None:

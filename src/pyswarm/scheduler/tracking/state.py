@@ -35,6 +35,7 @@ from pyswarm.scheduler.matching.group import (
 )
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
 from pyswarm.scheduler.matching.node import ClassKey, NodeInfo, class_key
+from pyswarm.scheduler.matching.reservation import Holder, is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import (
     NO_NEEDS,
     Needs,
@@ -257,8 +258,8 @@ class ClusterState:
             (t for t in of_service if t.desired_state <= COMPLETE), key=lambda t: (t.slot, t.id)
         )
 
-    def room_holders_of(self, service_id: str) -> list[Task]:
-        """Return the active tasks of a service, and the placeholders and stopping tasks that keep
+    def room_holders_of(self, service_id: str) -> list[Holder]:
+        """Return the active tasks of a service, and the reservations and stopping tasks that keep
         room for its slots."""
         active = {task.id: task for task in self.active_tasks_of(service_id)}
         return list((active | self.reservations.holders_of_kept_room(service_id)).values())
@@ -274,8 +275,8 @@ class ClusterState:
             self._slots[service_id] = SlotIndex((*self.active_tasks_of(service_id), *stopping))
         return self._slots[service_id]
 
-    def note_full_labels(self, group: TaskGroup, planned: Iterable[Task] = ()) -> None:
-        """Bring ``group.full`` up to date. ``planned`` has further placeholders of the service.
+    def note_full_labels(self, group: TaskGroup, planned: Iterable[Holder] = ()) -> None:
+        """Bring ``group.full`` up to date. ``planned`` has further reservations of the service.
 
         The limits count slots, not tasks. The slot that is being placed is excluded, so that a
         successor may start beside its predecessor. A slot counts wherever it has a task, even one
@@ -283,12 +284,15 @@ class ClusterState:
         """
         if not (limits := group.policy.max_replicas_per):
             return
-        placeholders = self.reservations.placeholders_of(group.service_id)
+        reservations = self.reservations.of_service(group.service_id)
         slots: dict[tuple[str, str], dict[tuple[int, int | None], None]] = {}
         own = group.task.slot, group.task.job_iteration
-        for task in (*self.tasks_of(group.service_id), *placeholders, *planned):
-            node, slot = self.by_id[task.node_id].node, (task.slot, task.job_iteration)
-            is_lost = node.state is NodeState.DOWN and task.desired_state > COMPLETE
+        for holder in (*self.tasks_of(group.service_id), *reservations, *planned):
+            task = task_of(holder)
+            node, slot = self.by_id[holder.node_id].node, (task.slot, task.job_iteration)
+            is_lost = node.state is NodeState.DOWN and (
+                is_set_aside(holder) or task.desired_state > COMPLETE
+            )
             if not is_lost and slot != own:
                 for label, _ in limits:
                     slots.setdefault((label, node.spec.labels.get(label, "")), {})[slot] = None

@@ -15,6 +15,7 @@ from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.model import Replicated
 from pyswarm.model.draining import GRACEFUL, drained, starts_first
 from pyswarm.model.replace import replace
+from pyswarm.scheduler.matching.node import holders
 from pyswarm.testing.placement.bounds import Bounds, ServiceBounds, is_restarted, paced_limit
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.timing import OrderSearch, Outcome, TooManyOrders, work_of
@@ -41,7 +42,7 @@ def drains_from_any_placement(bounds: Bounds, domains: Collection[Collection[str
 
     def kind_of(node_id: str) -> Hashable:
         info = scheduler.by_id[node_id]
-        tasks = frozenset(Counter(task.service_id for task in info.tasks.values()).items())
+        tasks = frozenset(Counter(task.service_id for task in holders(info)).items())
         return info.class_id, info.offer, tasks, tuple(node_id in d.nodes for d in demands)
 
     unequal = {frozenset(Counter(map(kind_of, ids)).items()): ids for ids in domains}

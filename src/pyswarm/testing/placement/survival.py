@@ -31,6 +31,7 @@ from pyswarm.model.strings import quantity
 from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.matching.group import queued_at
+from pyswarm.scheduler.matching.node import tasks_and_owners
 from pyswarm.scheduler.plan import node_names
 from pyswarm.testing.placement.balance import are_complete
 from pyswarm.testing.placement.bounds import bounds_of
@@ -322,7 +323,7 @@ class Losses:
 
         def class_of(id: str) -> Hashable:
             info = scheduler.by_id[id]
-            tasks = Counter((t.service_name, queued_at(t)) for t in info.tasks.values())
+            tasks = Counter((t.service_name, queued_at(t)) for t in tasks_and_owners(info))
             free = (info.nano_cpus, info.memory_bytes, info.offer, frozenset(info.ports or ()))
             shares = tuple(units.remainders for units in info.units.values())
             matches = (
