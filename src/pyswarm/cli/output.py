@@ -35,7 +35,13 @@ if TYPE_CHECKING:
 
 LINE_MAX = 1_000_000  # a long string in YAML is not wrapped
 
-INTERNAL_FIELDS = ("spec_written", "spec_version", "previous_spec_version", "placement_format")
+INTERNAL_FIELDS = (
+    "spec_written",
+    "spec_version",
+    "previous_spec_version",
+    "placement_format",
+    "spec_history",
+)
 USER_MAPPINGS = ("labels", "options", "sysctls")
 """The name suffixes of mappings with user-defined keys. Their empty values are meaningful, so
 pretty output keeps them."""

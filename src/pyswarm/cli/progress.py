@@ -41,6 +41,7 @@ from pyswarm.cli.screen import bar
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from pyswarm.model import Replicated, Service, Task, TaskState
+from pyswarm.model.spec_history import needs_last_good
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
@@ -364,7 +365,8 @@ def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
     name, update = first.service.spec.name, first.service.update_status
     hint = f"see `pyswarm explain {name}`"
     if update is not None and update.state.is_paused:
-        hint += f"; `pyswarm service rollback {name}` undoes the update, and `resume` continues it"
+        command = "rollback --last-good" if needs_last_good(first.service) else "rollback"
+        hint += f"; `pyswarm service {command} {name}` undoes the update, and `resume` continues it"
     raise FailedPrecondition(
         prefix + "; ".join(map(_describe_outcome, problems)),
         hint=hint,

@@ -213,13 +213,14 @@ def update(
 
 @service.command()
 @SERVICE
+@click.option("--last-good", is_flag=True, help="Return to the last spec that worked instead.")
 @WAITING
 @CONNECTING
-def rollback(name: str, waiting: Waiting) -> None:
+def rollback(name: str, last_good: bool, waiting: Waiting) -> None:
     """Return a service to its previous spec."""
     with connected(write=True) as cluster:
         handle = cluster.services.get(name)
-        handle.rollback()
+        handle.rollback(last_good=last_good)
         _wait_and_report(cluster, [handle], "rolled back", waiting)
 
 

@@ -26,11 +26,11 @@ from typing import TYPE_CHECKING
 from pyswarm._base.exports import export_classes, on_first_use
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
-    JobStatus, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
+    JobStatus, JudgedSpec, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
     Demotion, NodeDescription, Plugin, Predecessors, RolledBackSpec,
     RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
-    Secret, Service, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus, VirtualIP, Volume,
-    VolumePublishStatus)
+    Secret, Service, SpecHistory, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus,
+    VirtualIP, Volume, VolumePublishStatus)
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import (GenericResource, Limits, NANO, Platform, ResourceRequirements,
     Resources)
@@ -46,7 +46,7 @@ from pyswarm.model.specs import (AttachmentSpec, BindOptions, CAConfig, ConfigRe
     VolumeSpec)
 from pyswarm.model.states import (Availability, DESIRED_STATES, EndpointMode, FailureAction,
     Membership, MountType, NodeState, Protocol, PublishMode, Reachability, RestartCondition, Role,
-    TaskOrigin, TaskState, UPDATE_TRANSITIONS, UpdateOrder, UpdateState)
+    SpecVerdict, TaskOrigin, TaskState, UPDATE_TRANSITIONS, UpdateOrder, UpdateState)
 
 if TYPE_CHECKING:
     from pyswarm.model import requests, session
@@ -82,7 +82,7 @@ __all__ = [
     "FrozenDict", "GenericResource", "GenericSpec", "Global", "GlobalJob", "Grants", "HandleOf",
     "Healthcheck", "IPAMConfig", "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json",
     "KeptRoom", "Labels", "Limits", "Lock", "LogDriver", "Predecessors", "RolledBackSpec",
-    "Demotion", "ManagerStatus", "Membership", "Mount", "MountType", "Network",
+    "Demotion", "JudgedSpec", "ManagerStatus", "Membership", "Mount", "MountType", "Network",
     "NetworkAttachment", "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription",
     "NodeSpec", "NodeState", "Placement", "Platform", "Plugin", "PortConfig", "Preference",
     "Privileges", "Protocol", "PublishMode", "RaftSettings", "Reachability", "Replicated",
@@ -90,7 +90,8 @@ __all__ = [
     "ResourceRequirements", "ResourceSpec", "Resources", "RestartCondition", "RestartPolicy",
     "RevokedCertificate", "Role", "RootCAState", "RootRotation", "SELinuxContext", "Sealed",
     "SealingKey", "Secret", "SecretReference", "SecretSpec", "Serializable", "Service",
-    "ServiceChanges", "ServiceMode", "ServiceOptions", "ServiceSpec", "StoreObject", "Swarm",
+    "ServiceChanges", "ServiceMode", "ServiceOptions", "ServiceSpec", "SpecHistory",
+    "SpecVerdict", "StoreObject", "Swarm",
     "SwarmSpec", "TLSInfo", "Task", "TaskOrigin", "TaskSpec", "TaskState", "TaskStatus",
     "TmpfsOptions", "Ulimit", "UpdateConfig", "UpdateOrder", "UpdateState", "UpdateStatus",
     "VirtualIP", "Volume", "VolumeAccessMode", "VolumeOptions", "VolumePublishStatus", "VolumeSpec",

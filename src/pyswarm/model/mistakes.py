@@ -10,3 +10,6 @@ class Mistake(StrEnum):
     LOST_PROGRAM = "has lost its image or command"
     NANOSECONDS = "durations are seconds, not nanoseconds"
     NANO_CPUS = "the unit is CPUs, not nano-CPUs"
+    FAILED_SPEC = "was rolled back to a spec that has failed before"
+    REPLACED = "was replaced by a later change"
+    REPEATED_JOBS = "runs these jobs again"

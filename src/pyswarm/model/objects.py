@@ -32,7 +32,7 @@ from pyswarm.model.specs import (
     TaskSpec,
     VolumeSpec,
 )
-from pyswarm.model.states import NodeState, Role, TaskOrigin, TaskState, UpdateState
+from pyswarm.model.states import NodeState, Role, SpecVerdict, TaskOrigin, TaskState, UpdateState
 from pyswarm.model.stored_texts import (
     NODE_LEFT as NODE_LEFT,
     UNHEALTHY as UNHEALTHY,
@@ -173,6 +173,30 @@ class RolledBackSpec:
 
 
 @value
+class JudgedSpec:
+    """A spec that a service has had."""
+
+    spec: ServiceSpec
+    """The spec."""
+    spec_version: int
+    """The version at which it was written."""
+    verdict: SpecVerdict
+    """Whether it has worked."""
+
+
+@value
+class SpecHistory:
+    """Which specs of a service had worked when it was last changed, or its update failed."""
+
+    current: SpecVerdict = SpecVerdict.UNKNOWN
+    """The verdict on the current spec."""
+    previous: SpecVerdict = SpecVerdict.UNKNOWN
+    """The verdict on the previous spec."""
+    older: tuple[JudgedSpec, ...] = ()
+    """Up to two older specs that worked, newest first, until a newer spec is proven."""
+
+
+@value
 class JobStatus:
     """The current iteration of a job, and when it began (Unix time; 0 for a job on a schedule that
     has not run yet)."""
@@ -241,6 +265,11 @@ class Service(Serializable):
     ordered_after: tuple[tuple[str, str, int], ...] = attrs.field(default=(), metadata=since(9))
     """The conditions for the tasks of its spec in an ordered deployment: as in ``after``, each with
     the lowest ``spec_version`` that counts. Empty once the tasks may start."""
+    spec_history: SpecHistory | None = attrs.field(default=None, metadata=since(10))
+    """Which of its specs have worked, for rollbacks."""
+    volume_nodes: tuple[str, ...] = attrs.field(default=(), metadata=since(10))
+    """The node of each slot's local volumes when the service was last scaled down, from slot 1
+    on."""
 
 
 @value

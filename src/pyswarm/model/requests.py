@@ -114,7 +114,8 @@ class UpdateService:
     resume: bool = attrs.field(default=False, metadata=since(2))
     reason: str = attrs.field(default="", metadata=since(2))
     """The reason that a program gives for changing only the number of replicas. Such a change does
-    not disturb an update, and a rollback does not undo it."""
+    not disturb an update, and a rollback does not undo it. With ``rollback``, it is the failure
+    that causes the rollback, which then follows the rules of an automatic one."""
     autoscale: bool = attrs.field(default=False, metadata=since(5))
     """Only records that an autoscaler manages the service. The version and spec are ignored."""
     remove: tuple[str, ...] = attrs.field(default=(), metadata=since(7))
@@ -122,6 +123,12 @@ class UpdateService:
     after: tuple[tuple[str, str], ...] | None = attrs.field(default=None, metadata=since(9))
     """In an ordered deployment, the conditions for the update, as in :class:`CreateService`. With
     None, the service keeps the conditions that it still waits for."""
+    last_good: bool = attrs.field(default=False, metadata=since(10))
+    """With ``rollback``, return to the last spec that worked."""
+    keeps_run: bool = attrs.field(default=False, metadata=since(10))
+    """Give a job the spec for its later tasks, without starting or stopping a run."""
+    replicas: int | None = attrs.field(default=None, metadata=since(10))
+    """Set this number in the current spec, whoever wrote that. The version and spec are ignored."""
 
 
 @value

@@ -156,6 +156,24 @@ class UpdateOrder(Choice):
     """The old task stops once the new task runs."""
 
 
+class SpecVerdict(Choice):
+    """What is known about the tasks of a spec."""
+
+    UNKNOWN = "unknown"
+    """They have neither failed nor replaced all other tasks."""
+    FAILED = "failed"
+    """They ended within the monitor period, or found no node."""
+    STARTED = "started"
+    """They run, but not yet for the monitor period."""
+    PROVEN = "proven"
+    """They have run for the monitor period, or completed if they belong to a job."""
+
+    @property
+    def is_good(self) -> bool:
+        """Whether the spec has worked so far."""
+        return self in (SpecVerdict.STARTED, SpecVerdict.PROVEN)
+
+
 class UpdateState(Choice):
     """The state of a rolling update or rollback."""
 

@@ -311,9 +311,8 @@ def redacted(value: Any) -> Any:
         predecessors = value.predecessors and replace(value.predecessors, digests=())
         return replace(value, payload=None, predecessors=predecessors)
     if isinstance(value, Service):
-        return replace(
-            value, spec=redacted(value.spec), previous_spec=redacted(value.previous_spec)
-        )
+        spec, previous = redacted(value.spec), redacted(value.previous_spec)
+        return replace(value, spec=spec, previous_spec=previous, spec_history=None)
     if isinstance(value, Task):
         return replace(value, spec=redacted(value.spec))
     if isinstance(value, ServiceSpec):

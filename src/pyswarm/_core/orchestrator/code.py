@@ -11,6 +11,7 @@ from pyswarm.model import TaskSpec, TaskState
 from pyswarm.model.code import KEEP_S, is_part_name, parts_of
 from pyswarm.model.kinds import STACK_RECORD
 from pyswarm.model.requests import CreateService, Together, UpdateService
+from pyswarm.model.spec_history import known_specs
 from pyswarm.model.wire import unpacked
 
 
@@ -65,7 +66,7 @@ def needed_parts(view: Reader) -> set[str]:
 
 def _needed_specs(view: Reader) -> Iterator[TaskSpec]:
     for service in view.services():
-        yield from (spec.task for spec in (service.spec, service.previous_spec) if spec)
+        yield from (one.spec.task for one in known_specs(service))
     unfinished = (task for task in view.tasks() if task.state <= TaskState.RUNNING)
     yield from {id(task.spec): task.spec for task in unfinished}.values()  # tasks share specs
     for record in view.select("resource", "kind", STACK_RECORD):

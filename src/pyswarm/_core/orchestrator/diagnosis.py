@@ -46,6 +46,7 @@ from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
+from pyswarm.model.spec_history import needs_last_good
 from pyswarm.model.specs import total_completions
 from pyswarm.model.states import TaskOrigin
 from pyswarm.model.stored_texts import RECONNECTING
@@ -160,6 +161,9 @@ def summarize(
             missing = [task for task in unfinished if _slot_of(service, task) not in served]
             deadline, cause = _first_overdue(service, tasks, missing, nodes)
             obstacle, until = (cause, 0.0) if now >= deadline else ("", deadline)
+        elif candidates := _unplaced_in_update(service, tasks):
+            deadline, cause = _first_overdue(service, tasks, candidates, nodes)
+            obstacle, until = (cause, 0.0) if now >= deadline else ("", deadline)
     return ServiceSummary(
         running=len(serving),
         wanted=wanted,
@@ -171,6 +175,13 @@ def summarize(
         pending_task=last.id if last is not None and is_unplaced(last) and not obstacle else "",
         until=until,
     )
+
+
+def _unplaced_in_update(service: Service, tasks: Iterable[Task]) -> list[Task]:
+    """Return the new tasks for which an update finds no room, even if their old tasks still run."""
+    if service.update_status is None or not service.update_status.state.is_under_way:
+        return []
+    return [task for task in tasks if task.origin is TaskOrigin.UPDATED and is_unplaced(task)]
 
 
 def runs_nowhere(service: Service, tasks: Iterable[Task]) -> bool:
@@ -381,7 +392,8 @@ def _stop_reason(service: Service) -> str:
     if service.set_aside:
         return f"the leader has set it aside: {service.set_aside}"
     if update is not None and update.state.is_paused and not is_paused_for_approval(update):
-        return update.message or "the update is paused"
+        way_out = " (roll back to the last good spec)" if needs_last_good(service) else ""
+        return (update.message or "the update is paused") + way_out
     return ""
 
 

@@ -3,7 +3,9 @@
 A replicated job needs a number of completions, with a limit on tasks that run at once; its slots
 count from 0. A global job needs one completion on every node that is ready, active and meets the
 constraints. Each update of the service starts a new *iteration*, and the unfinished tasks of
-earlier iterations are removed. A failed task is restarted in its slot by the restart policy
+earlier iterations are removed. The new tasks are READY until those have stopped.
+
+A failed task is restarted in its slot by the restart policy
 (``any`` means ``on-failure`` here). A slot that the policy gives up on is not filled again. A job
 on a schedule gets an iteration when a run is due (see the module ``schedules``).
 
@@ -30,7 +32,9 @@ from pyswarm._core.orchestrator.task import (
     is_invalid_node,
     is_job,
     new_task,
+    predecessor,
     should_restart,
+    tasks_of_earlier_runs,
     tasks_of_slot,
     with_late_admission,
 )
@@ -57,6 +61,7 @@ class Jobs(LoadsInSteps):
         # read when it is next reconciled.
         self._runs: dict[str, Run] = {}  # replicated jobs
         self._nodes: dict[str, Backlog[str]] = {}  # global jobs: the nodes to check again
+        self._stopping: dict[str, list[str]] = {}  # by job: the ids of tasks of earlier iterations
         self._start_loading(self._load(view), in_steps)
 
     def _load(self, view: Reader) -> Iterator[None]:
@@ -95,6 +100,7 @@ class Jobs(LoadsInSteps):
         self._runs.pop(service.id, None)
         self._nodes.pop(service.id, None)
         self._global.pop(service.id, None)
+        self._stopping.pop(service.id, None)
         if new is not None:
             self._due.add(new.id)
             if isinstance(new.spec.mode, GlobalJob):
@@ -132,9 +138,11 @@ class Jobs(LoadsInSteps):
         is_cached = service.id in self._runs or service.id in self._nodes
         if not is_cached and not self._load_iteration(tx, service):
             return False
+        earlier = filter(None, map(tx.task, self._stopping.get(service.id, ())))
+        desired = TaskState.READY if predecessor(earlier, tx) else TaskState.COMPLETE
         if isinstance(service.spec.mode, ReplicatedJob):
             run = self._runs[service.id]
-            is_filled = _fill_slots(tx, service, service.spec.mode, run, rng)
+            is_filled = _fill_slots(tx, service, service.spec.mode, run, desired, rng)
             if len(run) == 1 and not run.under_way and _has_finished(tx, service):
                 del self._runs[service.id]  # a swarm may keep thousands of such jobs
             return is_filled
@@ -142,7 +150,7 @@ class Jobs(LoadsInSteps):
         while (node_id := nodes.first()) is not None:
             if tx.room <= 0:
                 return False
-            _fill_node(tx, service, node_id, rng)
+            _fill_node(tx, service, node_id, desired, rng)
             nodes.discard(node_id)
         return True
 
@@ -160,6 +168,8 @@ class Jobs(LoadsInSteps):
                     return False
                 reason = because("job-iteration-old", iteration)
                 change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
+        if not may_overlap(service) and (stopping := tasks_of_earlier_runs(tx, service)):
+            self._stopping[service.id] = [task.id for task in stopping]
         if isinstance(service.spec.mode, ReplicatedJob):
             self._runs[service.id] = Run(iteration, current)
         else:
@@ -202,7 +212,9 @@ def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
     return (task.job_iteration or 0) <= iteration - RUNS_KEPT
 
 
-def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run, rng: Rng) -> bool:
+def _fill_slots(
+    tx: Transaction, service: Service, mode: ReplicatedJob, run: Run, desired: TaskState, rng: Rng
+) -> bool:
     """Bring ``run`` up to date, and fill its free slots. Return False if the turn is full."""
     for touched in run.touched:
         tasks = tasks_of_slot(tx, service, touched, "")
@@ -215,7 +227,7 @@ def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run
     while missing > 0 and (slot := run.next_free(total)) is not None:
         if tx.room <= 0 or not allowed:
             return False
-        _create(tx, service, rng, slot=slot)
+        _create(tx, service, desired, rng, slot=slot)
         run.set(slot, SlotState.UNDER_WAY)
         missing -= 1
         allowed -= 1
@@ -223,15 +235,23 @@ def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run
 
 
 def _create(
-    tx: Transaction, service: Service, rng: Rng, *, slot: int = 0, node_id: str = ""
+    tx: Transaction,
+    service: Service,
+    desired: TaskState,
+    rng: Rng,
+    *,
+    slot: int = 0,
+    node_id: str = "",
 ) -> None:
     assert service.job_status is not None
-    task = new_task(tx, service, rng, slot=slot, node_id=node_id, desired=TaskState.COMPLETE)
+    task = new_task(tx, service, rng, slot=slot, node_id=node_id, desired=desired)
     task = with_late_admission(tx, service, task) if node_id else task
     change_slot(tx, because("job-slot-free", service.job_status.iteration), create=task)
 
 
-def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> None:
+def _fill_node(
+    tx: Transaction, service: Service, node_id: str, desired: TaskState, rng: Rng
+) -> None:
     """Reconcile a global job on one node."""
     assert service.job_status is not None
     iteration = service.job_status.iteration
@@ -246,7 +266,7 @@ def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> Non
         unfinished = [task for task in tasks if not has_ended(task)]
         change_slot(tx, because("node-unfit", node_id), stop=unfinished)
     elif _takes_jobs(node, service) and not _is_satisfied(tasks):
-        _create(tx, service, rng, node_id=node_id)
+        _create(tx, service, desired, rng, node_id=node_id)
 
 
 def _takes_jobs(node: Node, service: Service) -> bool:

@@ -16,7 +16,7 @@ If the service has a budget, the successor of a crashed task is *on probation* u
 the update's ``monitor`` period. Its end is written to the task, so budgets need no clock.
 
 The first tasks of a service that starts after other services wait in the same way (see
-``depends_on``).
+``depends_on``), and so does a job's run until the tasks of earlier runs have stopped.
 
 An incumbent with a candidate gets no successor, because the candidate takes its place. A failed
 candidate is restarted here too, so that nothing else has to remember its failures.
@@ -55,9 +55,11 @@ from pyswarm._core.orchestrator.task import (
     is_updating,
     is_wanted,
     new_task,
+    predecessor,
     resources_to_keep,
     should_restart,
     successor_origin,
+    tasks_of_earlier_runs,
     tasks_of_slot,
 )
 from pyswarm._core.store import Change, Changes, Reader, Transaction
@@ -91,6 +93,7 @@ class Restarts(LoadsInSteps):
         self._waiting: dict[str, dict[str, None]] = {}  # old task -> successors waiting for its end
         # Service -> tasks that start after it.
         self._waiting_for_service: dict[str, dict[str, None]] = {}
+        self._earlier_runs: dict[str, str] = {}  # job -> a task to wait for, during one call
         self._start_loading(self._load(view), in_steps)
 
     def _load(self, view: Reader) -> Iterator[None]:
@@ -113,6 +116,7 @@ class Restarts(LoadsInSteps):
             elif change.kind == "service" and self._waiting_for_service:
                 self._on_service(tx, change)
         self._to_check.update(self._delays.pop_due(now))
+        self._earlier_runs.clear()
         while (
             self._to_check
             and tx.room > 0
@@ -203,6 +207,10 @@ class Restarts(LoadsInSteps):
             self._delays.set(task.id, task.start_after)
             return False
         old = tx.task(task.replaces) if task.replaces else None
+        if service and is_job(service) and has_stopped(old, tx) and not may_overlap(service):
+            if service.id not in self._earlier_runs:
+                self._earlier_runs[service.id] = predecessor(tasks_of_earlier_runs(tx, service), tx)
+            old = tx.task(self._earlier_runs[service.id])
         if old is None or has_stopped(old, tx):
             return True
         if is_wanted(old):  # a member of a gang stops only once its candidate has room
@@ -214,7 +222,7 @@ class Restarts(LoadsInSteps):
             if now >= until:
                 return True
             self._delays.set(task.id, until)
-        self._waiting.setdefault(task.replaces, {})[task.id] = None
+        self._waiting.setdefault(old.id, {})[task.id] = None
         return False
 
 

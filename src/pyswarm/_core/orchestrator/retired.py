@@ -17,6 +17,7 @@ from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.spec_history import inherit_history
 from pyswarm._core.orchestrator.task import is_job, is_wanted
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm._core.store.reader import free_id
@@ -41,6 +42,7 @@ from pyswarm.model.references import (
     with_id_and_name,
     with_references,
 )
+from pyswarm.model.spec_history import has_same_template
 from pyswarm.model.wire import packed, unpacked
 
 
@@ -112,7 +114,9 @@ def _fails_without_update(view: Reader, service: Service) -> bool:
     """Return whether a task has failed since a change that replaced no task, or a rollback."""
     status = service.update_status
     if status is not None and not status.state.name.startswith("ROLLBACK"):
-        return False
+        previous = service.previous_spec
+        if not (status.state.is_paused and previous and has_same_template(previous, service.spec)):
+            return False
     tasks = view.tasks_of_service(service.id)
     return any(ended_by_itself(task) and task.spec == service.spec.task for task in tasks)
 
@@ -140,7 +144,7 @@ def _offer_rollback(tx: Transaction, service: Service, records: list[Resource]) 
         # Any spec version from before the rotation will do, since no task has it any more.
         number = min(old.version for old in versions.values())
         changed = replace(service, previous_spec=spec, previous_spec_version=number)
-        tx.update(changed, because("version-restored"))
+        tx.update(inherit_history(service, changed), because("version-restored"))
     return list(latest.values())
 
 

@@ -64,6 +64,7 @@ from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.policies import policy_of
+from pyswarm.model.spec_history import is_doubtful, is_rolled_back_automatically
 from pyswarm.model.specs import UpdateConfig
 from pyswarm.model.states import (
     Availability,
@@ -170,8 +171,9 @@ def _is_drained_gracefully(tasks: list[Task], reader: Reader) -> bool:
 
 def _trial_seconds(service: Service, config: UpdateConfig) -> float:
     """Return how long the first new process must run before the update continues; 0.0 if the update
-    has no trial."""
-    if config.delay or config.failure_action is FailureAction.CONTINUE or is_rollback(service):
+    has no trial. An automatic rollback to a spec that has worked needs none."""
+    is_safe = is_rolled_back_automatically(service) and not is_doubtful(service)
+    if config.delay or config.failure_action is FailureAction.CONTINUE or is_safe:
         return 0.0
     return min(UPDATE_TRIAL, monitor(config))
 
@@ -196,6 +198,8 @@ class Rollout:
         self.service: Service = service
         self.settings: UpdateConfig = settings(service)
         self._monitor_s = monitor(self.settings, rollback=is_rollback(service))
+        if is_doubtful(service) and not self.settings.monitor:
+            self._monitor_s = monitor(service.spec.update)
         self.outdated: Outdated = Outdated(service)
         self.busy: dict[Key, None] = {}
         self.up: dict[Key, float] = {}  # when the slot's task came up
@@ -315,9 +319,10 @@ class Rollout:
 
     def _lacks_node(self, task: Task) -> bool:
         """Return whether a task counts as unplaced. That includes a member of a gang that has
-        failed before its start: until it is replaced, no other task of the gang gets a node."""
+        failed before its start: until it is replaced, no other task of the gang gets a node. It
+        also includes a task that awaits the service's first start, which would release it too."""
         is_rejected = task.desired_state is TaskState.READY and has_ended(task)
-        return is_unplaced(task) or (self._is_gang and is_rejected)
+        return is_unplaced(task) or bool(self.service.after) or (self._is_gang and is_rejected)
 
     def _old_and_new(self, tasks: list[Task], reader: Reader) -> tuple[list[Task], list[Task]]:
         """Return the outdated live tasks of a slot, and its other live tasks."""
@@ -389,9 +394,19 @@ class Rollout:
         its node is no failure, and neither is a task that was told to stop, whatever its node
         reports afterwards.
         """
-        if not is_wanted(task) or not self._is_new_failure(task, tasks):
+        if not is_wanted(task):
+            return False
+        if not self._is_new_failure(task, tasks) and not self._is_only_failure(task):
             return False
         return not task.running_at or reported_at(task) - task.running_at <= self._monitor_s
+
+    def _is_only_failure(self, task: Task) -> bool:
+        """Return whether a new replica has failed after scaling has removed all tasks of the
+        update. Nothing else could then cause its rollback."""
+        if self.up or self.busy or self.dirty or is_rollback(self.service):
+            return False
+        may_roll_back = self.settings.failure_action is FailureAction.ROLLBACK
+        return may_roll_back and self._is_new(task) and ended_by_itself(task)
 
     def next_slot(self, now: float, reader: Reader) -> Key | None:
         """Return the first dirty slot that may start; None if there is none, or ``parallelism`` is

@@ -138,8 +138,7 @@ def new_task(
         log_driver = tx.swarm.spec.default_log_driver
     volume_node = ""
     if spec.container is not None and spec.container.mounts and not is_pinned(service):
-        earlier = succeeds if is_job(service) else tx.tasks_of_slot(service.id, slot)
-        volume_node = _volume_node(spec, earlier)
+        volume_node = _volume_node(service, slot, tasks_of_slot(tx, service, slot, ""))
     return Task(
         id=free_id(tx, "task", rng),
         service_id=service.id,
@@ -167,15 +166,42 @@ def new_task(
     )
 
 
-def _volume_node(spec: TaskSpec, earlier: Sequence[Task]) -> str:
-    """Return the node on which a slot last used a named local volume of ``spec``; "" if none. A
+def _volume_node(service: Service, slot: int, earlier: Sequence[Task]) -> str:
+    """Return the node on which a slot last used a named local volume of the service; "" if none. A
     task that never ran passes that node on, since the slot's history is short."""
-    names = named_local_volumes(spec)
+    names = named_local_volumes(service.spec.task)
+    recorded = service.volume_nodes[slot - 1] if 0 < slot <= len(service.volume_nodes) else ""
+    if recorded:  # the newest of the removed tasks may be gone already
+        earlier = [task for task in earlier if task.desired_state is not TaskState.REMOVE]
     for task in sorted(earlier, key=lambda task: task.created_at)[::-1]:
         node_id = task.node_id if task.running_at else task.volume_node
         if node_id and any(name in names for name in named_local_volumes(task.spec)):
             return node_id
-    return ""
+    return recorded if names else ""
+
+
+def with_volume_nodes(view: Reader, old: Service, new: Service) -> Service:
+    """Return ``new``, which has another spec than ``old``, with its ``volume_nodes``. Scaling down
+    deletes the tasks from which a slot would otherwise know its node."""
+    names, before, after = named_local_volumes(new.spec.task), old.spec.mode, new.spec.mode
+    if not any(name in names for name in named_local_volumes(old.spec.task)):
+        return replace(new, volume_nodes=())
+    if not isinstance(before, Replicated) or not isinstance(after, Replicated):
+        return new
+    if after.replicas >= before.replicas:
+        return new
+    slots = by_slot_number(view.tasks_of_service(old.id))
+    numbers = range(1, max([len(old.volume_nodes), *slots]) + 1)
+    nodes = [_volume_node(new, slot, slots.get(slot, ())) for slot in numbers]
+    return replace(new, volume_nodes=tuple(nodes))
+
+
+def tasks_of_earlier_runs(view: Reader, service: Service) -> list[Task]:
+    """Return the tasks of a job's earlier runs that were told to stop, and have not ended yet."""
+    if service.job_status is None or not (iteration := service.job_status.iteration):
+        return []
+    tasks = filter(may_hold_node, view.tasks_of_service(service.id))
+    return [task for task in tasks if task.job_iteration != iteration and not is_live(task)]
 
 
 def with_late_admission(tx: Transaction, service: Service, task: Task) -> Task:

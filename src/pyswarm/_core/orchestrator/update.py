@@ -17,8 +17,9 @@ A paused update stays paused until it is resumed or the service is updated again
 already started are finished. ``approval`` has the rules for updates that pause for approval. A new
 update of a service replaces the update in progress and begins with the slots that are then dirty.
 
-An automatic rollback passes through admission like a manual rollback. If admission refuses the
-previous spec, the update pauses with the reason.
+An automatic rollback skips a previous spec that cannot help (see ``spec_history``). If its target
+fails too, it goes on to the last spec that worked. It passes through admission like a manual
+rollback, and if that refuses the spec, the update pauses with the reason.
 """
 
 from __future__ import annotations
@@ -33,9 +34,11 @@ from pyswarm._core.orchestrator.conditions import is_update_deferred
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.retired import restore_versions
 from pyswarm._core.orchestrator.rollbacks import rollback_record
 from pyswarm._core.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks, settings
 from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
+from pyswarm._core.orchestrator.spec_history import inherit_history, with_failure
 from pyswarm._core.orchestrator.task import (
     Outdated,
     has_ended,
@@ -50,6 +53,7 @@ from pyswarm._core.orchestrator.task import (
     predecessor,
     resources_to_keep,
     slot_key,
+    with_volume_nodes,
 )
 from pyswarm._core.orchestrator.update_state import Event, advance, with_progress
 from pyswarm._core.store import Change, Changes, Reader, Transaction
@@ -59,6 +63,14 @@ from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
+from pyswarm.model.spec_history import (
+    AUTOMATIC_ROLLBACK,
+    is_doubtful,
+    is_rolled_back_automatically,
+    needs_last_good,
+    towards_last_good,
+    towards_working,
+)
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder
 
 RESERVATIONS_FORMAT = 4  # older formats do not store the reservations of tasks
@@ -339,7 +351,7 @@ def _pause_behind(tx: Transaction, rollout: Rollout, status: UpdateStatus) -> No
         f"{'rollback' if rolls_back else 'update'} paused with an earlier spec in {slots} of "
         f"{status.slots_total} slots, whose new tasks failed and are not restarted"
     )
-    service = with_progress(rollout.service, slots_done=len(rollout.up) - slots)
+    service = with_progress(with_failure(tx, rollout.service), slots_done=len(rollout.up) - slots)
     tx.update(advance(service, Event.FAIL, tx.now, message), because("update-behind", slots))
 
 
@@ -419,7 +431,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     if up_to_date := [t for t in wanted if not has_ended(t) and not rollout.outdated(t, tx)]:
         _keep_task(tx, rollout, key, wanted, up_to_date, now)
         return
-    start_first = rollout.settings.order is UpdateOrder.START_FIRST
+    start_first = rollout.settings.order is UpdateOrder.START_FIRST and not service.after
     if start_first:
         # Tasks that are unplaced or have ended would only compete with the new task for resources.
         replaced, waits_for = [t for t in wanted if is_unplaced(t) or has_ended(t)], ""
@@ -553,9 +565,12 @@ def _pause_or_roll_back(
     action = settings(service).failure_action
     reason = f"due to failure or early termination of task {task_id}"
     rolls_back = is_rollback(service)
-    if action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
+    service = with_failure(tx, service)
+    has_safer_spec = is_doubtful(service) and needs_last_good(service)
+    goes_further = is_rolled_back_automatically(service) and has_safer_spec
+    if goes_further or (action is FailureAction.ROLLBACK and not rolls_back):
         if not (
-            obstacle := _roll_back(tx, service, f"update rolled back {reason}", task_id, admit)
+            obstacle := _roll_back(tx, service, f"{AUTOMATIC_ROLLBACK} {reason}", task_id, admit)
         ):
             return
         reason += f", and not rolled back: {obstacle}"
@@ -565,16 +580,21 @@ def _pause_or_roll_back(
 
 
 def _roll_back(
-    tx: Transaction, service: Service, message: str, task_id: str, admit: AdmitRollback
+    tx: Transaction, failed: Service, message: str, task_id: str, admit: AdmitRollback
 ) -> str:
-    """Restore the previous spec; return the reason if that is not possible.
+    """Restore an earlier spec; return the reason if that is not possible.
 
     There is no rollback to a spec whose secret or config was removed: its tasks could not start,
     and the tasks that still run would be stopped for nothing.
     """
-    assert service.previous_spec is not None
-    if missing := missing_file(tx, service.previous_spec.task):
+    service = towards_last_good(failed) if is_rollback(failed) else towards_working(failed)
+    if service is None or service.previous_spec is None:
+        return "no earlier spec is known to have worked"
+    restore_versions(tx, target := service.previous_spec.task)
+    if missing := missing_file(tx, target):
         return missing
+    if lost := [one.target for one in target.networks if tx.network(one.target) is None]:
+        return f"network {lost[0]} not found"
     try:
         service = admit(tx, service)
     except SwarmError as error:
@@ -590,5 +610,6 @@ def _roll_back(
         previous_spec_version=0,
         rolled_back=rollback_record(tx, service, message),
     )
-    tx.update(rolled_back, because("update-rolled-back", task_id))
+    rolled_back = inherit_history(failed, rolled_back, is_rollback=True)
+    tx.update(with_volume_nodes(tx, failed, rolled_back), because("update-rolled-back", task_id))
     return ""

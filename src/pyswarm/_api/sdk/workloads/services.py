@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Iterable, Mapping, Sequence, Set
 from datetime import timedelta
+from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, overload
 
 import attrs
@@ -13,6 +14,7 @@ import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, require_node
 from pyswarm._api.sdk.handles import Collection, Handle, retry_on_conflict
+from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
 from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
@@ -72,10 +74,13 @@ from pyswarm.model.references import (
     with_networks,
     with_references,
 )
+from pyswarm.model.spec_history import rollback_warnings
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader, Store
+
+LEADER_SCALES_FORMAT = 10  # from this format on, the leader can set a count without a conflict
 
 
 async def _prepare_scale(service: object, arguments: dict[str, Any]) -> None:
@@ -148,14 +153,21 @@ class ServiceHandle(Handle[Service], target="service"):
         Replicated(replicas)  # the constructor validates the count before anything is sent
         named = named_tasks(remove)
 
-        def change(current: Service) -> core.requests.UpdateService:
-            mode = current.spec.mode
-            if not isinstance(mode, (Replicated, ReplicatedJob)):
+        backend, attempts = self._store_backend, count()
+
+        async def attempt() -> None:
+            current, is_contended = await self.refresh(), next(attempts) > 0
+            if not isinstance(current.spec.mode, (Replicated, ReplicatedJob)):
                 raise InvalidArgument(f"scale can only be used with replicated mode ({self.name})")
             spec = changed(current.spec, {"replicas": replicas})
-            return attrs.evolve(_update(current, spec), reason=trimmed(because), remove=named)
+            request = attrs.evolve(_update(current, spec), reason=trimmed(because), remove=named)
+            if is_contended and spec == current.spec and not named:
+                return  # another caller has asked for the same number
+            if is_contended and has_format(backend, LEADER_SCALES_FORMAT):
+                request = attrs.evolve(request, replicas=replicas)
+            self.value = await backend.request(request)
 
-        await self._change(change)
+        await retry_on_conflict(attempt)
 
     @chained
     @writes(prepare=_prepare_keywords, in_any_loop=True)
@@ -223,11 +235,21 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @chained
     @writes(in_any_loop=True)
-    async def rollback(self) -> None:
-        """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
+    async def rollback(self, *, last_good: bool = False) -> None:
+        """Return to the previous spec, with a logged warning if that has failed before.
+
+        With ``last_good``, return to the last spec that worked, with the current number of
+        replicas. If the service has that spec already, it keeps it. Raises ``FailedPrecondition``
+        if there is no such spec, and ``Unimplemented`` for ``last_good`` on a Docker swarm.
+        """
+        check_type("last_good", last_good, bool, "True or False")
         await self._change(
-            lambda current: core.requests.UpdateService(current.id, current.version, rollback=True)
+            lambda current: core.requests.UpdateService(
+                current.id, current.version, rollback=True, last_good=last_good
+            )
         )
+        self.warnings = rollback_warnings(self.value)
+        log_mistakes(self.warnings)
 
     @chained
     @writes(in_any_loop=True)

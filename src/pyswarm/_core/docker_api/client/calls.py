@@ -112,6 +112,16 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
             "a Docker swarm cannot be told which replicas to remove",
             hint="scale without remove, or run a service for each replica",
         )
+    if request.last_good:
+        raise Unimplemented(
+            "a Docker swarm does not record which spec has last worked",
+            hint="roll back to the previous spec, or update the service to a spec that works",
+        )
+    if request.keeps_run:
+        raise Unimplemented(
+            "a Docker swarm runs a job again whenever it is updated",
+            hint="remove the job first, or pass rerun_jobs=True",
+        )
     if request.rollback:
         return call(document["Spec"], rollback="previous")
     service = mirror.store.service(request.service_id)

@@ -35,7 +35,17 @@ from pyswarm._core.orchestrator.rollbacks import (
     keeps_rollback,
     rollback_record,
 )
-from pyswarm._core.orchestrator.update_state import Event, Phase, advance, allows, phase_of
+from pyswarm._core.orchestrator.rollout import Rollout
+from pyswarm._core.orchestrator.spec_history import inherit_history, is_good_now, reviewed
+from pyswarm._core.orchestrator.task import is_updating, with_volume_nodes
+from pyswarm._core.orchestrator.update_state import (
+    Event,
+    Phase,
+    advance,
+    allows,
+    is_approved,
+    phase_of,
+)
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import uses_ingress
 from pyswarm._core.store.reader import free_id
@@ -49,6 +59,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.model import (
+    FailureAction,
     GlobalJob,
     JobStatus,
     Network,
@@ -58,12 +69,21 @@ from pyswarm.model import (
     ServiceSpec,
     replace,
 )
+from pyswarm.model.change import changed as changed_spec
 from pyswarm.model.formats import check_within
 from pyswarm.model.label_settings import fields_from_labels, pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
 from pyswarm.model.references import names_in, with_names, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
+from pyswarm.model.spec_history import (
+    AUTOMATIC_ROLLBACK,
+    has_same_template,
+    is_doubtful,
+    is_rolled_back_automatically,
+    towards_last_good,
+    towards_working,
+)
 from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
@@ -106,8 +126,11 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         return tx.update(replace(service, is_autoscaled=True), Reason("autoscale-service"))
     if request.resume:
         return _resume_update(tx, service, request.version)
+    if request.replicas is not None:
+        rescaled = changed_spec(service.spec, {"replicas": request.replicas})
+        request = replace(request, version=service.version, spec=rescaled)
     if request.rollback or request.spec is None:
-        return _roll_back(tx, service, request.version, context)
+        return _roll_back(tx, service, request, context)
     if request.reason or request.remove:
         scaled = _rescale(tx, service, request.spec, request, context)
         if request.remove:
@@ -146,19 +169,55 @@ def _write_update(
         raise Unimplemented("renaming services is not supported")
     check_update_order(tx, service, spec)
     reason = Reason("update-service", (spec.name,))
-    keeps_tasks = (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint)
-    if keeps_tasks:
-        has_new_order = request.after is not None and is_update_deferred(service)
-        if awaits_approval(service) and not has_new_order:
-            return _write_without_rollout(tx, service, spec, reason, request.version)
+    has_new_order = request.after is not None and is_update_deferred(service)
+    if has_same_template(spec, service.spec) and awaits_approval(service) and not has_new_order:
+        return _write_without_rollout(tx, service, spec, reason, request.version)
     changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
-    changed = advance(replace(changed, spec_version=tx.version), Event.RESET, tx.now)
-    if pause_after(spec) and not keeps_tasks:  # new replicas must await the approval too
-        changed = advance(changed, Event.BEGIN, tx.now)
-    changed = with_order(tx, changed, request.after)
+    # An update or run that continues keeps its spec version, by which it knows its tasks.
+    if request.keeps_run and service.job_status is not None:
+        changed = replace(changed, job_status=service.job_status)
+    elif not _continues_update(tx, service, spec):
+        changed = with_order(tx, _with_new_update(tx, service, changed), request.after)
+    changed = _with_memory(tx, service, changed)
     if NAMESPACE in service.spec.labels and keeps_rollback(tx, service, spec):
         hold_dependents(tx, service, reason)
     return tx.update(changed, reason, expect=_expected_version(service, request.version))
+
+
+def _continues_update(view: Reader, service: Service, spec: ServiceSpec) -> bool:
+    """Return whether an update or rollback continues with ``spec``. Starting over would forget the
+    tasks that it monitors, which matters while it has slots left or may still roll back."""
+    if not is_updating(service) or not has_same_template(spec, service.spec):
+        return False
+    if pause_after(spec) and not pause_after(service.spec):
+        return False
+    rollout = Rollout(service, view)
+    may_roll_back = rollout.settings.failure_action is FailureAction.ROLLBACK or (
+        is_rolled_back_automatically(service) and is_doubtful(service)
+    )
+    return may_roll_back or bool(rollout.dirty or rollout.busy or rollout.behind)
+
+
+def _with_new_update(tx: Transaction, old: Service, new: Service) -> Service:
+    """Return ``new`` with a new spec version, and without the update of ``old``."""
+    new, keeps_tasks = replace(new, spec_version=tx.version), has_same_template(old.spec, new.spec)
+    if keeps_tasks and phase_of(old) is Phase.FAILED and is_approved(old.update_status):
+        return advance(new, Event.REPEAT, tx.now)
+    new = advance(new, Event.RESET, tx.now)
+    if not pause_after(new.spec) or keeps_tasks:
+        return new
+    new = advance(new, Event.BEGIN, tx.now)  # at once, since new replicas await the approval too
+    if new.after:  # nothing has started, so there are no old tasks to protect
+        new = advance(advance(new, Event.HOLD, tx.now), Event.RESUME, tx.now)
+    return new
+
+
+def _with_memory(
+    tx: Transaction, old: Service, new: Service, *, is_rollback: bool = False
+) -> Service:
+    """Return ``new`` with what only the tasks of ``old`` know, since the change may remove them."""
+    new = inherit_history(reviewed(tx, old, tx.now), new, is_rollback=is_rollback)
+    return with_volume_nodes(tx, old, new)
 
 
 def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
@@ -193,6 +252,7 @@ def _write_without_rollout(
         spec_written=tx.version,
         previous_spec=previous and attrs.evolve(previous, mode=spec.mode),
     )
+    changed = _with_memory(tx, service, changed)
     return tx.update(changed, reason, expect=_expected_version(service, seen_version))
 
 
@@ -276,13 +336,36 @@ def _expected_version(service: Service, seen_version: int) -> int:
     return service.version if knows_spec else seen_version
 
 
-def _roll_back(tx: Transaction, service: Service, version: int, context: Context) -> Service:
+def _towards_target(tx: Transaction, service: Service, request: UpdateService) -> Service:
+    """Return the service with the spec that a rollback asks for as its previous spec."""
+    if not request.last_good and not request.reason:
+        return service
+    service = reviewed(tx, service, tx.now)
+    if request.last_good and is_good_now(tx, service):
+        version = service.spec_version
+        return replace(service, previous_spec=service.spec, previous_spec_version=version)
+    target = towards_last_good(service) if request.last_good else towards_working(service)
+    if target is None or target.previous_spec is None:
+        raise FailedPrecondition(
+            f"no spec of service {service.spec.name} is known to have worked",
+            hint="update the service to a spec that works",
+        )
+    return target
+
+
+def _roll_back(
+    tx: Transaction, stored: Service, request: UpdateService, context: Context
+) -> Service:
+    service, version = _towards_target(tx, stored, request), request.version
     previous = service.previous_spec
+    if request.last_good and previous is stored.spec:  # a repeated call must not toggle
+        return _resume_update(tx, stored, version) if allows(stored, Event.RESUME) else stored
     if previous is None:
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
     restore_versions(tx, previous.task)
     previous = _with_current_names(tx, previous, previous)
     check_references(previous.task, tx.get)  # secrets and configs may have been removed
+    with_networks(previous, partial(_network_id, tx))  # and so may networks
     spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
     _check_same_mode(spec, service.spec)
     if spec.endpoint != service.spec.endpoint:
@@ -290,12 +373,18 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
     check_rollback_order(tx, service, spec)
     if service.job_status is None:  # a job has no rolling update
         message = "manually requested rollback"
+        if request.reason:
+            message = f"{AUTOMATIC_ROLLBACK} due to {request.reason[:REASON_MAX]}"
         service = advance(service, Event.ROLL_BACK, tx.now, message)
         service = replace(service, rolled_back=rollback_record(tx, service, message))
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
     changed = _with_spec(tx, service, spec, context, is_rollback=True)
-    changed = replace(changed, spec_version=spec_version, ordered_after=())
+    if service.job_status is not None and spec_version == service.spec_version != tx.version:
+        changed = replace(changed, job_status=service.job_status)  # as in the change that it undoes
+    else:
+        changed = replace(changed, spec_version=spec_version, ordered_after=())
+    changed = _with_memory(tx, stored, changed, is_rollback=True)
     return tx.update(changed, reason, expect=_expected_version(service, version))
 
 

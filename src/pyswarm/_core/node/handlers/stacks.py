@@ -30,6 +30,7 @@ from pyswarm._core.node.handlers.rotations import (
 )
 from pyswarm._core.node.handlers.stack_record import undo_plan
 from pyswarm._core.orchestrator.depends_on import rolled_back_dependencies
+from pyswarm._core.orchestrator.spec_history import reviewed
 from pyswarm._core.orchestrator.task import has_ended, is_wanted
 from pyswarm._core.store import Reader
 from pyswarm.compose import Stack
@@ -64,6 +65,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.spec_history import known_specs
 from pyswarm.model.validate import NAME_MAX
 from pyswarm.secretstore import Kind, version_of
 
@@ -371,8 +373,8 @@ def _needed_for_rollback(view: Reader, stack: str) -> set[str]:
 
 def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
     """Return the ids of the networks, secrets and configs that are in use after ``steps``: by
-    services (in their new, present or previous spec) and by tasks that still run. (Tasks of a
-    removed service need only their networks.)
+    services (in their new, present, previous or last good spec) and by tasks that still run. (Tasks
+    of a removed service need only their networks.)
     """
     removed_ids = {step.service_id for step in steps if isinstance(step, RemoveService)}
     updated = {step.service_id: step for step in steps if isinstance(step, UpdateService)}
@@ -385,6 +387,9 @@ def ids_in_use(view: Reader, steps: Iterable[Step]) -> set[str]:
             ]
         elif service.id not in removed_ids:
             specs += [spec for spec in (service.spec, service.previous_spec) if spec is not None]
+        if service.id not in removed_ids and service.spec_history is not None:
+            known = known_specs(reviewed(view, service, 0.0) if service.id in updated else service)
+            specs += [one.spec for one in known if one.verdict.is_good][:1]
     used = {used_id for spec in specs for used_id in referenced_ids(spec.task)}
     for task in view.tasks():
         if is_wanted(task) and not has_ended(task):

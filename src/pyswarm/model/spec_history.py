@@ -1,0 +1,76 @@
+"""Reads a service's ``spec_history``: where a rollback leads, and whether that spec has worked."""
+
+from __future__ import annotations
+
+from pyswarm.model.mistakes import Mistake
+from pyswarm.model.objects import JudgedSpec, Service, SpecHistory
+from pyswarm.model.replace import replace
+from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.states import SpecVerdict
+
+NO_HISTORY = SpecHistory()
+AUTOMATIC_ROLLBACK = "update rolled back"  # how Docker begins the message of such a rollback
+
+
+def has_same_template(one: ServiceSpec, other: ServiceSpec) -> bool:
+    """Return whether two specs differ only in settings that replace no task."""
+    return (one.task, one.endpoint) == (other.task, other.endpoint)
+
+
+def known_specs(service: Service) -> list[JudgedSpec]:
+    """Return the current spec, the previous spec if there is one, and the older specs."""
+    history, previous = service.spec_history or NO_HISTORY, service.previous_spec
+    known = [JudgedSpec(service.spec, service.spec_version, history.current)]
+    if previous is not None:
+        known.append(JudgedSpec(previous, service.previous_spec_version, history.previous))
+    return [*known, *history.older]
+
+
+def towards_last_good(service: Service) -> Service | None:
+    """Return the service with the last other spec that worked as its previous spec, with the
+    current number of replicas; None if no such spec is known."""
+    for one in known_specs(service):
+        if one.verdict.is_good and not has_same_template(one.spec, service.spec):
+            spec = replace(one.spec, mode=service.spec.mode)
+            return replace(service, previous_spec=spec, previous_spec_version=one.spec_version)
+    return None
+
+
+def towards_working(service: Service) -> Service | None:
+    """Return the service with the target of an automatic rollback as its previous spec; None if it
+    knows no other template."""
+    previous = service.previous_spec
+    if previous is None or has_same_template(previous, service.spec):
+        return towards_last_good(service)
+    has_failed = (service.spec_history or NO_HISTORY).previous is SpecVerdict.FAILED
+    return (towards_last_good(service) if has_failed else None) or service
+
+
+def needs_last_good(service: Service) -> bool:
+    """Return whether a plain rollback would miss the last spec that worked."""
+    good, previous = towards_last_good(service), service.previous_spec
+    if good is None or good.previous_spec is None:
+        return False
+    return previous is None or not has_same_template(previous, good.previous_spec)
+
+
+def is_doubtful(service: Service) -> bool:
+    """Return whether the current spec has failed before, or a safer one is still kept."""
+    history = service.spec_history or NO_HISTORY
+    return history.current is SpecVerdict.FAILED or bool(history.older)
+
+
+def is_rolled_back_automatically(service: Service) -> bool:
+    """Return whether a rollback is in progress that a failure has started."""
+    status = service.update_status
+    return status is not None and status.message.startswith(AUTOMATIC_ROLLBACK)
+
+
+def rollback_warnings(service: Service) -> tuple[str, ...]:
+    """Return the warnings about a service that was just rolled back."""
+    if (service.spec_history or NO_HISTORY).current is not SpecVerdict.FAILED:
+        return ()
+    warning = f"service {service.spec.name} {Mistake.FAILED_SPEC} (version {service.spec_version})"
+    if towards_last_good(service) is not None:
+        warning += "; roll it back with last_good=True or --last-good for the last one that worked"
+    return (warning,)
