@@ -41,7 +41,7 @@ from pyswarm.cli.output import (
 from pyswarm.cli.stack import STACK_FILES, StackFiles, read_stack, stack as stack
 from pyswarm.cli.status import print_services
 from pyswarm.cli.waiting import waiting_for
-from pyswarm.errors import NotConverged, SwarmError
+from pyswarm.errors import FailedPrecondition, NotConverged, SwarmError
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
 @click.option(
     "--rollback-on-failure",
     is_flag=True,
-    help="Roll the stack back if a service fails, including within its monitor period.",
+    help="Undo this deployment if a service fails, including within its monitor period.",
 )
 @click.option("--ordered", is_flag=True, help="Update each service after those that it depends on.")
 def deploy(
@@ -153,6 +153,7 @@ def rollback(name: str, waiting: Waiting) -> None:
     with connected(write=True) as cluster:
         deployed = cluster.stacks.get(name)
         deployed.rollback()
+        print_warning(*deployed.warnings)
         if waiting.detach:
             print_result({"stack": name, "rolled_back": True}, f"{name}: rolled back")
             return
@@ -167,6 +168,7 @@ def _wait_for_stack(
     from pyswarm import Converged
     from pyswarm.cli.progress import ServiceProgress, requested_pause, show_progress
 
+    printed = len(deployed.warnings)
     try:
         progress = ServiceProgress(cluster, deployed.services(), is_monitored=monitored)
         with show_progress(progress, quiet=waiting.quiet):
@@ -177,6 +179,7 @@ def _wait_for_stack(
         outcome = cast("StackOutcome", error.outcome)
     except SwarmError as error:
         return printable(str(error)), None
+    print_warning(*deployed.warnings[printed:])
     is_done = all(
         isinstance(result, Converged) or requested_pause(result) for result in outcome.outcomes
     )
@@ -203,9 +206,20 @@ def _report_outcome(
         raise click.exceptions.Exit(EXIT_FAILED)
 
 
-def _try_rollback(deployed: Any) -> bool:
+def _undo(deployed: StackHandle) -> None:
     try:
-        deployed.rollback()
+        deployed.rollback(only_own=True)
+    except FailedPrecondition as error:
+        if "release" not in error.details:
+            raise
+        deployed.rollback()  # an older daemon can only undo the last change
+    else:
+        print_warning(*deployed.warnings)
+
+
+def _try_rollback(deployed: StackHandle) -> bool:
+    try:
+        _undo(deployed)
     except SwarmError as error:
         print_warning(f"not rolled back: {error}")
         return False

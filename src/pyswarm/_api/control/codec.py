@@ -99,7 +99,9 @@ class Wire:
         cls = type(value)
         if has_state(cls):
             warnings = list(getattr(value, "warnings", ()))
-            return ["h", value._target, self._encode_stored(value._state), warnings]
+            data = ["h", value._target, self._encode_stored(value._state), warnings]
+            written = getattr(value, "_written", ())  # older peers ignore it
+            return [*data, self.encode(written)] if written else data
         name = name_of(cls)
         if name in MODEL:
             if self.peer_format < FORMAT:
@@ -197,6 +199,8 @@ class Wire:
                 handle = self._handle(content[0], self._decode(content[1], depth + 1))
                 if hasattr(type(handle), "warnings"):
                     handle.warnings = tuple(content[2])
+                if len(content) > 3:
+                    handle._written = self._decode(content[3], depth + 1)
                 return handle
             case "packed":
                 slices = [msgpack.unpackb(item, strict_map_key=False) for item in content[0]]

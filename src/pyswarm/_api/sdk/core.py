@@ -96,6 +96,10 @@ if TYPE_CHECKING:
         short_task_name as short_task_name,
     )
     from pyswarm._core.orchestrator.moves import successors as successors
+    from pyswarm._core.orchestrator.own_changes import (
+        OwnChange as OwnChange,
+        replacement_warnings as replacement_warnings,
+    )
     from pyswarm._core.orchestrator.owners import owner_exists as owner_exists
     from pyswarm._core.orchestrator.reasons import sentence as sentence
     from pyswarm._core.orchestrator.rollout import Rollout as Rollout
@@ -213,6 +217,7 @@ else:
             "pyswarm._core.orchestrator.depends_on": "awaited_services",
             "pyswarm._core.orchestrator.event_messages": "describe_problem short_task_name",
             "pyswarm._core.orchestrator.moves": "successors",
+            "pyswarm._core.orchestrator.own_changes": "OwnChange replacement_warnings",
             "pyswarm._core.orchestrator.owners": "owner_exists",
             "pyswarm._core.orchestrator.reasons": "sentence",
             "pyswarm._core.orchestrator.rollout": "Rollout",

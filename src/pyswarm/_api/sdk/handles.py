@@ -105,6 +105,8 @@ class Handle(ApiObject, Generic[T]):
 
     kind: ClassVar[str]
     value: T
+    _written: tuple[Any, ...] = ()
+    """Plain data about the handle's last write, which reading the object again does not change."""
 
     def __init__(self, member: Backend, value: T) -> None:
         attributes = self.__dict__  # `__setattr__` would slow down long lists

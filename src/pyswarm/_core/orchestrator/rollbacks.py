@@ -24,7 +24,7 @@ PAUSE_FIRST_S, PAUSE_MAX_S = 10.0, 3600.0
 rollback."""
 
 
-def _digest(view: Reader, spec: ServiceSpec) -> str:
+def template_digest(view: Reader, spec: ServiceSpec) -> str:
     """Identify the parts of a spec whose change replaces tasks. Rotating its secrets or configs
     does not change the digest."""
 
@@ -44,13 +44,15 @@ def keeps_rollback(view: Reader, service: Service, spec: ServiceSpec) -> bool:
     if service.rolled_back is None and not is_job(service):
         return False
     task = attrs.evolve(spec.task, force_update=service.spec.task.force_update)
-    return _digest(view, attrs.evolve(spec, task=task)) == _digest(view, service.spec)
+    return template_digest(view, attrs.evolve(spec, task=task)) == template_digest(
+        view, service.spec
+    )
 
 
 def rollback_record(tx: Transaction, service: Service, reason: str) -> RolledBackSpec | None:
     """Return ``rolled_back`` for a service that is about to get its previous spec."""
-    digest, last = _digest(tx, service.spec), service.rolled_back
-    if service.previous_spec is None or digest == _digest(tx, service.previous_spec):
+    digest, last = template_digest(tx, service.spec), service.rolled_back
+    if service.previous_spec is None or digest == template_digest(tx, service.previous_spec):
         return last
     count = last.count + 1 if last is not None and last.digest == digest else 1
     return RolledBackSpec(digest, count, tx.now, reason)
@@ -63,7 +65,7 @@ def check_not_rolled_back(tx: Transaction, service: Service, spec: ServiceSpec) 
         return
     pause = backoff(PAUSE_FIRST_S, PAUSE_MAX_S, last.count - 1)
     must_wait = tx.now < last.at + pause or is_updating(service)
-    if must_wait and last.digest == _digest(tx, spec) != _digest(tx, service.spec):
+    if must_wait and last.digest == template_digest(tx, spec) != template_digest(tx, service.spec):
         raise FailedPrecondition(
             f"this spec of service {spec.name} was rolled back ({last.reason}), and cannot be "
             f"started again until {pause:g} s after that, or during another update",

@@ -203,7 +203,8 @@ def find_engine(
         if (engine := _context_engine(name, env)) is not None:
             return engine
         raise InvalidArgument(
-            f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
+            f"there is no docker context {name!r}",
+            hint=f"list them with ``docker context ls``, or write a state directory as ./{name}",
         )
     tried = list(_default_socket_paths(env))
     # The socket of root's Podman is in a directory that other users may not enter.

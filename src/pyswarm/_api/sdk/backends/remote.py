@@ -125,10 +125,11 @@ class RemoteBackend(ForwardingBackend):
                 self._encode_call(operation, target, bound)
             raise
         if state is not None:
-            _refresh(target, wire.decode(state))
+            _refresh(target, wire.decode(state), is_write=operation.kind == "writes")
         result = wire.decode(value)
-        if isinstance(result, ApiObject):
-            log_mistakes(vars(result).get("warnings", ()))
+        for one in result.values() if isinstance(result, dict) else [result]:
+            if isinstance(one, ApiObject):
+                log_mistakes(vars(one).get("warnings", ()))
         is_list = isinstance(result, list) and all(isinstance(obj, Handle) for obj in result)
         return Handles(result) if is_list else result
 
@@ -173,9 +174,11 @@ def _signature(operation: Operation) -> inspect.Signature:
     return inspect.signature(operation.function)
 
 
-def _refresh(handle: Any, updated: Any) -> None:
+def _refresh(handle: Any, updated: Any, *, is_write: bool) -> None:
     """After a call, update the client's handle with the state that the daemon returned."""
     handle.value = updated.value
+    if is_write and isinstance(handle, Handle):
+        handle._written = updated._written
     if hasattr(type(updated), "warnings"):
         handle.warnings = updated.warnings
         log_mistakes(updated.warnings)

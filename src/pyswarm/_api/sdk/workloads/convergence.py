@@ -24,6 +24,7 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend
 from pyswarm._api.sdk.deadlines import run_limited
+from pyswarm._api.sdk.workloads.mistakes import log_mistakes
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.waiter import checked_timeout
@@ -102,6 +103,15 @@ def takes_check(method: A, /) -> A:
 
     vars(with_check)["in_server"] = wait
     return cast("A", with_check)
+
+
+async def with_replacement_warnings(
+    backend: StoreBackend, warnings: tuple[str, ...], changes: Sequence[core.OwnChange]
+) -> tuple[str, ...]:
+    """Log which of a handle's ``changes`` others have replaced, and add that to its warnings."""
+    found = await backend.read(lambda view: core.replacement_warnings(view, changes), stale=True)
+    log_mistakes(found)
+    return (*warnings, *(one for one in found if one not in warnings))
 
 
 async def wait_stable(

@@ -41,6 +41,8 @@ class SecretHandle(Handle[Secret], target="secret"):
     """A secret's name and labels. Only the tasks that use it can read its payload."""
 
     kind = "secret"
+    warnings: tuple[str, ...] = ()
+    """Warnings of the rotation that returned this handle."""
 
     # The attributes of ``value``, which the handle forwards.
     spec: SecretSpec
@@ -70,6 +72,8 @@ class ConfigHandle(Handle[Config], target="config"):
     """A file that tasks can receive. Unlike a secret, it can be read back, with :meth:`data`."""
 
     kind = "config"
+    warnings: tuple[str, ...] = ()
+    """Warnings of the rotation that returned this handle."""
 
     # The attributes of ``value``, which the handle forwards.
     spec: ConfigSpec
@@ -208,6 +212,7 @@ class _Payloads(Collection[H]):
         *,
         timeout: float | str | timedelta | None = None,
         remove_old: bool = True,
+        rerun_jobs: bool | None = None,
     ) -> H:
         """Replace the secret or config called ``name`` by a new version wherever it is used.
 
@@ -215,6 +220,10 @@ class _Payloads(Collection[H]):
         that uses the old version gets the new one under the same target, by a rolling update. Once
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
+
+        With ``rerun_jobs=False``, jobs get the new version for their next run, and none starts or
+        stops. Otherwise unscheduled jobs run again, with a logged warning unless you pass ``True``.
+        The jobs of ``cluster.run`` and ``cluster.call`` are never disturbed.
 
         The call watches the new tasks for a second, and containers for five. If a service sets
         ``update_monitor`` or rolls back on failure, it watches them for the monitor period. If an
@@ -225,7 +234,7 @@ class _Payloads(Collection[H]):
         ``DeadlineExceeded`` after ``timeout`` seconds.
         """
         check_type("name", name, str, "a string")
-        return (await self._rotate({name: data}, timeout, remove_old))[name]
+        return (await self._rotate({name: data}, timeout, remove_old, rerun_jobs))[name]
 
     @writes(prepare=_read_payloads)
     async def rotate_together(
@@ -234,6 +243,7 @@ class _Payloads(Collection[H]):
         *,
         timeout: float | str | timedelta | None = None,
         remove_old: bool = True,
+        rerun_jobs: bool | None = None,
     ) -> dict[str, H]:
         """Rotate several secrets or configs as :meth:`rotate` does, in one update of each service.
 
@@ -241,14 +251,17 @@ class _Payloads(Collection[H]):
         Returns the new versions, under the names in ``payloads``.
         """
         _check_payloads(payloads)
-        return await self._rotate(payloads, timeout, remove_old)
+        return await self._rotate(payloads, timeout, remove_old, rerun_jobs)
 
     async def _rotate(
         self,
         payloads: Mapping[str, Source],
         timeout: float | str | timedelta | None,
         remove_old: bool,
+        rerun_jobs: bool | None,
     ) -> dict[str, H]:
+        if rerun_jobs is not None:
+            check_type("rerun_jobs", rerun_jobs, bool, "True or False")
         kind: Any = self.handle.kind
         sealed = {name: await self._seal_payload(data) for name, data in payloads.items()}
         names, timeout = " with ".join(map(trimmed, sealed)), optional_timeout(timeout)
@@ -259,9 +272,12 @@ class _Payloads(Collection[H]):
                 hint="the running updates continue, and the old version still exists",
             )
 
-        run = partial(rotate_together, self._store_backend, kind, sealed, remove_old)
-        versions = await with_timeout(run, timeout, timeout_error)
-        return {name: self._wrap(version) for name, version in versions.items()}
+        run = partial(rotate_together, self._store_backend, kind, sealed, remove_old, rerun_jobs)
+        versions, warnings = await with_timeout(run, timeout, timeout_error)
+        handles: dict[str, Any] = {name: self._wrap(version) for name, version in versions.items()}
+        for handle in handles.values():
+            handle.warnings = warnings
+        return handles
 
 
 @exported_by("pyswarm")

@@ -28,11 +28,25 @@ from pyswarm._api.sdk.handles import retry_on_conflict
 from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.workloads.convergence import min_uptime
 from pyswarm._api.sdk.workloads.last_lines import last_lines
+from pyswarm._api.sdk.workloads.mistakes import log_mistakes
 from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.ioutil.time_limit import time_left
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, TaskSpec, UpdateState
+from pyswarm.model import (
+    FailureAction,
+    Sealed,
+    Secret,
+    Service,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+    TaskState,
+    UpdateState,
+)
 from pyswarm.model.deferred_updates import is_update_deferred
+from pyswarm.model.label_settings import schedule_of
+from pyswarm.model.limits import KEEP_OUTPUT
+from pyswarm.model.mistakes import Mistake
 from pyswarm.model.references import (
     Reference,
     names_in,
@@ -45,6 +59,7 @@ from pyswarm.model.requests import (
     CreateSecret,
     RemoveConfig,
     RemoveSecret,
+    Together,
     UpdateService,
 )
 from pyswarm.model.strings import printable_lines, trimmed
@@ -53,6 +68,7 @@ if TYPE_CHECKING:
     from pyswarm._core.store import Reader
 
 RETIRING_FORMAT = 9  # in earlier formats, a removed version cannot return
+KEPT_RUNS_FORMAT = 10  # in earlier formats, every update of a job starts a run
 
 
 def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
@@ -154,9 +170,13 @@ async def _discard(backend: StoreBackend, kind: core.Kind, unused: Iterable[core
 
 
 async def rotate_together(
-    backend: StoreBackend, kind: core.Kind, payloads: Mapping[str, Sealed], remove_old: bool
-) -> dict[str, core.Payload]:
-    """See ``cluster.secrets.rotate_together``."""
+    backend: StoreBackend,
+    kind: core.Kind,
+    payloads: Mapping[str, Sealed],
+    remove_old: bool,
+    rerun_jobs: bool | None,
+) -> tuple[dict[str, core.Payload], tuple[str, ...]]:
+    """See ``cluster.secrets.rotate_together``. Return the new versions, and the warnings."""
     rotations = await _create_versions(backend, kind, payloads)
     successors = {old.id: new for versions, new in rotations for old in versions}
     created = [new for _, new in rotations]
@@ -170,10 +190,23 @@ async def rotate_together(
         for version in versions
         if version is versions[0] or any(_refers_to(user.spec.task, version) for user in users)
     ]
+    spared = [user for user in users if _keeps_run(user, rerun_jobs)]
+    users = [user for user in users if not _keeps_run(user, rerun_jobs)]
+    warnings = _rerun_warnings(users, f"{kind} {new_names}") if rerun_jobs is None else ()
+    log_mistakes(warnings)
+    if not has_format(backend, KEPT_RUNS_FORMAT):  # these jobs then keep the old version alive
+        spared = [job for job in spared if KEEP_OUTPUT not in job.spec.labels]
+    try:  # first, so that a swarm which cannot keep a run refuses before anything has changed
+        for job in spared:
+            await _write(backend, [job.id], successors, keeps_run=True)
+    except SwarmError:
+        await _discard(backend, kind, created)
+        raise
+    written = await _write_stacks(backend, users, successors)
     failures: dict[str, SwarmError | str] = {}
 
     async def migrate(service_id: str) -> None:
-        if failure := await _migrate_service(backend, service_id, successors):
+        if failure := await _migrate_service(backend, service_id, successors, written):
             failures[service_id] = failure
 
     with first_error():
@@ -196,9 +229,82 @@ async def rotate_together(
             details={"new": created[0].id},
         )
     if remove_old:
+        await backend.read(lambda view: None)  # a barrier, since no wait has followed a spared job
         for version in to_remove:
-            await _remove(backend, kind, version)
-    return dict(zip(payloads, created, strict=True))
+            warnings += await _remove(backend, kind, version)
+    log_mistakes(warnings)
+    return dict(zip(payloads, created, strict=True)), warnings
+
+
+def _runs_on_update(service: Service) -> bool:
+    return service.job_status is not None and schedule_of(service.spec) is None
+
+
+def _keeps_run(service: Service, rerun_jobs: bool | None) -> bool:
+    return _runs_on_update(service) and (rerun_jobs is False or KEEP_OUTPUT in service.spec.labels)
+
+
+def _rerun_warnings(services: Iterable[Service], versions: str) -> tuple[str, ...]:
+    if not (jobs := ", ".join(one.spec.name for one in services if _runs_on_update(one))):
+        return ()
+    return (
+        f"the rotation to {versions} {Mistake.REPEATED_JOBS}: {jobs}; pass rerun_jobs=False to "
+        "leave jobs alone, or True if that is intended",
+    )
+
+
+async def _write(
+    backend: StoreBackend,
+    service_ids: Collection[str],
+    successors: Mapping[str, core.Payload],
+    *,
+    keeps_run: bool = False,
+) -> dict[str, Service]:
+    """Give services the new versions in one commit. Return the services to wait for, by id."""
+
+    def read(view: Reader) -> dict[str, Service]:
+        return {one.id: one for one in filter(None, map(view.service, service_ids))}
+
+    async def attempt() -> dict[str, Service]:
+        steps: list[UpdateService] = []
+        awaited: dict[str, Service] = {}
+        for id, current in (await backend.read(read)).items():
+            spec = current.spec
+            for old_id, new in successors.items():
+                spec = with_new_version(spec, [old_id], new)
+            if spec != current.spec:
+                steps.append(UpdateService(id, current.version, spec, keeps_run=keeps_run))
+                # A batch returns nothing. Only a rollback leads to a lower version than this.
+                awaited[id] = attrs.evolve(current, spec=spec, spec_version=current.version + 1)
+            elif is_update_deferred(current):
+                awaited[id] = current  # it leaves the old version in use until its turn
+        if len(steps) > 1:
+            await backend.request(Together(tuple(steps)))
+        elif steps:
+            awaited[steps[0].service_id] = await backend.request(steps[0])
+        return awaited
+
+    try:
+        return await retry_on_conflict(attempt)
+    except NotFound:
+        return {}
+
+
+async def _write_stacks(
+    backend: StoreBackend, services: Iterable[Service], successors: Mapping[str, core.Payload]
+) -> dict[str, Service]:
+    """Update the services of each stack together, so that its rollback undoes them together."""
+    stacks: dict[str, list[str]] = {}
+    for service in services if supports(backend, "own_store") else ():
+        stacks.setdefault(core.stacks.stack_name(service), []).append(service.id)
+    written: dict[str, Service] = {}
+    for name, ids in stacks.items():
+        try:
+            written |= await _write(backend, ids, successors) if name else {}
+        except SwarmError as error:  # after a refusal, each service is tried and reported alone
+            if error.details.get("outcome") == "unknown":
+                raise
+    return written
 
 
 def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
@@ -208,33 +314,21 @@ def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[S
 
 
 async def _migrate_service(
-    backend: StoreBackend, service_id: str, successors: Mapping[str, core.Payload]
+    backend: StoreBackend,
+    service_id: str,
+    successors: Mapping[str, core.Payload],
+    written: Mapping[str, Service],
 ) -> SwarmError | str | None:
-    """Update one service and wait for the outcome. Return the error if the update was refused, the
-    reason if it has failed, and otherwise None."""
-
-    async def attempt() -> Service | None:
-        current = await backend.read(lambda view: view.service(service_id))
-        if current is None:
-            return None
-        spec = current.spec
-        for old_id, new in successors.items():
-            spec = with_new_version(spec, [old_id], new)
-        if spec == current.spec:
-            # A deferred update that drops the old version leaves it in use until its turn.
-            return current if is_update_deferred(current) else None
-        written: Service = await backend.request(UpdateService(current.id, current.version, spec))
-        return written
-
+    """Update one service, unless it is ``written``, and wait for the outcome. Return the error if
+    the update was refused, the reason if it has failed, and otherwise None."""
     try:
-        service = await retry_on_conflict(attempt)
-    except NotFound:
-        return None
+        if service_id not in written:
+            written = await _write(backend, [service_id], successors)
     except SwarmError as error:
         if error.details.get("outcome") == "unknown":
             raise
         return error
-    if service is None:
+    if (service := written.get(service_id)) is None:
         return None
     update = service.spec.update
     # The default monitor period is long, so a rotation waits for it only if a rollback may follow.
@@ -267,19 +361,29 @@ async def _migrate_service(
     )
 
 
-async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
-    """Remove the old version once no task needs it. It stays if a service uses it again."""
+async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> tuple[str, ...]:
+    """Remove the old version once no task needs it. It stays if a service uses it again, or if a
+    job's task that has it may wait for long. Return a warning in the second case."""
+    stuck: list[str] = []
 
     def is_free(view: Reader) -> bool | None:
         if view.services_using(kind, old.id):
             return False
-        wanted = filter(core.task.is_wanted, view.tasks())
-        return None if any(_refers_to(task.spec, old) for task in wanted) else True
+        tasks = [task for task in view.tasks() if _needs_files(task) and _refers_to(task.spec, old)]
+        waiting = (task for task in tasks if task.err or task.desired_state is TaskState.READY)
+        stuck[:] = [task.service_name for task in waiting if task.job_iteration is not None]
+        return None if tasks and not stuck else not tasks
 
     if await backend.wait_until(is_free):
         with suppress(InvalidArgument, NotFound):  # it is in use again, or was removed concurrently
             remove = RemoveSecret if kind == "secret" else RemoveConfig
             await backend.request(remove(old.id, has_format(backend, RETIRING_FORMAT)))
+    return tuple(f"{kind} {old.spec.name} {Mistake.KEPT_FOR_JOB}: {name}" for name in stuck[:1])
+
+
+def _needs_files(task: Task) -> bool:
+    is_starting = core.task.is_live(task) and task.state < TaskState.RUNNING
+    return is_starting or core.task.is_wanted(task)
 
 
 def _refers_to(spec: TaskSpec, old: core.Payload) -> bool:

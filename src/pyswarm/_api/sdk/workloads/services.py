@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, overload
 
@@ -27,6 +28,7 @@ from pyswarm._api.sdk.workloads.convergence import (
     takes_check,
     wait_stable,
     wait_tasks_gone,
+    with_replacement_warnings,
 )
 from pyswarm._api.sdk.workloads.last_lines import (
     all_with_last_lines,
@@ -130,6 +132,15 @@ class ServiceHandle(Handle[Service], target="service"):
             "update": "" if update is None else update.state,
         }
 
+    async def _change(self, make: Callable[[Service], Any]) -> None:
+        await super()._change(make)
+        await self._note_write()
+
+    async def _note_write(self) -> None:
+        """Remember the change that has produced ``value``, for ``wait_converged(check=True)``."""
+        identify = partial(core.OwnChange.of, written=self.value)
+        self._written = await self._store_backend.read(identify, stale=True)
+
     @chained
     @writes(prepare=_prepare_scale, in_any_loop=True)
     async def scale(
@@ -168,6 +179,7 @@ class ServiceHandle(Handle[Service], target="service"):
             self.value = await backend.request(request)
 
         await retry_on_conflict(attempt)
+        await self._note_write()
 
     @chained
     @writes(prepare=_prepare_keywords, in_any_loop=True)
@@ -232,6 +244,7 @@ class ServiceHandle(Handle[Service], target="service"):
             self.value = await self._store_backend.request(_update(current, spec))
 
         await retry_on_conflict(attempt)
+        await self._note_write()
 
     @chained
     @writes(in_any_loop=True)
@@ -354,11 +367,15 @@ class ServiceHandle(Handle[Service], target="service"):
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
+        It also raises if this handle's last change was rolled back, and logs a warning if another
+        change has replaced it.
         """
         timeout = optional_timeout(timeout)
         backend = self._store_backend
         backend.check_manager()
         watcher = backend.convergence_watcher(self.value, monitored=monitored)
+        if own := (core.OwnChange(*self._written) if check and self._written else None):
+            watcher.follow(own)
         await self._refresh_first(timeout)
         patient_until = backend.cluster_time() + CRASH_PATIENCE_S
 
@@ -387,6 +404,8 @@ class ServiceHandle(Handle[Service], target="service"):
         except DeadlineExceeded as error:
             raise await timeout_with_last_lines(backend, self.id, error) from None
         self.value = outcome.service
+        if own:
+            self.warnings = await with_replacement_warnings(backend, self.warnings, [own])
         return (await outcomes_with_last_lines(backend, (outcome,)))[0]
 
     @reads(in_any_loop=True)
@@ -580,7 +599,9 @@ class Services(Collection[ServiceHandle], target="services"):
         if not self._store_backend.is_unchanged(wanted, current.spec):
             current = await self._store_backend.request(_update(current, wanted))
         log_mistakes(warnings)
-        return self._wrap_with_warnings(current, warnings)
+        handle = self._wrap_with_warnings(current, warnings)
+        await handle._note_write()
+        return handle
 
 
 def _names_program(spec: ServiceSpec) -> bool:

@@ -25,6 +25,7 @@ from pyswarm._api.sdk.workloads.convergence import (
     takes_check,
     wait_stable,
     wait_tasks_gone,
+    with_replacement_warnings,
 )
 from pyswarm._api.sdk.workloads.deployment import (
     Files,
@@ -38,13 +39,20 @@ from pyswarm._api.sdk.workloads.deployment import (
     with_credentials,
 )
 from pyswarm._api.sdk.workloads.last_lines import outcomes_with_last_lines
+from pyswarm._api.sdk.workloads.mistakes import log_mistakes
 from pyswarm._api.sdk.workloads.scaling import AUTOSCALING_FORMAT
 from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
-from pyswarm._core.node.handlers.stack_undo import remaining_network_removals, rollback_request
+from pyswarm._core.node.handlers.stack_undo import (
+    identify_deployment,
+    own_rollback_request,
+    remaining_network_removals,
+    rollback_request,
+    undone_creations,
+)
 from pyswarm._core.node.handlers.stacks import deployed_stack, deployed_stacks
 from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm._io.ioutil.waiter import optional_timeout
@@ -72,6 +80,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.spec_history import rollback_warnings
 from pyswarm.model.strings import quantity, trimmed
 
 if TYPE_CHECKING:
@@ -140,6 +149,19 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     def _current(self, store: Any) -> core.DeployedStack:
         return deployed_stack(store, self.id)
 
+    async def _note_write(self, request: Together) -> None:
+        """Read the stack after ``request``, and remember that as the handle's own deployment."""
+        self.value, self._written = await self._store_backend.read(
+            lambda store: (
+                _find_deployed(self.name, store),
+                identify_deployment(store, self.name, request),
+            )
+        )
+
+    def _own_deployment(self) -> tuple[int, list[core.OwnChange]]:
+        version, changes = self._written or (0, ())
+        return version, [core.OwnChange(*change) for change in changes]
+
     @reads(in_any_loop=True)
     async def services(self) -> list[ServiceHandle]:
         """Return the stack's services, in order of creation."""
@@ -176,7 +198,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
         ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
         crash 15 minutes after the others have settled. With ``check``, that limit is one minute,
-        and an outcome with problems raises ``NotConverged``.
+        and an outcome with problems raises ``NotConverged``. So does a rollback of this handle's
+        deployment. If another deployment has replaced it, a warning is logged.
         """
         timeout = optional_timeout(timeout)
         self._store_backend.check_manager()
@@ -193,6 +216,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             monitored=monitored,
             crash_patience=patience if timeout is None else inf,
         )
+        backend, own = self._store_backend, self._own_deployment()[1] if check else []
+        stack_watcher.follow(own)
         outcomes = await wait_stable(
             self._store_backend,
             stack_watcher.check,
@@ -200,30 +225,48 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             timeout=timeout,
             timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
+        if own:
+            self.warnings = await with_replacement_warnings(backend, self.warnings, own)
+            find_removed = partial(undone_creations, stack=self.name, changes=own)
+            for service in await backend.read(find_removed, stale=True):
+                outcomes += (core.Failed(service, "a rollback or deployment has removed it"),)
         return StackOutcome(
             self.name, await outcomes_with_last_lines(self._store_backend, outcomes)
         )
 
     @writes(in_any_loop=True)
-    async def rollback(self) -> None:
+    async def rollback(self, *, only_own: bool = False) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
         the deployment created are removed, services that it removed are recreated, and all other
         services get their previous specs. If a service was changed by other means since then, only
         that change is undone. A second rollback undoes the first.
 
-        Raises ``FailedPrecondition`` if there is nothing to go back to.
+        A pipeline should pass ``only_own`` to the handle that ``deploy`` returned. This undoes only
+        that deployment, and gives a service its last good spec if the previous one has failed.
+
+        Raises ``FailedPrecondition`` if there is nothing to go back to, or with ``only_own`` if the
+        deployment is not the stack's last change.
         """
-        build_request = partial(
-            rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
-        )
+        check_type("only_own", only_own, bool, "True or False")
+        is_own, (version, changes) = supports(self._backend, "own_store"), self._own_deployment()
+
+        def build_request(view: Reader) -> Together:
+            if only_own:
+                return own_rollback_request(view, self.name, version, changes, is_own=is_own)
+            return rollback_request(view, self.name, is_own=is_own)
 
         async def attempt() -> Together:
             request = await self._store_backend.read(build_request)
             await self._store_backend.request(request)
             return request
 
-        await remove_unused_networks(self._store_backend, await retry_on_conflict(attempt))
-        self.value = await self._store_backend.read(partial(_find_deployed, self.name))
+        request = await retry_on_conflict(attempt)
+        await remove_unused_networks(self._store_backend, request)
+        await self._note_write(Together())  # a rollback is no deployment that `only_own` may undo
+        ids = {step.service_id for step in request.steps if isinstance(step, UpdateService)}
+        restored = (service for service in self.value.services if service.id in ids)
+        self.warnings = tuple(text for service in restored for text in rollback_warnings(service))
+        log_mistakes(self.warnings)
 
     @writes
     async def remove(self, *, timeout: float | str | timedelta | None = None) -> None:
@@ -277,6 +320,12 @@ class _StackWatcher:
         self._is_progressing = False
         self._crashed: set[str] = set()
         self._outcomes: dict[str, core.Outcome | None] = {}
+
+    def follow(self, changes: Sequence[core.OwnChange]) -> None:
+        """Let a service fail if its change is undone."""
+        for change in changes:
+            if change.name in self._watchers:
+                self._watchers[change.name].follow(change)
 
     def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
@@ -444,7 +493,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
         with _locating_errors(stack):
             draft = await _write_stack(self._store_backend, stack, prune, resolve_image, ordered)
         await remove_unused_networks(self._store_backend, draft.request)
-        handle = self._wrap(await self._store_backend.read(partial(_find_deployed, stack.name)))
+        handle = self._wrap(core.DeployedStack(stack.name))
+        await handle._note_write(draft.request)
         handle.warnings = draft.warnings
         return handle
 

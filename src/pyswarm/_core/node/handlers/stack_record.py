@@ -24,10 +24,11 @@ KIND = STACK_RECORD  # the resource kind of these records
 
 @attrs.frozen
 class UndoPlan:
-    """The ``steps`` that undo a deployment, from a record with this ``version``."""
+    """The ``steps`` that undo a deployment, from a record with this ``version`` and ``id``."""
 
     version: int
     steps: tuple[Step, ...]
+    id: str = ""
 
 
 def undo_plan(view: Reader, stack: str) -> UndoPlan | None:
@@ -35,7 +36,7 @@ def undo_plan(view: Reader, stack: str) -> UndoPlan | None:
     record: Resource | None = view.by_name("resource", f"{KIND}.{stack}")
     if record is None:
         return None
-    return UndoPlan(record.version, unpacked(Together, record.spec.payload).steps)
+    return UndoPlan(record.version, unpacked(Together, record.spec.payload).steps, record.id)
 
 
 def save_undo_plan(tx: Transaction, stack: str, steps: tuple[Step, ...], rng: Rng) -> None:

@@ -8,11 +8,13 @@ made.
 
 A service keeps only one previous spec. So if it was updated after the deployment, the rollback
 undoes only that later update. Scaling does not count as an update here.
+
+A pipeline undoes only its own deployment, which it knows by the version of that record.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
@@ -21,6 +23,7 @@ import attrs
 from pyswarm._core.node.handlers.rotations import Payload
 from pyswarm._core.node.handlers.stack_record import UndoPlan, undo_plan
 from pyswarm._core.node.handlers.stacks import (
+    SERVICE_STEPS,
     id_or_name,
     ids_in_use,
     is_equivalent_spec,
@@ -29,12 +32,16 @@ from pyswarm._core.node.handlers.stacks import (
     with_autoscaled_replicas,
 )
 from pyswarm._core.orchestrator.conditions import is_job, is_update_deferred
+from pyswarm._core.orchestrator.own_changes import OwnChange
+from pyswarm._core.orchestrator.rollbacks import template_digest
+from pyswarm._core.orchestrator.spec_history import reviewed
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Replicated, Service, ServiceSpec
 from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.references import (
     Reference,
+    ReferenceParts,
     reference_parts,
     references,
     with_id_and_name,
@@ -54,6 +61,8 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
+from pyswarm.model.spec_history import has_same_template, towards_working
+from pyswarm.secretstore import version_of
 
 KINDS: dict[type, str] = {RemoveNetwork: "network", RemoveSecret: "secret", RemoveConfig: "config"}
 REMOVALS: dict[type, Any] = {
@@ -144,6 +153,8 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
         if service.spec_written == last_written
     )
     if steps or plan is None:
+        undone = [service for service in changed if service.spec_written == last_written]
+        steps += tuple(_rest_of_rotation(view, undone, services)) if is_own else ()
         request = Together(steps)
     else:
         steps = _without_lost_payloads(stack, rollback_steps(view, plan), is_own=is_own)
@@ -158,6 +169,114 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
             hint="its services were created by the last deployment: deploy other files, or remove",
         )
     return request
+
+
+def _rest_of_rotation(
+    view: Reader, undone: list[Service], services: list[Service]
+) -> Iterator[Step]:
+    """If the last change of ``undone`` was a rotation, yield the steps that undo it in the other
+    services, which were written at another time or have been scaled since."""
+    earlier: dict[str, ReferenceParts] = {}  # by the id of the new version
+    for service in undone:
+        previous = service.previous_spec or service.spec
+        if template_digest(view, previous) != template_digest(view, service.spec):
+            return
+        for pair in zip(references(previous.task), references(service.spec.task), strict=True):
+            old, new = map(reference_parts, pair)
+            if old.id != new.id and version_of(old.name)[1] < version_of(new.name)[1]:
+                earlier[new.id] = old
+
+    def unrotated(reference: Reference) -> Any:
+        old = earlier.get(reference_parts(reference).id)
+        return with_id_and_name(reference, old.id, old.name) if old else reference
+
+    for service in services:
+        spec = attrs.evolve(service.spec, task=with_references(service.spec.task, unrotated))
+        if spec != service.spec and service not in undone:
+            is_previous = spec == service.previous_spec
+            yield UpdateService(service.id, service.version, spec, rollback=is_previous)
+
+
+def identify_deployment(
+    view: Reader, stack: str, request: Together
+) -> tuple[int, tuple[OwnChange, ...]]:
+    """Return the version of the record that ``request`` has just written, or 0 if the stack has no
+    such record, and the request's release of each service."""
+    plan = undo_plan(view, stack)
+    is_last = plan is not None and _service_steps(plan.steps) == _service_steps(request.back)
+    updates = {step.service_id: step for step in request.steps if isinstance(step, UpdateService)}
+    services = [service for service in view.services() if stack_name(service) == stack]
+    created = {step.spec.name for step in request.steps if isinstance(step, CreateService)}
+    changes = []
+    for service in services:
+        step = updates.get(service.id)
+        is_written = step is not None and service.spec_written > step.version
+        if step and step.spec and is_written and not (is_last and service.previous_spec):
+            # A rollback or another deployment was faster than this read.
+            service = Service(service.id, step.spec, spec_version=step.version + 1)
+        change = OwnChange.of(view, service)
+        if step is None:  # a stack's first deployment cannot be undone
+            is_added = change.name in created and len(created) < len(services)
+            change = change._replace(previous_digest="" if is_added else change.digest)
+        changes.append(change)
+    return plan.version if plan is not None and is_last else 0, tuple(changes)
+
+
+def _service_steps(steps: Iterable[Step]) -> list[Step]:
+    return [step for step in steps if isinstance(step, SERVICE_STEPS)]
+
+
+def undone_creations(view: Reader, stack: str, changes: Iterable[OwnChange]) -> list[Service]:
+    """Return the services that ``changes`` added, and the stack's last change has removed."""
+    ids = {one.name: one.service_id for one in changes if not one.previous_digest}
+    plan = undo_plan(view, stack)
+    specs = [step.spec for step in (plan.steps if plan else ()) if isinstance(step, CreateService)]
+    return [Service(ids[spec.name], spec) for spec in specs if spec.name in ids]
+
+
+def own_rollback_request(
+    view: Reader, stack: str, version: int, changes: Iterable[OwnChange], *, is_own: bool
+) -> Together:
+    """Return the request that undoes the deployment whose record has ``version``. Raises
+    ``FailedPrecondition`` unless that is the stack's last change. The leader refuses the request
+    if anything changes meanwhile."""
+    plan, own = undo_plan(view, stack), {change.service_id: change for change in changes}
+    is_last = plan is not None and plan.version == version
+    is_replaced = any(one.is_replaced(view) for one in own.values() if view.service(one.service_id))
+    request = rollback_request(view, stack, is_own=is_own) if is_last else Together()
+    if plan is None or is_replaced or not request.stack:
+        raise FailedPrecondition(
+            f"this deployment is not the last change of stack {stack}: it has changed no service, "
+            "or another change has followed it",
+            hint="deploy the files that should run, or roll back the last change",
+        )
+    if not is_own:
+        return request
+    steps = tuple(safe for step in request.steps for safe in _towards_working(view, step, own))
+    if not _service_steps(steps):
+        raise FailedPrecondition(f"stack {stack} has already been rolled back")
+    read = [("service", one.id, one.version) for one in filter(None, map(view.service, own))]
+    expect = (("resource", plan.id, version), *read)
+    return Together(steps, stack, inverse_steps(view, steps), expect)
+
+
+def _towards_working(view: Reader, step: Step, own: Mapping[str, OwnChange]) -> Iterator[Step]:
+    """Yield a step of a rollback under the rules of an automatic one, since the deployment before
+    the failed one may have failed too, or may never have had its turn."""
+    if not isinstance(step, UpdateService) or step.service_id not in own:
+        yield step
+        return
+    service = reviewed(view, view.need("service", step.service_id), 0.0)
+    if own[service.id].is_undone(view, service) or (service.after and not is_job(service)):
+        return  # it has rolled back by itself, or none of its releases has ever started
+    recorded = step.spec or service.previous_spec or service.spec
+    is_unchanged = has_same_template(recorded, service.spec)
+    if is_unchanged or towards_working(service) is None:
+        yield step
+    else:
+        yield UpdateService(
+            service.id, service.version, rollback=True, reason="a failed deployment"
+        )
 
 
 def _without_lost_payloads(
@@ -200,6 +319,9 @@ def remaining_network_removals(view: Reader, request: Together) -> Together:
         for network in networks.values()
         if network and stack_name(network) == request.stack and network.id not in used
     )
+    plan = undo_plan(view, request.stack)
+    if plan is not None and _service_steps(plan.steps) != _service_steps(request.back):
+        return Together()  # the record belongs to a later deployment
     return Together(steps, request.stack, (*inverse_steps(view, steps), *request.back))
 
 

@@ -28,6 +28,7 @@ from pyswarm._core.orchestrator.conditions import (
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.moves import is_updating
+from pyswarm._core.orchestrator.own_changes import OwnChange
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
 from pyswarm._core.orchestrator.task import (
     Outdated,
@@ -42,6 +43,7 @@ from pyswarm._core.orchestrator.task import (
     slot_key,
     updatable,
 )
+from pyswarm._core.orchestrator.update_state import Phase, phase_of
 from pyswarm._core.store import Reader
 from pyswarm.errors import DeadlineExceeded
 from pyswarm.model import (
@@ -92,6 +94,8 @@ class ConvergenceWatcher:
         self._monitored = monitored
         self._rollback: Failed | None = None
         self._newest_spec_version = seen.spec_version
+        self._own: OwnChange | None = None
+        self._ignores_others = False
         self._progress = Progress(0, 0)
         self._progress_source: tuple[Reader, Service] | None = None
         """The view and the service of the last check, until ``progress`` is computed from them."""
@@ -103,9 +107,28 @@ class ConvergenceWatcher:
             self._check_slots(*self._progress_source)
         return self._progress
 
+    def follow(self, own: OwnChange) -> None:
+        """Report ``Failed`` if this change is undone. The rollbacks of later changes no longer
+        count, unless the caller has seen such a change."""
+        self._own, self._ignores_others = own, own.spec_version == self._newest_spec_version
+
     def check(self, view: Reader) -> Outcome | None:
         """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""
         service: Service = view.need("service", self._id)
+        outcome, own = self._check_service(view, service), self._own
+        is_held = own is not None and phase_of(service) is Phase.HELD
+        if not isinstance(outcome, Converged) and not is_held:
+            return outcome
+        failure = self._rollback
+        if own is not None and own.is_undone(view, service):
+            cause = service.rolled_back.reason if service.rolled_back else "it was rolled back"
+            reason = f"the update was undone: {cause}"
+            failure = failure or _failed_update(view, service, reason, own.spec_version)
+        elif self._ignores_others:
+            failure = None
+        return outcome if failure is None else Failed(service, failure.reason, failure.tasks)
+
+    def _check_service(self, view: Reader, service: Service) -> Outcome | None:
         if service.set_aside:
             reason = f"the service is set aside, because reconciling it failed: {service.set_aside}"
             return Failed(service, reason)
@@ -133,11 +156,7 @@ class ConvergenceWatcher:
             return repeated_failure(view, service)
         if not isinstance(outcome, Converged):
             return outcome
-        if self._monitored and is_updating(service):
-            return None
-        if self._rollback is not None:
-            return Failed(service, self._rollback.reason, self._rollback.tasks)
-        return outcome
+        return None if self._monitored and is_updating(service) else outcome
 
     def timeout_error(self, timeout: float) -> DeadlineExceeded:
         """Return the error for a wait that has timed out."""
@@ -265,6 +284,8 @@ class ConvergenceWatcher:
                 causes.append((other, "no node can run it"))
         if causes and service.ordered_after:
             names = ", ".join(f"{other.spec.name} ({reason})" for other, reason in causes)
+            if any(is_job(other) for other, _ in causes):
+                names += "; deploy a correction, or force an update of the job to run it again"
             return Blocked(service, f"its new tasks start after {names}", (), ())
         return blocked_by_dependencies(service, [other for other, _ in causes])
 
