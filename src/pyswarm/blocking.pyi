@@ -1629,6 +1629,7 @@ class HeldObject(ObjectHandle[S]):
 
 class SecretHandle(Handle[Secret]):
     """A secret's name and labels. Only the tasks that use it can read its payload."""
+    warnings: tuple[str, ...]
     spec: SecretSpec
     version: int
     created_at: float
@@ -1643,6 +1644,7 @@ class SecretHandle(Handle[Secret]):
 
 class ConfigHandle(Handle[Config]):
     """A file that tasks can receive. Unlike a secret, it can be read back, with :meth:`data`."""
+    warnings: tuple[str, ...]
     spec: ConfigSpec
     version: int
     created_at: float
@@ -1693,6 +1695,7 @@ class _Payloads(Collection[H]):
         *,
         timeout: float | str | timedelta | None = None,
         remove_old: bool = True,
+        rerun_jobs: bool | None = None,
     ) -> H:
         """Replace the secret or config called ``name`` by a new version wherever it is used.
 
@@ -1700,6 +1703,10 @@ class _Payloads(Collection[H]):
         that uses the old version gets the new one under the same target, by a rolling update. Once
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
+
+        With ``rerun_jobs=False``, jobs get the new version for their next run, and none starts or
+        stops. Otherwise unscheduled jobs run again, with a logged warning unless you pass ``True``.
+        The jobs of ``cluster.run`` and ``cluster.call`` are never disturbed.
 
         The call watches the new tasks for a second, and containers for five. If a service sets
         ``update_monitor`` or rolls back on failure, it watches them for the monitor period. If an
@@ -1715,6 +1722,7 @@ class _Payloads(Collection[H]):
         *,
         timeout: float | str | timedelta | None = None,
         remove_old: bool = True,
+        rerun_jobs: bool | None = None,
     ) -> dict[str, H]:
         """Rotate several secrets or configs as :meth:`rotate` does, in one update of each service.
 
@@ -1765,8 +1773,13 @@ class ServiceHandle(Handle[Service]):
         what this handle last saw, and raises ``OutOfSequence`` if another client has set a spec
         meanwhile. In that case, call ``await service.refresh()`` and retry.
         """
-    def rollback(self) -> None:
-        """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
+    def rollback(self, *, last_good: bool = False) -> None:
+        """Return to the previous spec, with a logged warning if that has failed before.
+
+        With ``last_good``, return to the last spec that worked, with the current number of
+        replicas. If the service has that spec already, it keeps it. Raises ``FailedPrecondition``
+        if there is no such spec, and ``Unimplemented`` for ``last_good`` on a Docker swarm.
+        """
     def resume(self) -> None:
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
@@ -1807,6 +1820,8 @@ class ServiceHandle(Handle[Service]):
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
+        It also raises if this handle's last change was rolled back, and logs a warning if another
+        change has replaced it.
         """
     @overload
     def wait_converged(
@@ -1824,6 +1839,8 @@ class ServiceHandle(Handle[Service]):
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
+        It also raises if this handle's last change was rolled back, and logs a warning if another
+        change has replaced it.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
@@ -1929,15 +1946,20 @@ class StackHandle(Handle[DeployedStack]):
         ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
         ``NotFound`` if the stack is gone. Without a timeout, a service fails if its tasks still
         crash 15 minutes after the others have settled. With ``check``, that limit is one minute,
-        and an outcome with problems raises ``NotConverged``.
+        and an outcome with problems raises ``NotConverged``. So does a rollback of this handle's
+        deployment. If another deployment has replaced it, a warning is logged.
         """
-    def rollback(self) -> None:
+    def rollback(self, *, only_own: bool = False) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
         the deployment created are removed, services that it removed are recreated, and all other
         services get their previous specs. If a service was changed by other means since then, only
         that change is undone. A second rollback undoes the first.
 
-        Raises ``FailedPrecondition`` if there is nothing to go back to.
+        A pipeline should pass ``only_own`` to the handle that ``deploy`` returned. This undoes only
+        that deployment, and gives a service its last good spec if the previous one has failed.
+
+        Raises ``FailedPrecondition`` if there is nothing to go back to, or with ``only_own`` if the
+        deployment is not the stack's last change.
         """
     def remove(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
