@@ -184,6 +184,26 @@ class AddressPool:
                 return self._take(space, space.first_address(block), self.subnet_size)
         raise PoolExhausted(self.pools, self.subnet_size)
 
+    def allocate_outside(self, subnets: Iterable[SubnetLike]) -> str:
+        """Lease the lowest free subnet that overlaps none of ``subnets``, or else the lowest free
+        one.
+
+        Raises:
+            PoolExhausted: no pool has a free subnet.
+            InvalidArgument: one of ``subnets`` is malformed.
+        """
+        avoided = sorted(map(parse_subnet, as_tuple(subnets, SubnetLike)))
+        for space, (start, end) in self._spans:
+            block = space.free.lowest(start, end)
+            for bits, first, prefix in avoided:
+                if bits == space.bits and block is not None:
+                    low, high = space.blocks(first, prefix)
+                    if low <= block < high:
+                        block = space.free.lowest(high, end)
+            if block is not None:
+                return self._take(space, space.first_address(block), self.subnet_size)
+        return self.allocate()
+
     def allocate_last(self) -> str:
         """Lease the highest free subnet of the last pool that has one.
 

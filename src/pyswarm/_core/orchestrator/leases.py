@@ -24,6 +24,7 @@ from pyswarm._core.orchestrator.recent import RecentHolders
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journal, Subnet, VxlanIds
+from pyswarm.model.node_addresses import sites_of
 from pyswarm.model.objects import VXLAN_OPTION, Network, Swarm
 from pyswarm.model.specs import IPAMConfig, ServiceSpec
 
@@ -68,8 +69,9 @@ class Leases:
 
         The request that creates the network calls this, so that it fails at once if nothing is
         free. Subnets in the spec are taken as given. Otherwise the network gets the lowest free
-        subnet of the swarm's pools, and ``ingress`` the highest. A network with a custom IPAM
-        driver stays as it is until the driver has ``granted`` its subnets.
+        subnet of the swarm's pools, and ``ingress`` the highest. In the default pool, it avoids the
+        nodes' own subnets. A network with a custom IPAM driver stays as it is until the driver has
+        ``granted`` its subnets.
 
         Raises:
             PoolExhausted: the pools have no free subnet.
@@ -82,10 +84,11 @@ class Leases:
         assert self._pool is not None, "no swarm object yet"
         wanted = granted or network.spec.ipam.configs or (IPAMConfig(),)
         state = dict(network.driver_state)
+        sites = sites_of(tx.nodes()) if self._pool.pools == DEFAULT_POOLS else []
         mark = self._journal.checkpoint()
         try:
             configs = tuple(
-                _allocate_config(self._pool, requested, network.spec.ingress)
+                _allocate_config(self._pool, requested, network.spec.ingress, sites)
                 for requested in wanted
             )
             if network.spec.driver == "overlay":
@@ -237,11 +240,13 @@ class Leases:
         return ",".join(map(str, chosen))
 
 
-def _allocate_config(pool: AddressPool, config: IPAMConfig, ingress: bool) -> IPAMConfig:
+def _allocate_config(
+    pool: AddressPool, config: IPAMConfig, ingress: bool, sites: list[str]
+) -> IPAMConfig:
     if config.subnet:
         cidr = pool.allocate(config.subnet)
     else:
-        cidr = pool.allocate_ingress() if ingress else pool.allocate()
+        cidr = pool.allocate_ingress() if ingress else pool.allocate_outside(sites)
     subnet = Subnet(cidr, config.gateway or None, config.range or None)
     return attrs.evolve(config, subnet=cidr, gateway=subnet.gateway)
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Network
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.node_addresses import SITE_PREFIX
 
 PREFIX = 20
 POOL_VARIABLE = "PYSWARM_GATEWAY_POOL"
@@ -14,7 +15,6 @@ POOLS = tuple(map(IPv4Network, ("172.20.0.0/14", "172.24.0.0/14", "172.16.0.0/12
 """The default pools, in order of preference. The middle of 172.16.0.0/12 comes first, because
 container engines allocate from its low end and cloud networks use its high end."""
 
-SITE_PREFIX = 16  # the usual size of a cloud network, of which a host sees only its own zone
 CATCH_ALL_PREFIX = 8  # wider routes, such as a VPN's 0.0.0.0/1, stand for the default route
 
 

@@ -19,7 +19,7 @@ import attrs
 from pyswarm._base.arguments import check_type
 from pyswarm._io.ioutil.net.interfaces import interfaces
 from pyswarm._io.ioutil.platforms import IS_WINDOWS
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.strings import trimmed
 
 DEFAULT_PORT = 2377
@@ -197,6 +197,34 @@ def data_path_address(text: str) -> str:
     if ipaddress.ip_address(host).is_unspecified:
         raise InvalidArgument(BAD_DATA_PATH)
     return host
+
+
+def publish_address(text: str) -> str:
+    """Return the address for a node's published ports, or "" for a wildcard. Raises
+    ``InvalidArgument``."""
+    check_type("publish_addr", text, str, 'a string such as "192.0.2.1"')
+    expected = "an IP address without a port, or a network interface of this host"
+    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+    host = _resolve(host, f"publish_addr must be {expected}, not {shown(text)}")
+    address = ipaddress.ip_address(host)
+    if address.is_unspecified:
+        return ""
+    if address.is_multicast or not _can_listen_at(host):
+        raise InvalidArgument(
+            f"publish_addr is {host}, but this host does not have that address",
+            hint="name one of its addresses, or 0.0.0.0 for all; a node keeps its last value",
+        )
+    return host
+
+
+def host_addresses() -> list[str]:
+    """Return the addresses, with prefix lengths, at which this system is connected to others."""
+    return [
+        f"{address}/{prefix}"
+        for interface in interfaces()
+        if not (interface.is_loopback or CONTAINER_INTERFACES.fullmatch(interface.name))
+        for address, prefix in zip(interface.addresses, interface.prefixes, strict=False)
+    ]
 
 
 def _only_address(candidates: list[tuple[str, str]]) -> str:

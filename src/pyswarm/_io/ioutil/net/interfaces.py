@@ -41,6 +41,8 @@ class Interface:
     """``bridge``, ``veth``, ``vlan`` …; "" for a hardware device."""
     addresses: tuple[str, ...]
     """IPv4 and IPv6, as the kernel orders them."""
+    prefixes: tuple[int, ...] = attrs.field(default=(), eq=False)
+    """The prefix length of each address; known only on Linux."""
 
     def usable(self, version: int) -> tuple[str, ...]:
         """Return the addresses of IP ``version`` that other hosts can use, which excludes
@@ -62,11 +64,11 @@ def interfaces() -> tuple[Interface, ...]:
         addresses = list(_dump(_GET_ADDRESS, _ADDRESS))
     except OSError:
         return ()
-    addresses_by_index: dict[int, list[str]] = {}
-    for (family, _, _, _, index), attributes in addresses:
+    addresses_by_index: dict[int, dict[str, int]] = {}
+    for (family, prefix, _, _, index), attributes in addresses:
         packed = attributes.get(_LOCAL_ADDRESS, attributes.get(_REMOTE_ADDRESS))
         if packed is not None and family in (socket.AF_INET, socket.AF_INET6):
-            addresses_by_index.setdefault(index, []).append(socket.inet_ntop(family, packed))
+            addresses_by_index.setdefault(index, {})[socket.inet_ntop(family, packed)] = prefix
     return tuple(
         Interface(
             name=attributes[_LINK_NAME].rstrip(b"\0").decode(errors="replace"),
@@ -74,6 +76,7 @@ def interfaces() -> tuple[Interface, ...]:
             is_loopback=bool(flags & _LOOPBACK),
             kind=_link_kind(attributes.get(_LINK_INFO, b"")),
             addresses=tuple(addresses_by_index.get(index, ())),
+            prefixes=tuple(addresses_by_index.get(index, {}).values()),
         )
         for (_, _, index, flags, _), attributes in links
     )
