@@ -240,6 +240,7 @@ class Backend:
     node_id: str
     addr: str
     ports: tuple[PortConfig, ...] = ()
+    node_name: str = attrs.field(default="", metadata=since(10))
 
 
 @value

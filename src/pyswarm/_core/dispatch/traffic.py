@@ -28,12 +28,15 @@ def ingress_ports(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
 
 
 def frontend_of(service: Service | None) -> Frontend | None:
-    """Return the frontend of a service; None if it publishes no ingress port."""
+    """Return the frontend of a service; None if it publishes no ingress port. A service with the
+    PROXY protocol has one for any port, since a change of that label replaces no task."""
     if service is None or service.endpoint is None or not service.endpoint.ports:
         return None
     ports = ingress_ports(service.endpoint.ports)
     wants_address = service.spec.labels.get(PROXY_LABEL) == "v2"
-    return Frontend(service.id, service.spec.name, ports, wants_address) if ports else None
+    if not ports and not wants_address:
+        return None
+    return Frontend(service.id, service.spec.name, ports, wants_address)
 
 
 def backend_of(task: Task | None, view: Reader) -> Backend | None:
@@ -43,8 +46,9 @@ def backend_of(task: Task | None, view: Reader) -> Backend | None:
     node = view.node(task.node_id)
     if node is None or format_of(node.description) < TRAFFIC_FORMAT:
         return None
-    ports = ingress_ports(task.endpoint.ports)
-    return Backend(task.id, task.service_id, node.id, traffic_addr(node), ports) if ports else None
+    if not (ports := ingress_ports(task.endpoint.ports)):
+        return None
+    return Backend(task.id, task.service_id, node.id, traffic_addr(node), ports, node.hostname)
 
 
 def traffic_addr(node: Node) -> str:

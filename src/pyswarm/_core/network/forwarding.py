@@ -36,6 +36,7 @@ class Target:
     node_id: str
     addr: str
     port: int
+    node_name: str = attrs.field(default="", eq=False)
 
 
 @attrs.frozen
@@ -47,6 +48,7 @@ class Forward:
     target_port: int = 0
     targets: tuple[Target, ...] = ()
     proxy_protocol: bool = False
+    keeps_client_address: bool = False
 
 
 def data_plane(view: TrafficView, services: Iterable[str] | None = None) -> dict[Port, Forward]:
@@ -65,7 +67,7 @@ def _forwards(frontend: Frontend, backends: Iterable[Backend]) -> Iterable[tuple
             continue  # the routing mesh does not forward SCTP
         ports = [(backend, target_port(backend, port)) for backend in backends]
         targets = [
-            Target(backend.task_id, backend.node_id, backend.addr, number)
+            Target(backend.task_id, backend.node_id, backend.addr, number, backend.node_name)
             for backend, number in ports
             if number
         ]

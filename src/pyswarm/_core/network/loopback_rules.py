@@ -60,6 +60,11 @@ class LoopbackRules:
                     yield listener, forward
             self._update_wildcard_ports(key)
 
+    def forwards(self) -> Iterator[Forward]:
+        """Yield the rules of all listeners."""
+        for rules in self._rules.values():
+            yield from rules.values()
+
     def _update_wildcard_ports(self, key: ChangeKey) -> None:
         network_id, kind, id = key
         network = self._view.networks.get(network_id)
@@ -135,7 +140,8 @@ def _rules(
         for port_config in task.ports if task.takes_traffic else ():
             if not forwarded_only or is_forwarded(port_config):
                 port = Port(str(port_config.protocol), port_config.target_port)
-                target = Target(task.id, task.node_id, task.addr, port_config.target_port)
+                node_name = view.nodes[task.node_id].name if task.node_id in view.nodes else ""
+                target = Target(task.id, task.node_id, task.addr, port.number, node_name)
                 targets_by_port.setdefault(port, []).append(target)
     local = loopback_of(view.network, address)
     return {

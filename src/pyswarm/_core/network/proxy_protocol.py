@@ -7,7 +7,10 @@ families, the length of what follows, then addresses and ports.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from ipaddress import ip_address
+
+from pyswarm.model import PortConfig, PublishMode
 
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 _PROXY = 0x21  # version 2, command PROXY
@@ -34,3 +37,14 @@ def proxy_header(client: Address, server: Address, *, datagram: bool = False) ->
 
 def _as_ipv6(packed: bytes) -> bytes:
     return _MAPPED + packed if len(packed) == 4 else packed
+
+
+def gets_header(target: int, protocol: str, ports: Iterable[PortConfig]) -> bool:
+    """Return whether the PROXY protocol of a service with these ports applies to a target port.
+
+    If the service uses the routing mesh, it applies only to the mesh's targets. A further port in
+    ``host`` mode, such as one for metrics, does not expect the header.
+    """
+    ingress = [port for port in ports if port.publish_mode is PublishMode.INGRESS]
+    targets = [(port.target_port, str(port.protocol)) for port in ingress]
+    return not targets or (target, protocol) in targets

@@ -181,17 +181,19 @@ def test_a_node_is_lost_and_found_after_several_answers_in_a_row() -> None:
     reach, judged = ReachabilityTracker(), []
     for answer_of_n2 in "++--+----++-++++":
         answered = ["n2", "n3"] if answer_of_n2 == "+" else ["n3"]
-        assert reach.next_round(["n2", "n3"], answered) == ["n2", "n3"]
+        assert reach.next_round(["n2", "n3"]) == ["n2", "n3"]
+        reach.record(answered)
         judged.append("-" if reach.lost else "+")
     assert "".join(judged) == "+++++++-------++"
     for _ in range(CONFIRM_ROUNDS):
-        reach.next_round(["n2"], [])
+        reach.next_round(["n2"])
+        reach.record([])
     assert reach.lost == {"n2"}
-    reach.next_round([], [])
+    reach.next_round([])
     assert not reach.lost, "it is on no common network any more"
 
 
 def test_reachability_probes_cover_all_nodes_over_several_rounds() -> None:
     reach, nodes = ReachabilityTracker(), [f"n{number}" for number in range(2 * PROBED_MAX + 1)]
-    asked = [reach.next_round(nodes, nodes) for _ in range(3)]
+    asked = [reach.next_round(nodes) for _ in range(3)]
     assert [one for turn in asked for one in turn] == nodes

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import attrs
 
+from pyswarm._core.network.proxy_protocol import gets_header
 from pyswarm._core.orchestrator.address_usage import has_custom_ipam
 from pyswarm._core.orchestrator.global_ import wants_task_on
 from pyswarm._core.orchestrator.task import is_wanted
@@ -28,6 +29,7 @@ from pyswarm.model import (
     Service,
     ServiceSpec,
 )
+from pyswarm.model.label_settings import PROXY_LABEL
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.resources import NANO
 from pyswarm.scheduler.matching.shape import level_of
@@ -48,8 +50,27 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
                 "because this node's network has no sockets; start the node with listen_addr"
             )
     yield from ignored_by_any_swarm(spec)
+    yield from _ignored_proxy_protocol(spec)
     if any(network.driver_options for network in spec.task.networks):
         yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def _ignored_proxy_protocol(spec: ServiceSpec) -> Iterator[str]:
+    if (version := spec.labels.get(PROXY_LABEL)) is None:
+        return
+    ignored = f"service {spec.name}: the label {PROXY_LABEL} is ignored"
+    ports = spec.endpoint.ports if spec.endpoint is not None else ()
+    if version != "v2":
+        yield f"{ignored}, because its value is {version!r}; the only supported version is v2"
+    elif not ports:
+        yield f"{ignored}, because it applies only to published ports"
+    else:
+        for port in ports:
+            if not gets_header(port.target_port, str(port.protocol), ports):
+                yield (
+                    f"{ignored} for port {port.target_port}/{port.protocol} in host mode, because "
+                    "it applies to the service's ports in the routing mesh"
+                )
 
 
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:

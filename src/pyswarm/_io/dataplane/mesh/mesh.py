@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 import math
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
@@ -28,10 +29,20 @@ from pyswarm._core.agent import Agent, Executor
 from pyswarm._core.agent.abilities import ReachesTasks
 from pyswarm._core.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm._core.network.loopback_rules import LoopbackListener, LoopbackRules
+from pyswarm._core.network.proxy_protocol import gets_header
 from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connect_address, free_port
 from pyswarm._io.dataplane.mesh.loop import PollLoop
-from pyswarm._io.dataplane.mesh.proxy import PORT_TAKEN_HINT, REBIND_S, Found, Proxy, occupies
+from pyswarm._io.dataplane.mesh.peer_probes import PROBE, PeerProbes
+from pyswarm._io.dataplane.mesh.proxy import (
+    AVOID_REFUSED_S,
+    AVOID_UNREACHABLE_S,
+    PORT_TAKEN_HINT,
+    REBIND_S,
+    Found,
+    Proxy,
+    occupies,
+)
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress
 from pyswarm._io.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
@@ -47,6 +58,8 @@ from pyswarm._io.ioutil.platforms import IS_WINDOWS, WINDOWS_HINT
 from pyswarm.errors import SwarmError, TaskRejected, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
+from pyswarm.model.label_settings import PROXY_LABEL
+from pyswarm.model.node_addresses import publish_addr_of
 from pyswarm.model.session import Traffic
 from pyswarm.model.states import Protocol as Transport
 from pyswarm.model.stopping import WITHDRAWAL_S
@@ -171,23 +184,34 @@ class Mesh:
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._reported_at: dict[Port, float] = {}
-        # the time and error of each port's latest failure
+        # the time and message of each port's latest failure
         self._failures: dict[Port, tuple[float, str]] = {}
+        self._has_view = False  # whether a leader has sent the view since this node's start
+        self._probes = PeerProbes(
+            lambda: (*self.rules.values(), *self._loopback_rules.forwards()), self._probe
+        )
+        self.on_refused: Callable[[str, int], None] = lambda task_id, port: None
+        """Called when a task of this node has refused a TCP client at this target port."""
+        self._recently_refused: set[tuple[str, int]] = set()  # used only in the loop's thread
 
     def problems(self) -> list[str]:
-        """Describe the published ports at which this node has just failed to accept clients."""
+        """Describe the published ports at which this node has just failed to accept clients, and
+        the nodes to which it cannot forward them."""
         since = trio.current_time() - 1.5 * REBIND_S  # a proxy fails again after each pause
         self._failures = {port: last for port, last in self._failures.items() if last[0] > since}
-        return [
-            f"published port {port} accepts no clients: {error}"
-            for port, (_, error) in self._failures.items()
-        ]
+        return [*(message for _, message in self._failures.values()), *self._probes.problems()]
 
     def learn(self, news: Traffic) -> None:
         """Apply the differences in the leader's update."""
         if not self.is_on:
             return
         touched = self.view.learn(news)
+        self._has_view = True
+        self._probes.note_change()
+        for port, forward in self._on_host.items():
+            # A rule of `forward_locally` is no published port, and never has a PROXY header.
+            if forward.keeps_client_address and (news.full or forward.service_id in touched):
+                self._set_host_targets(port, forward, forward.targets)
         if touched and self._loop is not None:
             assert self._tunnels is not None
             self._loop.post(self._tunnels.places.clear)
@@ -212,6 +236,7 @@ class Mesh:
         if self.is_on and HAS_LOOPBACK_NETWORK:
             zone = ROUTER_ZONE if self._networks.space is not None else ""
             for listener, rule in self._loopback_rules.update(self._agent.node_id, touched, zone):
+                self._probes.note_change()
                 if rule is None:
                     self._post(self._close, listener)
                 else:
@@ -236,7 +261,7 @@ class Mesh:
             port = Port(str(published.protocol), number)
             target = Target(task.id, self._agent.node_id, "", published.target_port)
             forward = self._on_host.get(port) or Forward(
-                task.service_id, task.service_name, published.target_port
+                task.service_id, task.service_name, published.target_port, keeps_client_address=True
             )
             self._set_host_targets(port, forward, (*forward.targets, target))
         return tuple(opened)
@@ -283,6 +308,7 @@ class Mesh:
             return None
         # Behind a NAT, clients arrive at the address by which this host reaches the outside.
         host = advertised.host if is_local_address(str(advertised)) else source_host(advertised)
+        host = publish_addr_of(self._agent.description) or host
         return (host, port.published_port) if host else None
 
     def _previous_port(self, task: Task, port: PortConfig) -> int:
@@ -306,8 +332,20 @@ class Mesh:
             del self._on_host[port]
             self._post(self._close, port)
             return
-        self._on_host[port] = attrs.evolve(forward, targets=targets)
+        task = self._agent.task(targets[-1].task_id)
+        has_header = task is not None and self.wants_header(task, targets[-1].port, port.protocol)
+        self._on_host[port] = attrs.evolve(forward, targets=targets, proxy_protocol=has_header)
         self._post(self._apply_rule, port, self._on_host[port], False)
+
+    def wants_header(self, task: Task, target: int, protocol: str) -> bool:
+        """Return whether a task expects the PROXY protocol at a target port."""
+        if self._has_view:
+            frontend = self.view.frontends.get(task.service_id)
+            has_label = frontend is not None and frontend.proxy_protocol
+        else:
+            has_label = task.service_labels.get(PROXY_LABEL) == "v2"
+        ports = task.endpoint.ports if task.endpoint is not None else ()
+        return has_label and gets_header(target, protocol, ports)
 
     async def make_way(self, task: Task) -> None:
         """Close ports for a moment before a task starts, so that the task can bind them. This
@@ -410,9 +448,13 @@ class Mesh:
         self.shares_host = self.is_standalone or bool(host_network_reason(executor))
         if not isinstance(executor, ReachesTasks):
             self._hosts = ()
+        elif publish_addr := publish_addr_of(self._agent.description):
+            self._hosts = (publish_addr,)
         self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            if self.has_tunnels and self._hosts:
+                nursery.start_soon(self._probes.run, self._agent.node_id)
             try:
                 yield
             finally:
@@ -545,6 +587,16 @@ class Mesh:
     def dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
         self._post_to_node(self._start, self._dial, target, opened)
 
+    def open_as_client(self, task_id: str, client: str, kind: int) -> socket.socket | None:
+        return self._networks.open_as_client(task_id, client, kind)
+
+    def refused(self, task_id: str, port: int) -> None:
+        key, loop = (task_id, port), self._loop
+        if key not in self._recently_refused and loop is not None:  # each client retries often
+            self._recently_refused.add(key)
+            loop.call_later(AVOID_REFUSED_S, lambda: self._recently_refused.discard(key))
+            self._post_to_node(self.on_refused, task_id, port)
+
     def taken(self, port: Port, error: str, hint: str = PORT_TAKEN_HINT) -> None:
         self._post_to_node(self._report_taken, port, error, hint)
 
@@ -574,8 +626,27 @@ class Mesh:
         assert self._endpoint is not None
         async with self._dials:
             channel = await self._endpoint.open_tunnel(target.node_id, target.addr)
+        if channel is None:
+            self._probes.tracker.suspect(target.node_id)
         if self._loop is not None:
             self._loop.post(opened, channel)
+
+    async def _probe(self, target: Target) -> bool:
+        """Return whether a task's node answers on its tunnel. If not, clients avoid that node."""
+        loop, finished, has_answered = self._loop, trio.Event(), False
+        if loop is None:
+            return False
+
+        def on_answer(_: object, is_reached: bool) -> None:  # in the loop's thread
+            nonlocal has_answered
+            has_answered = is_reached
+            if not is_reached:
+                self.unreachable_nodes[target.node_id] = loop.now + AVOID_UNREACHABLE_S
+            self._post_to_node(finished.set)
+
+        loop.post(self.ask, target, PROBE, on_answer)
+        await finished.wait()
+        return has_answered
 
     async def _find(self, peer: str, wanted: StreamRequest) -> None:
         address: SocketAddress | None = None
@@ -612,7 +683,7 @@ class Mesh:
 
     def _report_taken(self, port: Port, error: str, hint: str) -> None:
         now = trio.current_time()
-        self._failures[port] = now, error
+        self._failures[port] = now, f"published port {port} accepts no clients: {error}; {hint}"
         if now - self._reported_at.get(port, -math.inf) < REPORT_INTERVAL_S:
             return
         self._reported_at[port] = now

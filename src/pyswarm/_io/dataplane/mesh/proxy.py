@@ -21,6 +21,7 @@ from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_port
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm._io.ioutil.net.addresses import is_local_address
 from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm.model.session import is_loopback
 
 AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0
 """How long a task is avoided after it has refused a connection, and after its node has failed to
@@ -65,6 +66,14 @@ class MeshCallbacks(Protocol):
 
     def is_here(self, target: Target, /) -> bool:
         """Return whether this node runs the task."""
+        ...
+
+    def open_as_client(self, task_id: str, client: str, kind: int, /) -> socket.socket | None:
+        """Return a socket that a task of this node sees at the address ``client``, if possible."""
+        ...
+
+    def refused(self, task_id: str, port: int, /) -> None:
+        """Report that a task of this node has refused a TCP client at this target port."""
         ...
 
     def taken(self, port: Port, error: str, hint: str = PORT_TAKEN_HINT, /) -> None:
@@ -144,6 +153,17 @@ class Proxy(ABC):
             self.loop.call_later(REBIND_S, self._open_soon)
         for listener in self._listeners:
             self._serve(listener)
+
+    def open_as_client(self, task_id: str, client: str) -> socket.socket | None:
+        """Return a socket with the client's address, if the task is to see that address.
+
+        A task may trust its own loopback addresses, so it never sees those of the host. With the
+        PROXY protocol it sees this node, since servers accept that header only from known proxies.
+        """
+        forward = self.forward
+        if not forward.keeps_client_address or forward.proxy_protocol or is_loopback(client):
+            return None
+        return self.callbacks.open_as_client(task_id, client, self.KIND)
 
     @abstractmethod
     def end(self) -> None:

@@ -57,13 +57,13 @@ def open_port(loop: PollLoop, hosts: Iterable[str], port: int, kind: int) -> lis
             try:
                 sockets.append(open_socket(loop, host, kind)[0])
             except OSError:
-                if ":" in host:
+                if host == "::":
                     continue  # this system has no IPv6
                 raise
             try:
                 _bind(sockets[-1], host.removesuffix(ROUTER_ZONE), port)
             except OSError as error:
-                if ":" not in host or error.errno != errno.EADDRNOTAVAIL:
+                if host != "::" or error.errno != errno.EADDRNOTAVAIL:
                     raise
                 sockets.pop().close()  # IPv6 is switched off
     except OSError:
@@ -93,13 +93,18 @@ def connect(loop: PollLoop, target: SocketAddress, done: Done) -> None:
     except OSError:
         done(None)
         return
+    connect_socket(loop, sock, (host, target[1]), done)
+
+
+def connect_socket(loop: PollLoop, sock: socket.socket, target: SocketAddress, done: Done) -> None:
+    """Like :func:`connect`, but with the given socket."""
     sock.setblocking(False)
     disable_buffering(sock)
     keep_alive(sock)
     reset_on_close(sock, True)
     with suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNREAD_BYTES_MAX)
-    if sock.connect_ex((host, target[1])) not in _IN_PROGRESS or _is_connected(sock):
+    if sock.connect_ex(target) not in _IN_PROGRESS or _is_connected(sock):
         _finish_connect(sock, done)  # a connection within one host is established at once
         return
     fd, is_pending = sock.fileno(), True

@@ -15,7 +15,12 @@ from pyswarm._core.network.proxy_protocol import proxy_header
 from pyswarm._io.dataplane.mesh.loop import IN, PollLoop
 from pyswarm._io.dataplane.mesh.proxy import MeshCallbacks, Proxy
 from pyswarm._io.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
-from pyswarm._io.dataplane.mesh.sockets import SocketAddress, connect, disable_buffering
+from pyswarm._io.dataplane.mesh.sockets import (
+    SocketAddress,
+    connect,
+    connect_socket,
+    disable_buffering,
+)
 from pyswarm._io.dataplane.mesh.task_search import TaskSearch
 from pyswarm._io.dataplane.mesh.tunnel import StreamRequest
 from pyswarm._io.ioutil import fork
@@ -74,13 +79,13 @@ class TcpProxy(Proxy):
                 self._pause(listener, TOO_MANY_FILES)
                 return
             try:
-                client, _address = listener.accept()
+                client, (host, *_) = listener.accept()
             except OSError as error:
                 if error.errno in _EXHAUSTED_ERRNOS:
                     self._pause(listener, error.strerror or str(error))
                 return
             fork.close_on_fork(client).setblocking(False)
-            pending = PendingClient(self, client)
+            pending = PendingClient(self, client, host)
             self.pending_clients[pending] = None
             pending.begin()
 
@@ -126,11 +131,12 @@ class TcpProxy(Proxy):
 class PendingClient(TaskSearch[TcpProxy]):
     """One connection that waits for a task."""
 
-    __slots__ = ("client",)
+    __slots__ = ("client", "host")
 
-    def __init__(self, proxy: TcpProxy, client: socket.socket) -> None:
+    def __init__(self, proxy: TcpProxy, client: socket.socket, host: str) -> None:
         super().__init__(proxy)
         self.client: socket.socket = client
+        self.host: str = host  # the client's address
 
     def give_up(self) -> None:
         """Close the client's connection, since no task accepts it."""
@@ -139,22 +145,40 @@ class PendingClient(TaskSearch[TcpProxy]):
 
     def _connect_locally(self, request: StreamRequest) -> None:
         if (address := self.proxy.places.get(request.task_id)) is not None:
-            connect(self.proxy.loop, address, self._on_connected)
+            self._connect(request.task_id, address)
         else:
             self.proxy.callbacks.locate(request, self._on_located)
 
     def _on_located(self, address: SocketAddress | None) -> None:
         assert self.target is not None
         if address is None:
-            self._on_refused()
+            self._on_connected(None)
             return
         self.proxy.places[self.target.task_id] = address
-        connect(self.proxy.loop, address, self._on_connected)
+        self._connect(self.target.task_id, address)
+
+    def _connect(self, task_id: str, address: SocketAddress) -> None:
+        loop = self.proxy.loop
+
+        def fall_back_to_ipv4(task: socket.socket | None) -> None:
+            if task is None:
+                connect(loop, address, self._on_connected)
+            else:
+                self._on_connected(task)
+
+        if (sock := self.proxy.open_as_client(task_id, self.host)) is None:
+            connect(loop, address, self._on_connected)
+        elif sock.family == socket.AF_INET:
+            connect_socket(loop, sock, address, self._on_connected)
+        else:  # the task has no IPv6 address, but accepts this socket at any if it listens on "::"
+            dialled = self.client.getsockname()[0]
+            connect_socket(loop, sock, (dialled, address[1]), fall_back_to_ipv4)
 
     def _on_connected(self, task: socket.socket | None) -> None:
         assert self.target is not None
         if task is None:
             self.proxy.places.pop(self.target.task_id, None)
+            self.proxy.callbacks.refused(self.target.task_id, self.target.port)
             self._on_refused()
         else:
             self._join(RelayEnd(self.proxy.loop, task))

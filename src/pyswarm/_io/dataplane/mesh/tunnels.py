@@ -164,6 +164,9 @@ class TunnelPool:
         except ValueError:
             stream.tunnel.close()
             return
+        if not request.port:  # a probe, which needs no lookup
+            stream.answer(is_accepted=False)
+            return
 
         def on_located(task_address: SocketAddress | None) -> None:
             if task_address is None:
@@ -196,6 +199,8 @@ class TunnelPool:
     ) -> None:
         if task is None:
             self.places.pop((peer, request), None)
+            if request.protocol == "tcp":
+                self._node.refused(request.task_id, request.port)
         if not stream.is_open:
             if task is not None:
                 task.close()

@@ -170,7 +170,10 @@ class Flow(TaskSearch[UdpProxy]):
         self.proxy.callbacks.locate(request, self._on_located)
 
     def _on_located(self, address: SocketAddress | None) -> None:
-        if address and (opened := connect_datagrams(self.proxy.loop, address, self._answer)):
+        assert self.target is not None
+        _, client, _ = self._key
+        sock = self.proxy.open_as_client(self.target.task_id, client[0]) if address else None
+        if address and (opened := connect_datagrams(self.proxy.loop, address, self._answer, sock)):
             self._on_connected(*opened)
         else:
             self._on_refused()
@@ -223,16 +226,22 @@ def _from_address(local: bytes) -> list[tuple[int, int, bytes]]:
 
 
 def connect_datagrams(
-    loop: PollLoop, address: SocketAddress, answer: Callable[[bytes], None]
+    loop: PollLoop,
+    address: SocketAddress,
+    answer: Callable[[bytes], None],
+    source: socket.socket | None = None,
 ) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
     """Return functions that send to a task of this host and that end the flow, or None. ``answer``
-    receives the task's datagrams.
+    receives the task's datagrams. ``source`` is used in place of a new socket.
     """
+    host, port = address
     try:
-        sock, host = open_socket(loop, address[0], socket.SOCK_DGRAM)
-        sock.setblocking(False)
-        sock.connect((host, address[1]))
+        sock, host = (source, host) if source else open_socket(loop, host, socket.SOCK_DGRAM)
     except OSError:
+        return None
+    sock.setblocking(False)
+    if sock.connect_ex((host, port)):
+        sock.close()
         return None
 
     def on_readable(_: int) -> None:

@@ -135,6 +135,10 @@ class Fabric:
         segment = self._segments.get(network_id)
         return _bridge(segment) if segment is not None else ""
 
+    def mtus(self) -> dict[str, int]:
+        """Return the MTU of each network's tasks, by the network's id."""
+        return {id: self._mtus[_bridge(segment)] for id, segment in self._segments.items()}
+
     def add_bridge(self, name: str, mtu: int = MTU_USUAL) -> int:
         """Make a bridge that is up; return its index."""
         self.links.link("add", ifname=name, kind="bridge", br_mcast_snooping=0)
@@ -240,6 +244,9 @@ class Fabric:
         bridge, tunnel = _bridge(rule), _tunnel(rule)
         if index := self._indexes.pop(tunnel, 0):  # an earlier attempt has failed halfway
             _ignore_errno(errno.ENODEV, self.links.link, "del", index=index)
+        source = rule.host
+        if not dump_consistently(lambda: links.get_addr(address=rule.host)):
+            source = "::" if is_ipv6 else "0.0.0.0"  # behind a NAT, the kernel chooses the source
         # The link is made from the host's namespace, which sends and receives its packets, but
         # directly in this namespace, so that it never appears on the host.
         links.link(
@@ -251,7 +258,7 @@ class Fabric:
             vxlan_port=rule.port,
             vxlan_learning=False,
             vxlan_proxy=True,
-            **{"vxlan_local6" if is_ipv6 else "vxlan_local": rule.host},
+            **{"vxlan_local6" if is_ipv6 else "vxlan_local": source},
         )
         self._indexes[tunnel] = self._index(tunnel)
         self.links.link("set", index=self._indexes[tunnel], mtu=mtu)

@@ -110,6 +110,8 @@ def gateway(name: str, subnet: str) -> str:
     VXLAN and WireGuard packets between hosts (:func:`notrack_script`) bypass connection tracking:
     each connection inside has its own UDP source port, and would take an entry in the host's table.
 
+    TCP's segments are clamped to the MTU of the host's route, because ICMP may not reach a sender.
+
     The chains ``first`` and ``last`` count new connections before and after all other firewalls.
     """
     return f"""
@@ -132,6 +134,7 @@ table ip {name} {{
   chain passing {{
     type filter hook forward priority filter;
     iifname "{name}" oifname "{name}" drop
+    iifname "{name}" tcp flags syn tcp option maxseg size set rt mtu
     oifname "{name}" ct state established,related accept
     oifname "{name}" ct status dnat accept
     oifname "{name}" drop

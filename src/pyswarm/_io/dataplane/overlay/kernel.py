@@ -15,7 +15,7 @@ import attrs
 from pyroute2.netlink.exceptions import NetlinkError
 
 from pyswarm._core.network.overlay import Rule, Segment, Tunnels
-from pyswarm._io.dataplane.overlay import namespaces
+from pyswarm._io.dataplane.overlay import namespaces, transparent
 from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
 from pyswarm._io.dataplane.overlay.gateway import Gateway
 from pyswarm._io.dataplane.overlay.pings import Pings
@@ -42,13 +42,14 @@ def _raises_os_error() -> Iterator[None]:
 
 class Kernel:
     """Applies rules and connects tasks. It is created and used in one thread, which enters the
-    fabric's namespace; only ``pings`` may be used from any thread. All methods raise
+    fabric's namespace; only its attributes may be used from any thread. All methods raise
     ``OSError``."""
 
     @_raises_os_error()
     def __init__(self, node_id: str, key: str, peers: Iterable[str] = ()) -> None:
         self._fabric = Fabric(key)
         self.pings: Pings = self._fabric.pings
+        self.mtus: dict[str, int] = {}  # by the network's id
         try:
             self._gateway = Gateway(self._fabric, node_id, peers)
         except BaseException:
@@ -68,6 +69,7 @@ class Kernel:
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules."""
         self._fabric.apply(gone, new)
+        self.mtus = self._fabric.mtus()
         self._gateway.exempt_from_tracking(
             rule.port
             for rule in new
@@ -121,6 +123,12 @@ class Kernel:
         self._fabric.clear(namespace, interface.name)
         ports = self._fabric.plug(namespace, [interface])
         return Connection(fork.close_on_fork(os.dup(namespace)), ports, address="")
+
+    @_raises_os_error()
+    def allow_client_addresses(self, namespace: int) -> None:
+        """Prepare a task's namespace for the sockets of :mod:`.transparent`."""
+        with namespaces.inside(namespace):
+            transparent.route_replies()
 
     @_raises_os_error()
     def unplug(self, ports: Iterable[int], address: str) -> None:

@@ -11,9 +11,10 @@ import errno
 import importlib.util
 import os
 import shutil
+import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -25,9 +26,9 @@ from pyswarm._core.agent.abilities import JoinsNetworks
 from pyswarm._core.agent.executor import Attachment
 from pyswarm._core.network import NetworksView, difference, overlay_rules
 from pyswarm._core.network.overlay import Rule, Segment, mac_of, with_prefix
-from pyswarm._core.network.reachability import ReachabilityTracker
+from pyswarm._core.network.paths import OverlayPaths
 from pyswarm._core.network.topology import ChangeKey
-from pyswarm._io.dataplane.overlay import filters, iptables, keys, namespaces
+from pyswarm._io.dataplane.overlay import filters, iptables, keys, namespaces, transparent
 from pyswarm._io.dataplane.overlay.flows import abort_connections
 from pyswarm._io.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm._io.ioutil import fork
@@ -36,8 +37,7 @@ from pyswarm._io.ioutil.host.host_report import HostReport
 from pyswarm._io.ioutil.thread import DedicatedThread
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import TaskFailed, TaskRejected, TemporaryFailure
-from pyswarm.model import Network, Task
-from pyswarm.model.session import is_loopback
+from pyswarm.model import Network, PublishMode, Task
 
 if TYPE_CHECKING:
     from pyswarm._io.dataplane.overlay.fabric import TaskInterface
@@ -91,6 +91,7 @@ class _TaskAttachment:
     namespace: int
     ports: list[int]
     address: str
+    shows_clients: bool = False  # whether the namespace is prepared for transparent sockets
 
     def is_in(self, namespace: int | None) -> bool:
         """Return whether this is still the task's namespace: an engine may have replaced it."""
@@ -126,6 +127,7 @@ class TaskNetworks:
         self._attached: dict[str, _TaskAttachment] = {}
         self._service_tasks: set[ChangeKey] = set()  # the members that belong to a service
         self._attaching = trio.Lock()
+        self._paths = OverlayPaths()
         self.followers: tuple[Callable[[Sequence[ChangeKey]], None], ...] = ()
         """Called with the keys of the objects that have changed in the view."""
 
@@ -170,18 +172,7 @@ class TaskNetworks:
     def problems(self) -> list[str]:
         """Describe what keeps the tasks of this node from reaching those of other nodes."""
         problems = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
-        for network in self.view.networks.values():
-            for id in network.lost & network.nodes.keys():
-                if any(
-                    member.takes_traffic
-                    for member in network.members.values()
-                    if member.node_id == id
-                ):
-                    peer = network.nodes[id]
-                    problems.append(
-                        f"its networks do not reach {peer.host} at UDP port {peer.vxlan_port}"
-                    )
-        return problems
+        return [*problems, *self._paths.problems()]
 
     async def repair_host(self, report: HostReport) -> None:
         """Restore the link, the firewall rules and the forwarding setting on the host."""
@@ -239,7 +230,36 @@ class TaskNetworks:
                 except OSError as error:
                     raise TaskFailed(f"cannot join the task's networks: {error}") from error
                 self._attached[task.id] = attached
+                await self._allow_client_addresses(kernel, task, attached)
         return Attachment(attached.namespace, attached.address)
+
+    async def _allow_client_addresses(
+        self, kernel: Kernel, task: Task, attached: _TaskAttachment
+    ) -> None:
+        ports = task.endpoint.ports if task.endpoint is not None else ()
+        if any(port.publish_mode is PublishMode.HOST for port in ports):
+            try:
+                await self._thread.run(kernel.allow_client_addresses, attached.namespace)
+                attached.shows_clients = True
+            except OSError as error:
+                hint = (
+                    f"task {task.name} sees this node as its client; the real addresses need a "
+                    "kernel with policy routing"
+                )
+                self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
+
+    def open_as_client(self, task_id: str, client: str, kind: int) -> socket.socket | None:
+        """Return a socket that a task sees at the address ``client``, or None if the task cannot
+        answer that address. Any thread may call this."""
+        attached = self._attached.get(task_id)
+        if attached is None or not attached.shows_clients:
+            return None
+        with suppress(OSError), ExitStack() as stack:
+            namespace = fork.close_on_fork(os.dup(attached.namespace))
+            stack.callback(fork.close, namespace)
+            if self._attached.get(task_id) is attached:  # its descriptor was still open
+                return transparent.open_as_client(namespace, attached.address, client, kind)
+        return None
 
     async def run_within(
         self, task_id: str, function: Callable[P, Sequence[T]], *args: P.args, **kwargs: P.kwargs
@@ -373,28 +393,25 @@ class TaskNetworks:
     async def _ping_loop(self) -> None:
         """Ping the other nodes on this node's networks, over the same path as the networks'
         traffic."""
-        tracker, pinged = ReachabilityTracker(), dict[str, str]()
+        lost_before: frozenset[str] = frozenset()
+        next_change: trio.Event | None = None
         while self.is_on:
             await trio.sleep(PING_INTERVAL_S)
             if (kernel := self._kernel) is None:
                 continue
-            replies = kernel.pings.take_replies()
-            # Between the nodes of one host, the kernel delivers the tasks' traffic but no pings.
-            nodes = {
-                id: node for id, node in self.view.nodes().items() if not is_loopback(node.host)
-            }
-            nodes.pop(self._agent.node_id, None)
-            lost_before = tracker.lost
-            to_ping = tracker.next_round(
-                nodes, [id for id, address in pinged.items() if address in replies]
-            )
-            pinged = {id: nodes[id].addresses[0] for id in to_ping}
-            kernel.pings.send(pinged.values())
-            if tracker.lost != lost_before:
-                self._observe("networks.reach", "warning", {"lost": sorted(tracker.lost)})
-                self._touch(self.view.lose(tracker.lost))
-            if not nodes and len(self.view.nodes()) <= 1:
-                await self._applied.wait()  # a peer can only appear with a change of the view
+            if next_change is None or next_change.is_set():
+                next_change = self._applied
+                self._paths.follow(self.view, self._agent.node_id, kernel.mtus)
+            pings = self._paths.next_round(kernel.pings.take_replies())
+            kernel.pings.send(pings)
+            if (lost := self._paths.lost_peers()).keys() != lost_before:
+                level = "warning" if lost.keys() - lost_before else "info"
+                nodes = [f"{peer.name} at {peer.host}" for peer in lost.values()]
+                self._observe("networks.reach", level, {"lost": list(lost), "nodes": nodes})
+                lost_before = frozenset(lost)
+                self._touch(self.view.lose(lost_before))
+            if not pings and len(self.view.nodes()) <= 1:
+                await next_change.wait()  # a peer can only appear with a change of the view
 
     async def _ensure_kernel(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
