@@ -31,6 +31,7 @@ class Outage:
         self._asked: dict[str, None] = {}
         self._problems: dict[str, tuple[str, bool]] = {}
         self._last_failed_addr = ""
+        self._unreachable: dict[str, None] = {}
 
     def on_requested(self, now: float, addr: str) -> None:
         """Note a request for a session to the manager at ``addr``."""
@@ -47,6 +48,19 @@ class Outage:
         if reason or addr not in self._problems:
             self._problems[addr] = (reason or LOST, untrusted)
         self._last_failed_addr = addr
+
+    def on_unreachable(self, addr: str) -> None:
+        """Note that the connection to ``addr`` has failed."""
+        if self._since is not None:
+            self._unreachable[addr] = None
+
+    def on_answered(self, addr: str) -> None:
+        """Note that the manager at ``addr`` has answered."""
+        self._unreachable.pop(addr, None)
+
+    def is_unreachable(self, addr: str) -> bool:
+        """Return whether a connection to ``addr`` has failed since its last answer."""
+        return addr in self._unreachable
 
     def reason_at(self, addr: str) -> str:
         """Return why the last request to ``addr`` has failed."""

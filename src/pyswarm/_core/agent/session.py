@@ -210,12 +210,15 @@ class AgentSession:
         if self.is_open:
             self._tried = {manager.addr: None}
         self.reason = message.message
+        self.outage.on_answered(manager.addr)
+        if self.outage.is_unreachable(leader := message.leader_addr):
+            self.reason = f"the leader at {leader} does not answer: {self.outage.reason_at(leader)}"
         if message.leader_addr and message.leader_addr not in self._tried:
             return self._request_session(now, self.remotes.get(message.leader_addr))
         if self.manager is None or manager.addr != self.manager.addr:
-            self.outage.on_failed(manager.addr, message.message)
+            self.outage.on_failed(manager.addr, self.reason)
             return []  # late: another manager has been asked meanwhile
-        return self._fail(now, message.message)
+        return self._fail(now, self.reason)
 
     def on_heartbeat_answer(self, now: float, message: HeartbeatAnswer) -> list[Effect]:
         """Handle the answer to a heartbeat, which has the leader's counts of messages sent."""
@@ -302,9 +305,11 @@ class AgentSession:
     def on_connection_lost(self, now: float, loss: SessionLost) -> list[Effect]:
         """Handle a broken connection to a manager."""
         self.outage.on_failed(loss.addr, loss.reason, loss.untrusted)
+        self.outage.on_unreachable(loss.addr)
         if self.manager is None or self.manager.addr != loss.addr:
             return []
-        return self._try_next(now, loss.reason or self.outage.reason_at(loss.addr))
+        reason = loss.reason or self.outage.reason_at(loss.addr)
+        return self._try_next(now, f"{reason} ({loss.addr})")
 
     def close(self) -> None:
         """End the session without a message; the leader notices the missing heartbeats."""

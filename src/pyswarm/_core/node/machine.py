@@ -149,6 +149,7 @@ class NodeMachine:
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
         self._refusal = ""  # the `disk_refusal` of a node that has no log to store it in
+        self.redirected_at: dict[str, float] = {}  # when this node last sent each to the leader
         self.is_swarm_ending: bool = False
         """Whether all nodes are about to stop, so that a stop must not get tasks replaced."""
         self._removal = RemovalDetector()
@@ -434,6 +435,8 @@ class NodeMachine:
             own_leader = self.agent.manager if self.agent.session_id else None
             leader = self.manager.leader if self.manager is not None else own_leader
             leader_addr = leader.addr if leader and leader.node_id != self.node_id else ""
+            if leader_addr and self.manager is not None:
+                self.redirected_at[identity.node_id] = self._now
             refusal = SessionRefused(
                 message.session_id,
                 "unavailable",

@@ -743,6 +743,8 @@ class Manager:
         if len(voters) != 1:
             needed = len(voters) // 2 + 1
             hint = f"{reachable} of {len(voters)} managers can be reached, {needed} are needed"
+            if needed <= reachable < len(voters):
+                hint += "; if this lasts, check this manager's links to the others"
         message = NO_LEADER
         if self.disk_error:
             message = f"The swarm does not have a leader, and {self._disk.describe()}"

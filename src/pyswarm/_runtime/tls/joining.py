@@ -117,8 +117,9 @@ async def connect_to_manager(
             if isinstance(problem, trio.TooSlowError)
             else describe_failure(remote, problem).reason
         )
+        reason = str(problem) or f"{cause}; check that no firewall drops packets to that TCP port"
         raise Unavailable(
-            f"no manager answers at {remote}: {problem}", details={"cause": cause}
+            f"no manager answers at {remote}: {reason}", details={"cause": cause}
         ) from None
 
     async def run() -> None:
