@@ -48,8 +48,10 @@ from pyswarm._io.ioutil.host.paths import checked_path
 from pyswarm._io.ioutil.net.addresses import (
     advertise_address,
     data_path_address,
+    host_addresses,
     is_local_address,
     listen_address,
+    publish_address,
     split,
 )
 from pyswarm._io.ioutil.observe import Observer, SafeObserver, log_event
@@ -64,12 +66,14 @@ from pyswarm._runtime.expired_root import (
 )
 from pyswarm._runtime.fips import check_fips, with_fips_mode
 from pyswarm._runtime.location import (
+    PUBLISH_ADDR,
     Location,
     awaits_certificate,
     check_addresses,
     check_not_moved,
     first_credentials,
     former_addresses,
+    former_publish_addr,
     preferred_address,
     reserve_address,
     was_given,
@@ -86,7 +90,7 @@ from pyswarm._runtime.recovery import (
     is_newly_restored,
     make_new_cluster,
 )
-from pyswarm._runtime.tls import Credentials, TlsNetwork, joining
+from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, joining
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import initial_state
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
@@ -97,6 +101,7 @@ from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, 
 from pyswarm.model.defaults import DATA_PATH_PORT
 from pyswarm.model.faults import BACKUP_LABEL
 from pyswarm.model.formats import FORMAT, introduced
+from pyswarm.model.node_addresses import PUBLISH_LABEL, SITES_LABEL, sites_around
 from pyswarm.model.replicas import REPLICA_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
 from pyswarm.model.strings import trimmed
@@ -148,6 +153,7 @@ class Settings:
     advertise_addr: str | None = None
     listen_addr: str | None = None
     data_path_addr: str | None = None
+    publish_addr: str | None = None
     availability: Availability = Availability.ACTIVE
     name: str | None = None
     labels: Mapping[str, str] = attrs.field(factory=dict)
@@ -162,6 +168,12 @@ class Settings:
     plugins: tuple[str, ...] = ()
     storage: Storage | None = None
     backup: BackupLocation | None = None
+    publish_host: str = attrs.field(init=False)
+    """``publish_addr``, which is resolved only once, because open ports cannot follow a change."""
+
+    @publish_host.default
+    def _resolve_publish_addr(self) -> str:
+        return "" if self.publish_addr is None else publish_address(self.publish_addr)
 
     @property
     def state(self) -> StateDir | Storage | None:
@@ -186,6 +198,12 @@ class Settings:
             raise InvalidArgument("the advertised address must not be empty")
         check_addresses(self.network, self.listen_addr, self.advertise_addr)
         data_path_address(self.data_path_addr or "")
+        if self.publish_host and not isinstance(self.network, TlsNetwork | DefaultNetwork):
+            raise InvalidArgument(
+                "publish_addr needs a node that opens published ports, but this node's network "
+                "has no sockets",
+                hint="leave out network=, or pass a TlsNetwork()",
+            )
         NodeDescription(hostname=self.name or "", engine_labels=self.labels)
         if self.python is not None and (self.executor is not None or not _can_run_processes()):
             raise InvalidArgument(
@@ -327,6 +345,10 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
             builtin_labels[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():
                 _, builtin_labels[TUNNEL_LABEL] = key_pair(executor)
+        if sites := sites_around(host_addresses()):
+            builtin_labels[SITES_LABEL] = ",".join(sites)
+    if settings.publish_host:
+        builtin_labels[PUBLISH_LABEL] = settings.publish_host
     if settings.backup is not None:
         builtin_labels[BACKUP_LABEL] = "1"
     if settings.plugins:
@@ -511,6 +533,14 @@ async def _create_node(
     location.save_addresses(
         disk, description.data_path_addr, is_given=bool(settings.advertise_addr)
     )
+    if settings.publish_addr is not None:
+        disk.save(PUBLISH_ADDR, settings.publish_addr.encode())
+    if isinstance(location.network, NodeNetwork) and description.data_path_addr:
+        try:
+            location.network.listen_for_tunnels(description.data_path_addr)
+        except SwarmError as error:  # the node is useful without it, and its peers report the rest
+            hint = "other nodes cannot forward clients here; free that port, and restart the node"
+            settings.observe("networks.failed", "warning", error=error.message, hint=hint)
     disk.save(RECORD, machine.record().to_bytes())
     return PreparedNode(machine, disk, executor, location.network, settings)
 
@@ -748,6 +778,7 @@ async def resume(
     record = recovered.record
     assert record is not None
     async with _CloseOnError(disk) as closing:
+        settings = with_former_publish_addr(settings, disk)
         restored = _with_former_addresses(settings, disk, record, may_move=force_new_cluster)
         preferred = record.addr
         if restored.advertise_addr is None:
@@ -764,6 +795,13 @@ async def resume(
             if force_new_cluster:
                 recovered = await make_new_cluster(disk, recovered, location.addr)
         return await _rebuild_node(restored, disk, recovered, location)
+
+
+def with_former_publish_addr(settings: Settings, disk: Disk) -> Settings:
+    """Return the settings with the disk's ``publish_addr``, unless they have one. Raises
+    ``InvalidArgument`` if the host lacks that address."""
+    former = former_publish_addr(disk) if settings.publish_addr is None else None
+    return settings if former is None else attrs.evolve(settings, publish_addr=former)
 
 
 def _with_former_addresses(

@@ -33,6 +33,7 @@ from pyswarm.model import Identity, NodeDescription, Swarm
 
 NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory network"
 ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
+PUBLISH_ADDR = "publish-addr"  # the name of the blob with that option, once it has been given
 UNSIGNED = "unsigned"  # the name of the blob that marks a restored manager without a certificate
 
 
@@ -146,10 +147,16 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
     if saved.get("node") != record.addr or not addresses.is_local_address(saved["listen"]):
         return FormerAddresses()
     data_path = saved["data_path"]
-    has_data_path = data_path is not None and addresses.is_local_address(data_path)
+    is_behind_nat = saved["advertise"] and not addresses.is_local_address(saved["advertise"])
+    has_data_path = data_path and (is_behind_nat or addresses.is_local_address(data_path))
     return FormerAddresses(
         saved["listen"], saved["advertise"], data_path if has_data_path else None
     )
+
+
+def former_publish_addr(disk: Disk) -> str | None:
+    """Return the ``publish_addr`` that the node was last given, even if the host now lacks it."""
+    return (disk.directory.state.load(PUBLISH_ADDR) or b"").decode() or None
 
 
 def save_given_address(disk: Disk, addr: str) -> None:

@@ -263,6 +263,11 @@ def demo() -> None:
     "external_ca.",
 )
 @click.option(
+    "--publish-addr",
+    metavar="ADDRESS",
+    help="Open published ports only at this address or interface. The node remembers it.",
+)
+@click.option(
     "--backup",
     metavar="LOCATION",
     help="While this node leads, back the swarm up continuously to this URL or directory.",

@@ -20,6 +20,7 @@ from pyswarm._core.agent import Executor
 from pyswarm._core.backups.policy import BackupPolicy
 from pyswarm._io.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
 from pyswarm._io.ioutil.host.paths import absolute_socket_path, checked_path
+from pyswarm._io.ioutil.net.addresses import publish_address
 from pyswarm._io.ioutil.net.tls_server import TlsFiles
 from pyswarm._io.ioutil.observe import JsonFormatter
 from pyswarm._runtime.backups.object_store import BackupLocation, as_policy
@@ -197,6 +198,8 @@ def run(options: dict[str, Any]) -> None:
     if name == "":
         raise click.BadParameter("it must not be empty", param_hint="--hostname")
     engine, named_images = options["engine"] or "", images(options["image"])
+    if (publish_addr := trimmed(options["publish_addr"])) is not None:
+        publish_address(publish_addr)  # a mistake stops the daemon now, and not its later node
     host = HostConfig(
         state_dir=state_dir,
         executor=executor_maker(
@@ -211,6 +214,7 @@ def run(options: dict[str, Any]) -> None:
         name=name,
         labels=pairs(options["label"], "--label"),
         tune_gc=True,
+        publish_addr=publish_addr,
         plugins=load_plugins(options["plugins"]) if options["plugins"] else {},
         backup=backup_policy(options["backup"], options["secret_file"]),
     )

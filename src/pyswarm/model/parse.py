@@ -83,9 +83,10 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
         return (text,)
     match = _port.fullmatch(short_port(str(text))) if not isinstance(text, bool) else None
     if match is None:
-        raise InvalidArgument(
-            f"invalid port: {shown(text)}", hint='write it like "8080:80", "53/udp" or "80:80@host"'
-        )
+        hint = 'write it like "8080:80", "53/udp" or "80:80@host"'
+        if str(text).count(":") > 1:
+            hint += "; a port has no address, but a node's publish_addr chooses one for all ports"
+        raise InvalidArgument(f"invalid port: {shown(text)}", hint=hint)
     targets = _range(text, match["target"], match["target_to"], lowest=1)
     PORTS.check(len(targets))
     published: range | list[int] = [0] * len(targets)

@@ -118,6 +118,7 @@ class HostConfig:
     backup: BackupPolicy | None = None
     images: ImageResolver | None = None
     """Resolves the tags of the services that pyswarm's own clients create or update."""
+    publish_addr: str | None = None
 
 
 class Host:
@@ -525,6 +526,7 @@ class Host:
                 "listen_addr": (node_addresses.listen or None) if has_sockets else None,
                 "advertise_addr": node_addresses.advertise or None,
                 "data_path_addr": node_addresses.data_path or None,
+                "publish_addr": config.publish_addr,
                 "availability": availability,
                 "name": config.name,
                 "labels": config.labels,

@@ -158,6 +158,8 @@ class TaskContext:
     code: tuple[TaskFile, ...] = attrs.field(default=(), repr=False)
     """The parts of the service's ``code``. Joined, they are a gzipped tar archive. Only an executor
     that lists the plugin ``Plugin("Code", "tar")`` gets tasks with code."""
+    publish_addr: str = ""
+    """The only address at which the node's published ports are to be opened; "" for all."""
 
     def on_host(self) -> TaskContext:
         """Return this context for an executor without networks. Its environment has an address and

@@ -24,6 +24,7 @@ import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -150,6 +151,8 @@ class TlsEndpoint:
         self.has_more: bool = False
         """Whether further messages have arrived with the request that is being received."""
         self._listener = listener
+        self.tunnel_listener: socket.socket | None = None
+        """A further listener, at the data path address, which accepts only tunnels."""
         self._receive = receive
         self._on_broken: OnBroken = lambda broken: None
         self._by_node: dict[str, PeerLink] = {}
@@ -316,6 +319,8 @@ class TlsEndpoint:
     def close(self) -> None:
         """Stop listening."""
         self._listener.close()
+        if self.tunnel_listener is not None:
+            self.tunnel_listener.close()
         if self._nursery is not None:
             self._nursery.cancel_scope.cancel()
 
@@ -325,7 +330,8 @@ class TlsEndpoint:
         self._on_broken = on_broken
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            nursery.start_soon(self._listen, nursery)
+            for listener in filter(None, (self._listener, self.tunnel_listener)):
+                nursery.start_soon(self._listen, listener, nursery)
             nursery.start_soon(keep_alive, self._connections)
             try:
                 yield
@@ -426,6 +432,12 @@ class TlsEndpoint:
             self._on_broken(describe_failure(link.addr, problem, link.node_id))
         if isinstance(problem, (PeerRefused, InvalidArgument)):
             self._refuse("dial", addr=link.addr, error=str(problem))
+
+    def check_link(self, node_id: str, addr: str) -> bool:
+        """Return whether there is a working connection to a node, and keep or open one."""
+        self.send(addr, RootRequest(), node_id)
+        link = self._by_node.get(node_id)
+        return link is not None and link.connection is not None and not link.silence.is_suspect
 
     async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
         """Open a connection for the traffic of another node's tasks, or return None."""
@@ -550,12 +562,13 @@ class TlsEndpoint:
                     self._on_broken(SessionBroken(connection.addr, node_id=link.node_id))
             connection.close()
 
-    async def _listen(self, nursery: trio.Nursery) -> None:
-        listener = trio.SocketListener(trio.socket.from_stdlib_socket(self._listener))
+    async def _listen(self, sock: socket.socket, nursery: trio.Nursery) -> None:
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
+        accept = partial(self._accept, only_tunnels=sock is self.tunnel_listener)
         with suppress(trio.ClosedResourceError):
-            await trio.serve_listeners(self._accept, [listener], handler_nursery=nursery)
+            await trio.serve_listeners(accept, [listener], handler_nursery=nursery)
 
-    async def _accept(self, tcp: trio.SocketStream) -> None:
+    async def _accept(self, tcp: trio.SocketStream, *, only_tunnels: bool = False) -> None:
         """Serve an incoming connection from a member, a client or a joining node."""
         _set_socket_options(tcp)
         try:
@@ -575,7 +588,11 @@ class TlsEndpoint:
         try:
             with scope:
                 await connection.handshake(Hello(self.addr, self.identity.node_id), now=wall_time())
-                if is_client := connection.channel.protocol == CONTROL_PROTOCOL:
+                is_client = connection.channel.protocol == CONTROL_PROTOCOL
+                is_tunnel = connection.identity and connection.channel.protocol and not is_client
+                if only_tunnels and not is_tunnel:
+                    raise PeerRefused("the data path address serves only the routing mesh")
+                if is_client:
                     if self.on_client is None:
                         raise PeerRefused("this node serves no clients")
                     await self.on_client(connection)

@@ -109,6 +109,17 @@ class NodeNetwork:
         self.secret_keys: Sequence[bytes] = ()
         """The keys of the secrets of ``Cluster.form``, which a dropped replica must prove."""
         self._listener = listener
+        self._tunnel_listener: socket.socket | None = None
+
+    def listen_for_tunnels(self, host: str) -> None:
+        """Accept the routing mesh's connections at the data path address ``host`` too, unless they
+        arrive there already or a NAT owns it. Raises the errors of :meth:`TlsNetwork.for_node`."""
+        address = attrs.evolve(addresses.split(self.advertised), host=host)
+        is_covered = self.listen.is_any or self.listen.host == host
+        if not (is_covered and self.listen.port == address.port) and addresses.is_local_address(
+            host
+        ):
+            self._tunnel_listener = open_listener(address)
 
     def attach(
         self, addr: str | None, identity: Callable[[], Identity | None], receive: Receive
@@ -117,6 +128,7 @@ class NodeNetwork:
         assert self.credentials is not None, "a node needs a certificate first"
         self.endpoint = TlsEndpoint(self._listener, self.advertised, self.credentials, receive)
         self.endpoint.host = self.listen.host
+        self.endpoint.tunnel_listener = self._tunnel_listener
         self.endpoint.external_ca = self.external_ca
         self.endpoint.on_formation = self.on_formation
         return self.endpoint
@@ -124,3 +136,5 @@ class NodeNetwork:
     def close(self) -> None:
         """Release the address of a node that never ran."""
         self._listener.close()
+        if self._tunnel_listener is not None:
+            self._tunnel_listener.close()

@@ -41,7 +41,8 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
     for port in task.task.endpoint.ports if task.task.endpoint else ():
         public = by_port.setdefault(f"{port.target_port}/{port.protocol}", [])
         if not has_mesh or port.publish_mode is not PublishMode.INGRESS:
-            public.append({"HostPort": str(port.published_port or "")})
+            host = {"HostIp": task.publish_addr} if task.publish_addr else {}
+            public.append({**host, "HostPort": str(port.published_port or "")})
     # The mesh can use any binding. Docker 28 gives the same free port to all bindings of a target
     # that ask for one, so a second would collide with the first.
     return {
@@ -51,7 +52,7 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
 
 
 def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
-    """Return the ports that the engine published on all interfaces, from its answer."""
+    """Return the ports that the engine published for other hosts, from its answer."""
     ports = []
     for name, published in fields(details, "NetworkSettings", "Ports").items():
         target, _, protocol = name.partition("/")
@@ -79,5 +80,10 @@ def address_of_port(details: Mapping[str, Any], port: int, protocol: str) -> tup
     published: Sequence[Any] = items(
         fields(details, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
     )
-    numbers = [int(binding["HostPort"]) for binding in published if binding.get("HostPort")]
-    return (LOOPBACK, numbers[0]) if numbers else None
+    for binding in published:
+        if binding.get("HostPort"):
+            host = binding.get("HostIp")
+            return LOOPBACK if host in (None, "", "0.0.0.0", "::") else host, int(
+                binding["HostPort"]
+            )
+    return None

@@ -16,8 +16,8 @@ class SharedOptions(TypedDict, total=False):
     listen_addr: str | None
     """The address that a ``TlsNetwork`` listens on, by default port 2377 of all interfaces."""
     data_path_addr: str | None
-    """The address for the traffic of overlay networks, if it differs from the advertised
-    address."""
+    """The address for the traffic of overlay networks and the routing mesh, if it differs from
+    the advertised address."""
     availability: core.Availability | str | None
     """Whether a new node takes tasks: ``"active"`` (the default), ``"pause"`` or ``"drain"``."""
     own_thread: bool
@@ -73,6 +73,9 @@ class NodeOptions(SharedOptions, total=False):
     advertise_addr: str | None
     """The address at which other nodes reach this one. Without a ``listen_addr``, the node listens
     there if this host has the address."""
+    publish_addr: str | None
+    """The only address, or the interface, at which this node opens published ports. The host must
+    have it. The node keeps it across restarts, until ``"0.0.0.0"`` restores the default."""
     name: str | None
     """The node's host name in the swarm."""
     labels: Mapping[str, str] | None

@@ -10,6 +10,8 @@ from pyswarm._io.ioutil.net.addresses import split
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Replicated, Task, TaskState
 from pyswarm.model.host_ports import published_for
+from pyswarm.model.node_addresses import publish_addr_of
+from pyswarm.model.session import is_loopback
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store
@@ -33,13 +35,19 @@ async def address(
     local_node = node_backend if task.node_id == backend.node_id else None
     node = backend.store.node(task.node_id)
     host = split(node.addr).host if has_network and node is not None else ""
-    direct = _direct_port(backend.store, task, port, protocol, host)
+    publish_addr = publish_addr_of(node.description) if node is not None else ""
+    direct = _direct_port(backend.store, task, port, protocol, publish_addr or host)
+    if is_loopback(publish_addr) and local_node is None and not is_loopback(host):
+        raise FailedPrecondition(
+            f"the node of task {task.name} opens published ports only at {publish_addr}",
+            hint="give that node a publish_addr that other hosts can reach",
+        )
     if direct is not None and host:
-        return host, direct.published_port
+        return publish_addr or host, direct.published_port
     if local_node is not None and isinstance(executor := local_node.executor, core.ReachesTasks):
         reached = await executor.reach(task.id, port, protocol)
         if direct is not None and local_node.mesh.forwards(task, direct, reached):
-            return LOOPBACK, direct.published_port
+            return publish_addr or LOOPBACK, direct.published_port
         if reached is None:
             raise Unavailable(
                 f"task {task.name} does not listen on port {port}/{protocol}",

@@ -17,6 +17,7 @@ from pyswarm._core.docker_api.convert.tasks import PLATFORM, show_resources
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
 from pyswarm.model.faults import FAULT_LABEL_PREFIX
 from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
+from pyswarm.model.node_addresses import PORT_LABEL_PREFIX, PUBLISH_LABEL, SITES_LABEL
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.value import converted
@@ -29,6 +30,8 @@ INTERNAL_LABELS = (
     TUNNEL_LABEL,
     OUTAGE_LABEL,
     PROBLEM_LABEL,
+    PUBLISH_LABEL,
+    SITES_LABEL,
 )
 """Labels that nodes set for each other. They are hidden from clients."""
 
@@ -83,7 +86,8 @@ def _show_description(description: NodeDescription) -> dict[str, Any]:
     labels = {
         key: text
         for key, text in description.engine_labels.items()
-        if key not in INTERNAL_LABELS and not key.startswith(FAULT_LABEL_PREFIX)
+        if key not in INTERNAL_LABELS
+        and not key.startswith((FAULT_LABEL_PREFIX, PORT_LABEL_PREFIX))
     }
     return {
         **omitempty(Hostname=description.hostname),

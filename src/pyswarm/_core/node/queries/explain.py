@@ -21,6 +21,7 @@ from pyswarm._core.store import Reader
 from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
 from pyswarm.model.local_volumes import left_volume_warnings
+from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
@@ -57,6 +58,7 @@ def _placement_explainer(
         volumes = left_volume_warnings([task], view.node)
         if task.volume_node and task.volume_node == task.node_id:
             volumes = ["it stays on the node of its volumes, whatever that node's rank"]
+        current_problem = current_problem or _port_problem(view, task)
         note = "; ".join(filter(None, (current_problem, history, waits.get(task.id), *volumes)))
         return attrs.evolve(
             explainer.explain(task),
@@ -93,6 +95,13 @@ def explain_service(
 
 def _is_unfinished_job(task: Task) -> bool:
     return task.desired_state is TaskState.COMPLETE and task.state <= TaskState.RUNNING
+
+
+def _port_problem(view: Reader, task: Task) -> str:
+    """Return what a task's node reports about the task's published ports, or ""."""
+    node = view.node(task.node_id) if task.state is TaskState.RUNNING else None
+    labels = node.description.engine_labels if node is not None and node.description else {}
+    return labels.get(PORT_LABEL_PREFIX + task.id, "")
 
 
 def _attachment_problem(view: Reader, task: Task) -> str:

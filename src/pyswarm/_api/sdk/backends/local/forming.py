@@ -349,6 +349,8 @@ class ReplicaStartup:
         disk, stored = await bootstrap.reopen_disk(state_dir, open_options)
         opened = _OpenDisk(disk, stored)
         try:
+            # A replacement node must keep this option, although its disk is set aside.
+            self.settings = bootstrap.with_former_publish_addr(self.settings, disk)
             async with opened.listening:
                 choice = await self._drive(
                     self._startup.choose_node(stored.record, stored.log), opened
