@@ -66,6 +66,7 @@ from pyswarm._io.dataplane.hosts_files import TaskNames
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.dataplane.rootless import NodeNetworks
 from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
+from pyswarm._io.ioutil.host.disk_space import DiskSpace
 from pyswarm._io.ioutil.host.temporary import has_temporary_directory
 from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.observe import Counters, Observer, SafeObserver, log_event
@@ -121,6 +122,8 @@ class RunningNode:
         self.halted: Halted | None = None
         self.lag_s: float = 0.0
         self.plugin_faults: PluginFaults = PluginFaults(clock.monotonic)
+        self.task_faults: PluginFaults = PluginFaults(clock.monotonic)
+        self.disk_space: dict[str, DiskSpace] = {}  # by the purpose of each directory
         self.certificate_check: CertificateCheck = CertificateCheck(clock, self.observe)
         self.peer_problem: str = ""
         """Describes another swarm that answers at the addresses of this replica's peers, if any."""
@@ -427,6 +430,7 @@ class RunningNode:
                     bridge.names, bridge.networks = self.names, self.overlay
                     bridge.attachments = self.attachments
                     bridge.health.guard.faults = self.plugin_faults
+                    bridge.health.guard.task_faults = self.task_faults
                     if self.mesh.is_on:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
                         bridge.mesh = self.mesh

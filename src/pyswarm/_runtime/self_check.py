@@ -16,6 +16,7 @@ from pyswarm._core.backups.writer import was_replaced
 from pyswarm._core.node.checks import NO_MAJORITY_PROBLEM
 from pyswarm._core.node.leadership import superseded_error
 from pyswarm._core.node.manager import Manager
+from pyswarm._runtime.disk_check import DiskCheck
 from pyswarm._runtime.host_check import HostCheck
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import FailedPrecondition
@@ -23,6 +24,7 @@ from pyswarm.model.faults import (
     BACKUP_DIFFERS,
     OUTAGE_CODE,
     REJOINING,
+    TASK_STUCK,
     fault_labels,
     reported_faults,
 )
@@ -47,6 +49,8 @@ class SelfCheck:
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._node = node
         self.host: HostCheck = HostCheck(node, executor)
+        self.disks: DiskCheck = DiskCheck(node, executor)
+        self._faults_of_tasks = getattr(executor, "_task_faults", tuple)
         self._executor = executor if isinstance(executor, ReportsOutages) else None
         self._since: dict[Fault, float] = {}  # when each current problem was first seen
         self._logged_since: float | None = None
@@ -68,8 +72,16 @@ class SelfCheck:
         ]
         lasting += self._node.certificate_check.node_faults()
         lasting += self.host.faults
+        lasting += self.disks.faults.values()
+        lasting += self._task_faults()
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
         return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)})
+
+    def _task_faults(self) -> Iterator[Fault]:
+        yield from self._faults_of_tasks()
+        stuck = self._node.task_faults.problems()
+        if stuck and not self._outage():
+            yield from ((TASK_STUCK, problem) for problem in stuck)
 
     def _check_disk(self) -> None:
         node, earlier = self._node, self._node.disk.problem

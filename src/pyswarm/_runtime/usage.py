@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from math import inf
 
 import trio
 
@@ -23,6 +24,7 @@ from pyswarm.model.formats import format_of
 from pyswarm.model.value import value
 
 RESPONSE_TIMEOUT_S = 3.0  # the timeout for a node, which reads a few files or queries its engine
+MEASURED_AT_ONCE = 8  # each may take a connection to the engine
 USAGE_FORMAT = 2  # the first format whose nodes answer usage requests
 
 
@@ -83,13 +85,21 @@ class UsageBroker(Broker):
             del self._pending[node_id, number]
         return response.value if response.answered else ()
 
-    async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
-        usages = []
-        for task_id in ids:
+    async def _measure(self, ids: Iterable[str], limit_s: float = inf) -> tuple[TaskUsage, ...]:
+        """Measure the tasks concurrently, so that one that hangs does not hide the others."""
+        usages, limiter = [], trio.CapacityLimiter(MEASURED_AT_ONCE)
+
+        async def measure(task_id: str) -> None:
             with suppress(SwarmError):  # the task has ended
-                stats = await self._node.bridge.executor.stats(task_id)
+                async with limiter:
+                    stats = await self._node.bridge.executor.stats(task_id)
                 figures = (stats.cpu_seconds, stats.memory_bytes, stats.processes)
                 usages.append(TaskUsage(task_id, *figures))
+
+        with first_error(), trio.move_on_after(limit_s):
+            async with trio.open_nursery() as nursery:
+                for task_id in ids:
+                    nursery.start_soon(measure, task_id)
         return tuple(usages)
 
     def _take(self, sender: str, addr: str, message: UsageRequest | UsageResponse) -> None:
@@ -100,9 +110,8 @@ class UsageBroker(Broker):
             response.answer(message.found)
 
     async def _answer(self, node_id: str, addr: str, request: UsageRequest) -> None:
-        with trio.move_on_after(RESPONSE_TIMEOUT_S):
-            found = await self._measure(request.tasks)
-            self._node.send(addr, UsageResponse(request.number, found), node_id)
+        found = await self._measure(request.tasks, RESPONSE_TIMEOUT_S * 0.8)
+        self._node.send(addr, UsageResponse(request.number, found), node_id)
 
 
 wire.register(43, UsageRequest, wire.Sender.MANAGER)

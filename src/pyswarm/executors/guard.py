@@ -2,6 +2,7 @@
 
 A pyswarm error from ``prepare``, ``start`` or ``wait`` is a verdict on the task, whose status shows
 it. Other exceptions, wrong results, and stops that fail or hang are noted for ``cluster.health()``.
+A task is *stuck* while a call for it hangs, or is repeated in vain although there is no outage.
 """
 
 from __future__ import annotations
@@ -11,14 +12,35 @@ from contextlib import AbstractContextManager, contextmanager
 from math import inf
 from typing import Protocol
 
+import trio
+
 from pyswarm._core.agent import Executor, Exited, Started, TaskContext
 from pyswarm._core.agent.abilities import ReportsOutages
-from pyswarm.errors import SwarmError, TaskGone, TemporaryFailure
+from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
+from pyswarm.model.faults import EXECUTOR_PLUGIN
+from pyswarm.model.stored_texts import START_HUNG
 
-PLUGIN = "the executor"
+PLUGIN = EXECUTOR_PLUGIN
+
+START_TIMEOUT_S = 90.0
+"""The built-in executors give up a step of a start after this time. Pulls and health checks have
+limits of their own."""
+
+STOPS = ("shutdown", "terminate", "remove")
 
 HANG_S = 20.0
 """A call that should be brief is reported after this time, but it may still finish."""
+
+
+@contextmanager
+def start_deadline(
+    kind: type[TaskRejected | TaskFailed], step: str, *, shield: bool = False
+) -> Iterator[None]:
+    """Cancel a step of a start that hangs, and raise ``kind``."""
+    with trio.move_on_after(START_TIMEOUT_S, shield=shield) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise kind(f"{START_HUNG}: {step} took more than {START_TIMEOUT_S:g} s")
 
 
 class Faults(Protocol):
@@ -29,7 +51,7 @@ class Faults(Protocol):
     def clear(self, plugin: str, subject: str = "") -> None: ...
 
     def watch_call(
-        self, plugin: str, method: str, limit_s: float
+        self, plugin: str, call: str, limit_s: float
     ) -> AbstractContextManager[None]: ...
 
 
@@ -39,28 +61,39 @@ class ExecutorGuard:
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
         self._reports_outages = isinstance(executor, ReportsOutages)
+        self._is_plugin = not type(executor).__module__.startswith("pyswarm.")
         self.faults: Faults | None = None
+        self.task_faults: Faults | None = None
+        self.names: dict[str, str] = {}  # by task id, until the task is removed
+        self._pids: dict[str, int] = {}
 
     async def prepare(self, task: TaskContext) -> None:
-        with self._watch("prepare", inf):  # it may pull an image of any size
+        with self._watch("prepare", inf, task.id):  # it may pull an image of any size
             await self._executor.prepare(task)
 
     async def start(self, task_id: str) -> Started:
         # A container's start lasts until it is healthy. An engine that hangs is an outage instead.
-        with self._watch("start", inf if self._reports_outages else HANG_S):
+        with self._watch("start", inf if self._reports_outages else HANG_S, task_id):
             started = await self._executor.start(task_id)
             if isinstance(started, Started) and not (
                 isinstance(started.container_id, str) and isinstance(started.pid, int)
             ):
                 raise TypeError(f"start() returned {started!r}; expected a string and an integer")
+            self._pids[task_id] = getattr(started, "pid", 0)
             return started
 
     async def wait(self, task_id: str) -> Exited:
-        with self._watch("wait", inf):
+        with self._watch("wait", inf, task_id):
             exited = await self._executor.wait(task_id)
             if not isinstance(getattr(exited, "code", None), int):
                 raise TypeError(f"wait() returned {exited!r}; expected Exited with an exit code")
             return exited
+
+    async def send_stop_signal(self, task_id: str) -> None:
+        """Deliver the stop signal ahead of ``shutdown``, if the executor can be slow to do so."""
+        if send := getattr(self._executor, "_send_stop_signal", None):
+            with self._watch("shutdown", HANG_S, task_id):
+                await send(task_id)
 
     async def shutdown(self, task_id: str) -> None:
         with self._watch("shutdown", inf, task_id):  # the bridge limits its time
@@ -73,16 +106,53 @@ class ExecutorGuard:
     async def remove(self, task_id: str) -> None:
         with self._watch("remove", HANG_S, task_id):
             await self._executor.remove(task_id)
+        self.names.pop(task_id, None)
+        self._pids.pop(task_id, None)
 
     @contextmanager
-    def _watch(self, method: str, limit_s: float, stopped_id: str = "") -> Iterator[None]:
+    def _watch(self, method: str, limit_s: float, task_id: str) -> Iterator[None]:
+        with self._watch_task(method, limit_s, task_id):
+            is_stop = method in STOPS
+            if is_stop and not self._is_plugin:
+                yield
+                return
+            limit_s = limit_s if self._is_plugin else inf
+            with self._watch_executor(method, limit_s, task_id if is_stop else ""):
+                yield
+
+    @contextmanager
+    def _watch_task(self, method: str, limit_s: float, task_id: str) -> Iterator[None]:
+        if self.task_faults is None:
+            yield
+            return
+        name, call = f"task {self.names.get(task_id, task_id)}", f"{method}()"
+        if pid := self._pids.get(task_id):
+            call += f" for process {pid}"
+        try:
+            with self.task_faults.watch_call(name, call, limit_s):
+                yield
+        except Exception as error:
+            is_temporary = isinstance(error, TemporaryFailure)
+            is_repeated = is_temporary or (method in STOPS and not isinstance(error, TaskGone))
+            # A `wait` that works again does not return, so its report can only expire.
+            is_brief = method == "wait" and "stuck" not in getattr(error, "details", ())
+            if is_repeated and not is_brief:
+                text = error.message if isinstance(error, SwarmError) else type(error).__name__
+                self.task_faults.note_failure(name, f"{call} failed: {text}")
+            elif not is_repeated:
+                self.task_faults.clear(name)
+            raise
+        self.task_faults.clear(name)
+
+    @contextmanager
+    def _watch_executor(self, method: str, limit_s: float, stopped_id: str) -> Iterator[None]:
         """A stop is repeated until it works, so the stops of other tasks do not end its failure."""
         if self.faults is None:
             yield
             return
         subject = stopped_id or method
         try:
-            with self.faults.watch_call(PLUGIN, method, limit_s):
+            with self.faults.watch_call(PLUGIN, f"{method}()", limit_s):
                 yield
         except SwarmError as error:
             is_outage = self._reports_outages and isinstance(error, TemporaryFailure)

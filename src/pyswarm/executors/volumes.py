@@ -13,6 +13,7 @@ import json
 import os
 import re
 import stat
+import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -30,6 +31,7 @@ FORMAT = 1
 NEW_MODE = 0o755
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 _ANONYMOUS = re.compile(r"(.*)\.\d+\.anonymous")
+_changing = threading.Lock()  # a slow creation or removal can overlap with later calls
 
 
 class Volumes:
@@ -57,10 +59,11 @@ class Volumes:
                 f'error looking up volume plugin {options.driver}: plugin "{options.driver}" '
                 "not found"
             )
-        if not (self._root / name / "data").is_dir():
-            if problem := options_error(options.driver_options):
-                raise TaskRejected(f"create {name}: {problem}")
-            self._make(name, options)
+        with _changing:
+            if not (self._root / name / "data").is_dir():
+                if problem := options_error(options.driver_options):
+                    raise TaskRejected(f"create {name}: {problem}")
+                self._make(name, options)
         return self.get(name)
 
     def _make(self, name: str, options: VolumeOptions) -> None:
@@ -181,7 +184,8 @@ class Volumes:
         return removed
 
     def _delete(self, name: str) -> None:
-        remove_tree(self._root / name)
+        with _changing:
+            remove_tree(self._root / name)
         if (self._root / name).exists():
             raise FailedPrecondition(
                 f"remove {name}: some of its files cannot be deleted",

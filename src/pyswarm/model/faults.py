@@ -20,7 +20,20 @@ CERTIFICATE = "certificate"
 CERTIFICATE_EXPIRING = "certificate-expiring"  # becomes "certificate" when little time is left
 ROTATION_STUCK = "rotation-stuck"
 FORWARDING_BLOCKED = "forwarding-blocked"  # becomes "host" when a task has tried to connect
-WARNINGS = frozenset({FORWARDING_BLOCKED, BACKUP_DIFFERS, CERTIFICATE_EXPIRING, ROTATION_STUCK})
+DISK_FILLING, DISK_FULL = "disk-filling", "disk-full"
+OUTPUT_DROPPED = "output-lost"
+TASK_STUCK = "task-stuck"
+EXECUTOR_PLUGIN = "the executor"  # its name in the messages with the code "plugin"
+WARNINGS = frozenset(
+    {
+        DISK_FILLING,
+        OUTPUT_DROPPED,
+        FORWARDING_BLOCKED,
+        BACKUP_DIFFERS,
+        CERTIFICATE_EXPIRING,
+        ROTATION_STUCK,
+    }
+)
 
 BACKUP_LABEL = "pyswarm.backup"
 """Marks a node that has a backup location, so that a manager without one can report that."""

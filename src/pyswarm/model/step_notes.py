@@ -7,7 +7,7 @@ its failure. A manager of an older version stores both as one string.
 
 from __future__ import annotations
 
-STEPS_WITH_NOTES = ("starting", "started")  # the steps that can have a note
+STEPS_WITH_NOTES = ("starting", "started", "finished")  # the steps that can have a note
 
 
 def with_note(message: str, note: str) -> str:

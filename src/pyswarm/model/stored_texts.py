@@ -19,6 +19,15 @@ NODE_RESTARTED = "node restarted"
 NODE_UNFIT = "assigned node no longer meets constraints"
 """The error of a task that was rejected because its node changed."""
 
+START_HUNG = "the start was given up"
+"""The beginning of the error of a task that never ran, because a call of its executor hung."""
+
+NO_IMAGE, PULL_FAILED = "No such image", "cannot pull image"
+"""The beginnings of the errors for which an image or its registry is to blame, and not the node."""
+
+OUTPUT_LOST = "some output may be missing, because the node's disk is full or has failed"
+"""The note in the status message of a task that has ended with an incomplete log."""
+
 INTERRUPTED = "stopped with its node"
 """The saved message of a task that its node stopped in order to shut down."""
 

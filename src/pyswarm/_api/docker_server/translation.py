@@ -170,6 +170,8 @@ class VersionTranslator:
             return self._newest < PRUNE_NAMED_SINCE <= request.version
         if re.fullmatch("/containers/[^/]+/exec", request.path):
             return self._lacks(request, CONSOLE_SIZE_SINCE)
+        if request.path == "/networks/create" and request.version < WITH_IPV4:
+            return True
         if request.path not in ("/containers/create", "/networks/create", "/volumes/create"):
             return False
         return self._is_too_new(request)
@@ -226,6 +228,11 @@ class VersionTranslator:
                 await self.refresh()
                 if self._is_too_new(request):
                     self._check_option(name, since)
+                if name == "EnableIPv4" and request.version < since:  # even a new engine drops it
+                    used, needed = format_version(request.version), format_version(since)
+                    raise Refused(
+                        400, f"{name} requires API version {needed}, but the request uses {used}"
+                    )
         if parts[-1] == "connect" and request.version >= SEVERAL_NETWORKS_SINCE:
             for endpoint in _values_at(config, "EndpointConfig"):
                 await self._check_mac_address(endpoint)

@@ -34,6 +34,7 @@ from pyswarm._api.sdk.backends.protocols import has_node, require, with_timeout
 from pyswarm._api.sdk.data.controllers import Controller, ControllerMetrics
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
+from pyswarm._io.ioutil.host.disk_space import FIGURES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
@@ -163,6 +164,12 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
     for kind, seconds in status.certificates_left_s.items():
         left.add_metric((kind,), seconds)
     yield left
+    for figure in FIGURES:
+        text = f"The {figure.replace('_', ' ')} on the disk of a directory of this node."
+        room = GaugeMetricFamily(f"pyswarm_disk_{figure}", text, labels=("directory",))
+        for purpose, figures in status.disks.items():
+            room.add_metric((purpose,), figures[figure])
+        yield room
     if status.backup_lag_s is not None:
         text = "Age of the oldest write that the backup lacks."
         yield _gauge("pyswarm_backup_lag_seconds", text, status.backup_lag_s)

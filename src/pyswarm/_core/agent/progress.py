@@ -29,7 +29,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.session import WAITS_FOR_DRIVER
 from pyswarm.model.states import TaskState
 from pyswarm.model.step_notes import with_note
-from pyswarm.model.stored_texts import INTERRUPTED as INTERRUPTED
+from pyswarm.model.stored_texts import INTERRUPTED as INTERRUPTED, OUTPUT_LOST
 
 
 @attrs.frozen
@@ -98,6 +98,8 @@ def after_operation(
         return attrs.evolve(
             status, state=TaskState.FAILED, message=message, err=err, exit_code=result.code
         )
+    if isinstance(result, Exited) and result.note == OUTPUT_LOST:
+        step = attrs.evolve(step, message=with_note(step.message, result.note))
     return after_step(status, step)
 
 

@@ -349,8 +349,8 @@ class Worker:
                 self._advance(now, local, OperationDone(local.task.id, operation))
             else:
                 # The task may still run, so it must not be reported as stopped: end it by force,
-                # and repeat that until it works.
-                local.stop_failed = True
+                # and repeat that until it works. After an outage, it still gets its grace period.
+                local.stop_failed |= not isinstance(error, TemporaryFailure)
                 self._retries.set(local.task.id, now + RETRY_SECONDS)
             return
         if isinstance(error, TemporaryFailure):

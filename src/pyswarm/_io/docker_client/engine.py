@@ -65,6 +65,19 @@ class NoSuchObject(EngineRefusal, NotFound):
     code = "not_found"
 
 
+def has_timed_out(error: BaseException | None) -> bool:
+    """Return whether one request has hung, although the engine answers others."""
+    return error is not None and (
+        isinstance(error, RequestTimeout) or has_timed_out(error.__cause__)
+    )
+
+
+class RequestTimeout(Exception):
+    """The cause of the errors that :func:`has_timed_out` recognizes."""
+
+
+HANG_HINT = "its containers keep running; restart the engine if this persists"
+
 TLS_HINT = (
     "set DOCKER_TLS_VERIFY=1, and DOCKER_CERT_PATH to a directory with ca.pem, cert.pem and key.pem"
 )
@@ -109,6 +122,8 @@ class EngineClient:
         self.has_local_volumes: bool = False
         """Whether this process and the engine are root on one host. It is known once the engine has
         been described."""
+        self.data_directory: str = ""
+        """Where an engine on this host keeps images and logs, once it has been described."""
         self.api: tuple[int, ...] = ()
         """The API version as numbers; like ``is_podman``, it is known after the first answer."""
 
@@ -145,7 +160,7 @@ class EngineClient:
                 return
         raise Unavailable(
             f"the engine at {self.address} does not answer",
-            hint="its containers keep running; restart the engine if this persists",
+            hint=HANG_HINT,
         )
 
     async def watch(self) -> None:
@@ -184,7 +199,8 @@ class EngineClient:
                 return json.loads(content) if content.strip() else None
             except ValueError:
                 return content.decode("utf-8", "replace")
-        raise Unavailable(f"the engine did not answer within {timeout_s:g} s: {method} {path}")
+        message = f"the engine did not answer within {timeout_s:g} s: {method} {path}"
+        raise Unavailable(message) from RequestTimeout()
 
     @asynccontextmanager
     async def open(
@@ -341,6 +357,11 @@ async def _raise_for_status(reply: HttpReply) -> None:
         message = content.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
     error_class = NoSuchObject if reply.status == 404 else EngineRefusal
     raise error_class(message, reply.status)
+
+
+def streamed_error(message: Mapping[str, Any]) -> str:
+    """Return the error in one message of a pull or an import, whose status is 200 in any case."""
+    return str(fields(message, "errorDetail").get("message") or message.get("error") or "")
 
 
 def _query_value(value: Any) -> str:

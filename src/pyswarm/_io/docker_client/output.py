@@ -15,15 +15,19 @@ from functools import lru_cache
 
 from pyswarm._core.agent import LogLine
 from pyswarm._core.agent.executor import Stream
+from pyswarm._io.docker_client.engine import EngineRefusal
 
 HEAD = struct.Struct(">BxxxL")
 STREAMS: dict[int, Stream] = {0: "stdout", 1: "stdout", 2: "stderr"}
+ENGINE_ERRORS = 3  # the stream on which dockerd reports that it cannot continue
 
 
 class FrameSplitter:
-    """Splits bytes into frames: a stream and its data."""
+    """Splits bytes into frames: a stream and its data. In a log, an error of the engine raises
+    ``EngineRefusal``. A command's caller sees it on stderr."""
 
-    def __init__(self, *, is_raw: bool = False) -> None:
+    def __init__(self, *, is_raw: bool = False, is_log: bool = False) -> None:
+        self._is_log = is_log
         self._is_raw = is_raw
         self._rest = bytearray()
 
@@ -39,6 +43,9 @@ class FrameSplitter:
                 return
             piece = bytes(self._rest[HEAD.size : end])
             del self._rest[:end]
+            if kind == ENGINE_ERRORS and self._is_log:
+                reason = piece.decode(errors="replace").strip()
+                raise EngineRefusal(f"the engine cannot read the rest of the log: {reason}", 500)
             yield STREAMS.get(kind, "stderr"), piece
 
 
@@ -55,7 +62,7 @@ class LineAssembler:
 
     def resume(self) -> None:
         """Prepare for a reopened stream, which repeats frames up to the timestamp ``last``."""
-        self._frames = FrameSplitter(is_raw=self._is_raw)
+        self._frames = FrameSplitter(is_raw=self._is_raw, is_log=True)
         self._raw = b""
         self._repeated = self._count
 

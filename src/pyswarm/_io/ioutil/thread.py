@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import queue
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import ParamSpec, TypeVar
 
 import outcome
@@ -21,9 +23,15 @@ T = TypeVar("T")
 
 
 class DedicatedThread:
-    """A thread that starts with its first call and ends with :meth:`stop`."""
+    """A thread that starts with its first call and ends with :meth:`stop`.
 
-    def __init__(self, name: str) -> None:
+    A call that has taken ``patience_s`` is left behind with its thread, and a new thread runs the
+    calls that wait. One dead file server then holds up only the calls that need it.
+    """
+
+    def __init__(self, name: str, patience_s: float = inf) -> None:
+        self._patience_s = patience_s
+        self._running: dict[threading.Thread, float] = {}  # when the call in progress began
         self._name = name
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
@@ -55,12 +63,26 @@ class DedicatedThread:
                 token.run_sync_soon(done.set)
 
         if self._thread is None:
-            self._thread = threading.Thread(target=self._main, name=self._name, daemon=True)
-            self._thread.start()
+            self._start_thread()
         self._last_done = done
         self._calls.put(call)
-        await done.wait()
+        while not done.is_set():
+            self._replace_stuck_thread()
+            with trio.move_on_after(self._patience_s):
+                await done.wait()
         return results.pop().unwrap()
+
+    def _start_thread(self) -> None:
+        self._thread = threading.Thread(target=self._main, name=self._name, daemon=True)
+        self._thread.start()
+
+    def _replace_stuck_thread(self) -> None:
+        if (thread := self._thread) is None or self._calls.empty():
+            return
+        is_stuck = time.monotonic() - self._running.get(thread, inf) >= self._patience_s
+        # Whichever thread removes the entry decides whether the old thread continues.
+        if is_stuck and self._running.pop(thread, None) is not None:
+            self._start_thread()
 
     def stop(self) -> None:
         """End the thread after its pending calls. This blocks, so await them first."""
@@ -77,5 +99,18 @@ class DedicatedThread:
             self._thread = None
 
     def _main(self) -> None:
+        thread = threading.current_thread()
         while (call := self._calls.get()) is not None:
+            self._running[thread] = time.monotonic()
             call()
+            if self._running.pop(thread, None) is None:
+                return
+
+
+async def run_in_own_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Run a call that may never return. Cancellation abandons it."""
+    thread = DedicatedThread("pyswarm call")
+    try:
+        return await thread.run_abandonable(function, *args, **kwargs)
+    finally:
+        (thread.stop if thread.is_idle else thread.stop_nowait)()

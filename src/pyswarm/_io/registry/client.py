@@ -15,15 +15,17 @@ from __future__ import annotations
 import hashlib
 import json
 import ssl
+import time
 from base64 import b64encode, urlsafe_b64decode
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from email.utils import parsedate_to_datetime
 from functools import partial
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
 from re import compile as pattern
-from typing import TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 import attrs
@@ -69,7 +71,9 @@ CACHED_IMAGES_MAX = 256  # resolved images in the cache
 PLATFORM_SHARE = 0.3
 
 _BLOB_DIGEST = pattern(r"[a-z0-9]+:[0-9a-f]+")
-_PARAMETER = pattern(r'(\w+)="((?:[^"\\]|\\.)*)"')
+_PARAMETER = pattern(r'(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,]+))')
+
+BUSY_PAUSES_S = (0.5, 1.0)  # before each repetition after 429 or 503, without a `Retry-After`
 
 
 @attrs.frozen
@@ -268,9 +272,20 @@ class _RegistryRequest:
         self._credentials = credentials
         self._tls = tls
         self._is_insecure = is_insecure
-        self._fetch = partial(fetch, tls=tls, may_be_plain=is_insecure)
         self._scope = scope
         self._offline = offline
+
+    async def _fetch(self, url: str, **options: Any) -> RegistryResponse:
+        """Fetch ``url``, and ask a busy server again if the caller's timeout leaves enough time."""
+        send = partial(fetch, url, tls=self._tls, may_be_plain=self._is_insecure, **options)
+        for usual_s in BUSY_PAUSES_S:
+            answer = await send()
+            pause_s = _retry_after(answer, usual_s)
+            left_s = trio.current_effective_deadline() - trio.current_time()
+            if answer.status not in (429, 503) or pause_s > left_s / 2:
+                return answer
+            await trio.sleep(pause_s)
+        return await send()
 
     async def ask(
         self, url: str, headers: dict[str, str], *, method: str = "GET"
@@ -300,7 +315,8 @@ class _RegistryRequest:
                 raise Unauthenticated("no basic auth credentials")
             headers["Authorization"] = credentials.basic
         elif scheme.lower() == "bearer":
-            token = await self._token(dict(_PARAMETER.findall(rest)))
+            found = _PARAMETER.findall(rest)
+            token = await self._token({key.lower(): quoted or bare for key, quoted, bare in found})
             headers["Authorization"] = f"Bearer {token}"
         else:
             return answer
@@ -340,6 +356,17 @@ class _RegistryRequest:
         url = f"{realm}{'&' if '?' in realm else '?'}{urlencode(query)}"
         basic = {"Authorization": credentials.basic} if credentials.basic else {}
         return await self._fetch(url, headers=basic)
+
+
+def _retry_after(answer: RegistryResponse, default_s: float) -> float:
+    """Return the pause that a server asks for, which it gives in seconds or as a date."""
+    text = answer.headers.get("retry-after", "").strip()
+    try:
+        if text.isdecimal():
+            return float(text)
+        return max(parsedate_to_datetime(text).timestamp() - time.time(), 0.0)
+    except (ValueError, OverflowError):
+        return default_s
 
 
 def _reason(status: int) -> str:

@@ -47,7 +47,7 @@ class PluginFaults:
         self.now = now
         self._failures: dict[tuple[str, str], _Failure] = {}  # the latest is last
         self._reported: dict[str, tuple[str, float]] = {}  # each error, and when it was chosen
-        self._calls: dict[object, tuple[str, str, float]] = {}  # plug-in, method and deadline
+        self._calls: dict[object, tuple[str, str, float]] = {}  # plug-in, call and deadline
 
     def note_failure(self, plugin: str, error: str, subject: str = "") -> bool:
         """Note a failed call, and return whether it is the first in a row. The error is stored and
@@ -62,13 +62,13 @@ class PluginFaults:
             self._failures.pop((plugin, subject), None)
 
     @contextmanager
-    def watch_call(self, plugin: str, method: str, limit_s: float) -> Iterator[None]:
+    def watch_call(self, plugin: str, call: str, limit_s: float) -> Iterator[None]:
         """Report a call that has no timeout for as long as it runs beyond ``limit_s``."""
-        self._calls[call := object()] = plugin, method, self.now() + limit_s
+        self._calls[key := object()] = plugin, call, self.now() + limit_s
         try:
             yield
         finally:
-            del self._calls[call]
+            del self._calls[key]
 
     def problems(self) -> list[str]:
         """Return a message for each plug-in whose failure lasts. Call this regularly."""
@@ -80,8 +80,8 @@ class PluginFaults:
                 latest = (truncated(failure.error, ERROR_CHARACTERS_MAX), now)
                 earlier = self._reported.get(plugin, latest)
                 reported[plugin] = earlier if now - earlier[1] < REWORD_AFTER_S else latest
-        for plugin, method, deadline in self._calls.values():
+        for plugin, call, deadline in self._calls.values():
             if now >= deadline:
-                reported.setdefault(plugin, (f"{method}() hangs", now))
+                reported.setdefault(plugin, (f"{call} hangs", now))
         self._reported = reported
         return [f"{plugin} is failing: {error}" for plugin, (error, _) in reported.items()]

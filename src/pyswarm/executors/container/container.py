@@ -10,7 +10,7 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm._core.agent import Exited, Started, TaskFailed, TaskGone
+from pyswarm._core.agent import Exited, Started, TaskFailed, TaskGone, TemporaryFailure
 from pyswarm._core.agent.executor import drop_line
 from pyswarm._core.agent.progress import exit_error_text
 from pyswarm._io.docker_client.engine import (
@@ -18,6 +18,7 @@ from pyswarm._io.docker_client.engine import (
     EngineRefusal,
     NoSuchObject,
     fields,
+    has_timed_out,
     items,
 )
 from pyswarm._io.ioutil.errorgroups import run_alongside
@@ -43,6 +44,8 @@ from pyswarm.executors.container.states import (
 from pyswarm.executors.container.watch import EngineWatch
 
 RETRY_DELAY_S = 1.0  # the delay before retrying an engine that did not answer
+
+LOST_BY_ENGINE = 255  # the exit code that Docker records for a container after a power cut
 
 START_ERRORS = {"a command that was not found": NOT_FOUND, "OCI permission denied": CANNOT_RUN}
 """Podman records no exit code for a program that could not start, so the code is inferred from the
@@ -73,6 +76,11 @@ class TaskContainer:
     warn: Callable[[str], None] = drop_line
     disconnects_seen: int | None = None
     """The value of ``watch.disconnects`` when the container was last seen running."""
+    is_start_sent: bool = False
+    awaits_health: bool = False
+    was_found_ended: bool = False  # whether it ended while its node was away
+    kill_at: float | None = None
+    """The end of the grace period, once the stop signal has been delivered."""
     code_eraser: bytes = b""
     """An archive that overwrites the task's code, as long as the container has any."""
 
@@ -86,6 +94,7 @@ class TaskContainer:
         mounts = [mount for mount in items(details.get("Mounts")) if mount.get("Type") == "volume"]
         self.volumes = tuple(str(mount.get("Name")) for mount in mounts)
         if fields(details, "State").get("Status") != "created":
+            self.was_found_ended = has_ended(fields(details, "State"))
             self.started = start_status(details)
             self._start_podman_health_checks(details)
             self.began.set()
@@ -94,16 +103,19 @@ class TaskContainer:
         """Start the container and return its description. ``mounted`` is called once its secrets
         and configs are mounted."""
         try:
-            await self.client.ask("POST", f"/containers/{self.container_id}/start")
+            # An engine would start a container again that has ended since an earlier request.
+            is_repeated, self.is_start_sent = self.is_start_sent, True
+            if not is_repeated or (await self._inspect_started())["State"]["Status"] == "created":
+                await self.client.ask("POST", f"/containers/{self.container_id}/start")
         except EngineRefusal as refusal:
-            state = fields(await self.inspect(), "State")
             self.is_over = True
             self.began.set()
+            state = fields(await self.inspect(), "State")
             implied = (code for end, code in START_ERRORS.items() if refusal.message.endswith(end))
             code = int(state.get("ExitCode") or next(implied, 0))
             raise TaskFailed(refusal.message, exit_code=code) from None
         mounted()
-        details = await self.inspect()
+        details = await self._inspect_started()
         self.started = start_status(details)
         if lost := dropped_limits(self.requested_host_config, details, self.client.lacks):
             self.warn(f"the engine does not apply its {', '.join(lost)}")
@@ -111,8 +123,15 @@ class TaskContainer:
         self.began.set()
         return details
 
+    async def _inspect_started(self) -> Mapping[str, Any]:
+        try:
+            return await self.inspect()
+        except EngineRefusal as refusal:  # the container may run, so its task must not be replaced
+            raise TemporaryFailure(refusal.message) from refusal
+
     async def wait_healthy(self, details: Mapping[str, Any]) -> None:
         """Wait until the container is healthy, and report failed checks."""
+        self.awaits_health = True
         async with run_alongside(partial(report_failures, self.client, details, self.progress)):
             details = await self.until(lambda details: health_of(details) != "starting")
         state = fields(details, "State")
@@ -123,6 +142,7 @@ class TaskContainer:
         if has_ended(state) and health_of(details) and state.get("ExitCode"):
             ended = exit_status(details)
             raise TaskFailed(exit_error_text(ended), exit_code=ended.code)
+        self.awaits_health = False
 
     async def wait(self) -> Exited:
         """Wait for the container to exit. Stop it if it becomes unhealthy."""
@@ -132,6 +152,8 @@ class TaskContainer:
             return Exited(KILLED, "its container was removed")
         if has_ended(fields(details, "State")):
             ended = exit_status(details)
+            if ended.code == LOST_BY_ENGINE and self.was_found_ended:
+                raise gone_error(self.task_id)
             if ended.code == 0 and self._has_ended_with_engine():
                 return Exited(KILLED, "it was stopped with its engine")
             return ended
@@ -145,10 +167,16 @@ class TaskContainer:
         was_disconnected = self.disconnects_seen not in (None, self.watch.disconnects)
         return was_disconnected and self.watch.stops_containers
 
+    async def ask_to_stop(self) -> None:
+        """Send the stop signal, unless that has been done."""
+        if self.kill_at is None and await self._send_signal(self.stop_signal):
+            self.kill_at = trio.current_time() + self.grace_s
+
     async def end(self) -> None:
         """Send the stop signal, and kill the container after its grace period."""
-        if await self._send_signal(self.stop_signal):
-            with trio.move_on_after(self.grace_s):
+        await self.ask_to_stop()
+        if self.kill_at is not None:
+            with trio.move_on_at(self.kill_at):
                 await self.until()
             await self.kill()
 
@@ -203,7 +231,9 @@ class TaskContainer:
                     details = await self.inspect()
                     if has_ended(fields(details, "State")) or is_decided(details):
                         return details
-                except Unavailable:
+                except (Unavailable, EngineRefusal) as error:  # the container may still run
+                    if isinstance(error, EngineRefusal) or has_timed_out(error):
+                        raise TemporaryFailure(error.message, details={"stuck": True}) from error
                     pause = RETRY_DELAY_S
                 with trio.move_on_after(pause):
                     await notifier.wait()

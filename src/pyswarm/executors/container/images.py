@@ -20,14 +20,20 @@ from pyswarm._core.docker_api.convert import GoStruct
 from pyswarm._core.docker_api.convert.containers import HEALTH
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
-from pyswarm.executors.container.pulls import Pulls
+from pyswarm.executors.container.pulls import STALLED, Pulls
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
+from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 LOCAL_REGISTRY = "localhost"
 IMAGE_ID = re.compile(r"sha256:[0-9a-f]{12,64}")
+NOT_ABOUT_THE_NAME = re.compile(
+    rf"too ?many ?requests|unauthorized|authentication|auth cred|no space left|{STALLED}",
+    re.IGNORECASE,
+)
+"""Matches the errors of pulls after which nobody should look for a mistake in the image's name."""
 
 
 class EngineImages:
@@ -56,8 +62,10 @@ class EngineImages:
             problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
             if image is None or not problem:
                 image = await self._find(reference)
+        if image is None and NOT_ABOUT_THE_NAME.search(problem):
+            raise TaskRejected(f"{PULL_FAILED} {name}: {problem}")
         if image is None:
-            raise TaskRejected(f"No such image: {name}" + (f" ({problem})" if problem else ""))
+            raise TaskRejected(f"{NO_IMAGE}: {name}" + (f" ({problem})" if problem else ""))
         if problem and name not in self.known:
             logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
         self.known[name] = image

@@ -13,7 +13,13 @@ from typing import Any
 import trio
 
 from pyswarm._core.agent import TemporaryFailure
-from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, items
+from pyswarm._io.docker_client.engine import (
+    EngineClient,
+    EngineRefusal,
+    NoSuchObject,
+    RequestTimeout,
+    items,
+)
 from pyswarm.executors.container.volumes import borrows_volume
 
 # how long an engine may refuse to remove a container before the agent gets the error
@@ -30,7 +36,8 @@ def shield_request() -> Iterator[None]:
     with trio.move_on_after(SHIELD_S, shield=True) as scope:
         yield
     if scope.cancelled_caught:
-        raise TemporaryFailure(f"the engine did not answer within {SHIELD_S:g} s")
+        message = f"the engine did not answer within {SHIELD_S:g} s"
+        raise TemporaryFailure(message) from RequestTimeout()
 
 
 async def find(client: EngineClient, label: str, value: str) -> Mapping[str, Any] | None:

@@ -33,7 +33,13 @@ from pyswarm._core.agent import TaskContext, TaskFailed, TaskFile, TemporaryFail
 from pyswarm._core.agent.executor import Attachment
 from pyswarm._io.dataplane.host_ports import in_namespace
 from pyswarm._io.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
-from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
+from pyswarm._io.docker_client.engine import (
+    EngineClient,
+    EngineRefusal,
+    NoSuchObject,
+    fields,
+    streamed_error,
+)
 from pyswarm._io.ioutil.host.code_archive import Entry, write_archive
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import (
@@ -78,7 +84,7 @@ class Holders:
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._create_lock = trio.Lock()
+        self._upload_lock = trio.Lock()
 
     async def create(
         self,
@@ -108,16 +114,26 @@ class Holders:
         with_first_endpoint(body, endpoints)
         # People search for a task's container by its service's name, so the holder's name omits it.
         name = HOLDER_NAME + token
-        async with self._create_lock:  # the first holder may have to upload the image
-            try:
-                await create(self._client, name, body, HOLDER_LABEL)
-            except NoSuchObject:
-                query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
-                query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # marks the image's events
-                image = write_archive({PROGRAM: Entry(holder_program(machine()))})
-                await self._client.ask("POST", "/images/create", query, image)
-                await create(self._client, name, body, HOLDER_LABEL)
+        try:
+            await create(self._client, name, body, HOLDER_LABEL)
+        except NoSuchObject:
+            await self._upload_image()
+            await create(self._client, name, body, HOLDER_LABEL)
         await connect(self._client, name, remaining_endpoints(endpoints))
+
+    async def _upload_image(self) -> None:
+        async with self._upload_lock:
+            with suppress(NoSuchObject):
+                await self._client.ask("GET", f"/images/{REPOSITORY}/json")
+                return  # another task was faster
+            query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
+            query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # marks the image's events
+            image = write_archive({PROGRAM: Entry(holder_program(machine()))})
+            with shield_request():
+                async with self._client.open("POST", "/images/create", query, image) as reply:
+                    errors = [streamed_error(message) async for message in reply.values()]
+            if problem := "".join(errors):
+                raise EngineRefusal(f"the image {REPOSITORY} cannot be imported: {problem}", 500)
 
     async def start(self, holder: str) -> Mapping[str, Any]:
         """Start a holder, and return its description as soon as it runs its program."""

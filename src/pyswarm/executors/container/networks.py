@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -31,7 +32,7 @@ class LocalNetworks:
     def __init__(self, client: EngineClient) -> None:
         self._client = client
         self._by_task: dict[str, list[str]] = {}  # the names of each task's networks
-        self._lock = trio.Lock()
+        self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by network
 
     def adopt(self, task_id: str, details: Mapping[str, Any]) -> None:
         """Note the networks of a container from before a restart of the node."""
@@ -42,7 +43,7 @@ class LocalNetworks:
         self._by_task[task.id] = [network.spec.name for network in task.local_networks]
         aliases = {network.network_id: list(network.aliases) for network in task.task.networks}
         for network in task.local_networks:
-            async with self._lock:
+            async with self._locks.setdefault(network.spec.name, trio.Lock()):
                 await ensure_network(self._client, network)
         return {
             network.spec.name: {} if _is_predefined(network) else {"Aliases": aliases[network.id]}
@@ -52,7 +53,7 @@ class LocalNetworks:
     async def release(self, task_id: str) -> None:
         """Remove the networks that only this task used."""
         for name in set(self._by_task.get(task_id, ())) - PREDEFINED_NETWORKS:
-            async with self._lock:
+            async with self._locks.setdefault(name, trio.Lock()):
                 self._by_task[task_id].remove(name)
                 if not any(name in names for names in self._by_task.values()):
                     await remove(self._client, name)

@@ -3,19 +3,21 @@
 Tasks that need an image that is being pulled wait for it and receive its progress. If the task that
 started the pull is cancelled, a waiting task takes over. A task with other credentials asks the
 registry again, which is quick, since the layers exist.
+
+A pull is given up when it makes no progress. Two kinds of silence are normal: an engine says little
+while it unpacks a layer, and nothing while a layer waits behind its other downloads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from math import inf
 from typing import Any
 
 import attrs
 import trio
 
-from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, streamed_error
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.model.images import ImageReference
 
@@ -24,7 +26,10 @@ PROGRESS_INTERVAL_S = 2.0
 swarm a write."""
 
 REGISTRY_SILENCE_S = 30.0  # how long a registry may be silent before the local image is used
+STALL_S = 90.0  # the same without a local image
 MB = 1_000_000
+UNPACKED_PER_S = MB / 2  # far slower than any working disk
+STALLED = "the pull made no progress"
 
 DOWNLOADED = ("Download complete", "Extracting", "Pull complete")
 LAYER = ("Pulling fs layer", "Waiting", "Downloading", "Verifying Checksum", *DOWNLOADED)
@@ -37,19 +42,39 @@ class PullProgress:
         self._name = name
         self._bytes: dict[str, int] = {}
         self._complete_layers: set[str] = set()
+        self._latest: dict[str, tuple[str, object]] = {}  # the status and position of each layer
 
-    def note(self, message: Mapping[str, Any]) -> None:
-        """Process one line of the engine's response. Docker and Podman use the same messages."""
+    @property
+    def is_queued(self) -> bool:
+        """Whether all layers that are still missing wait for the engine's other downloads."""
+        return {status for status, _ in self._latest.values()} - {*DOWNLOADED} == {"Waiting"}
+
+    def allowed_silence(self, usual_s: float) -> float:
+        """Return how long the next progress may take."""
+        statuses = {layer: status for layer, (status, _) in self._latest.items()}
+        packed = [layer for layer in self._complete_layers if statuses[layer] != "Pull complete"]
+        is_downloaded = len(self._complete_layers) == len(statuses)
+        if packed and (is_downloaded or "Extracting" in statuses.values()):
+            return STALL_S + sum(self._bytes[layer] for layer in packed) / UNPACKED_PER_S
+        return usual_s
+
+    def note(self, message: Mapping[str, Any]) -> bool:
+        """Process one line of the engine's response, and return whether it shows progress. Docker
+        and Podman use the same messages."""
         status, layer = str(message.get("status")), str(message.get("id"))
+        if status == "Already exists" and layer in self._bytes:
+            status = "Pull complete"
         if status not in LAYER:
-            return
+            return False
         detail = fields(message, "progressDetail")
+        earlier, self._latest[layer] = self._latest.get(layer), (status, detail.get("current"))
         known = self._bytes.setdefault(layer, 0)
         if status == "Downloading":
             self._bytes[layer] = max(known, int(detail.get("current") or 0))
         if status in DOWNLOADED:
             self._complete_layers.add(layer)
             self._bytes[layer] = max(known, int(detail.get("total") or 0))
+        return earlier != self._latest[layer]
 
     def __str__(self) -> str:
         if not self._bytes:
@@ -66,6 +91,7 @@ class _Pull:
     auth: str = attrs.field(repr=False)
     progress: PullProgress
     ended: trio.Event = attrs.field(factory=trio.Event)
+    silence: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     is_over: bool = False
     problem: str = ""
 
@@ -82,8 +108,8 @@ class Pulls:
     ) -> str:
         """Pull ``image``, or wait for a pull in progress; return why it failed, or "".
 
-        ``auth`` is an ``X-Registry-Auth`` header. ``report`` receives the progress. If the registry
-        is silent, a pull of an image that is already present is given up. Raises ``Unavailable``.
+        ``auth`` is an ``X-Registry-Auth`` header. ``report`` receives the progress. A stalled pull
+        is given up sooner if the image is already present. Raises ``Unavailable``.
         """
         name = str(image)
         while (other := self._in_progress.get(name)) is not None:
@@ -95,34 +121,45 @@ class Pulls:
         try:
             async with _reporting(report, pull.progress):
                 pull.problem = await self._pull(
-                    image, pull, REGISTRY_SILENCE_S if is_present else inf
+                    image, pull, REGISTRY_SILENCE_S if is_present else STALL_S
                 )
             pull.is_over = True
         finally:
             del self._in_progress[name]
             pull.ended.set()
+            self._extend_queued()
         return pull.problem
+
+    def _extend_queued(self) -> None:
+        """Let the queued pulls outlast the one ahead of them, even if that stalls from now on."""
+        for pull in self._in_progress.values():
+            if pull.progress.is_queued:
+                pull.silence.deadline = max(
+                    pull.silence.deadline, trio.current_time() + 2 * STALL_S
+                )
 
     async def _pull(self, image: ImageReference, pull: _Pull, silence_s: float) -> str:
         """Pull the image. The engine responds with 200 at once, and reports errors in the
         stream."""
         query = {"fromImage": image.name, "tag": image.digest or image.tag}
         headers = {"X-Registry-Auth": pull.auth} if pull.auth else {}
-        with trio.move_on_after(silence_s) as silence:
+        allowed_s = silence_s
+        pull.silence.deadline = trio.current_time() + allowed_s
+        with pull.silence:
             try:
                 path = "/images/create"
                 async with self._client.open("POST", path, query, headers=headers) as reply:
                     async for message in reply.values():
-                        silence.deadline = inf
-                        if problem := fields(message, "errorDetail").get("message"):
-                            return str(problem)
-                        if problem := message.get("error"):
-                            return str(problem)
-                        pull.progress.note(message)
+                        if problem := streamed_error(message):
+                            return problem
+                        if pull.progress.note(message):
+                            allowed_s = pull.progress.allowed_silence(silence_s)
+                            pull.silence.deadline = trio.current_time() + allowed_s
+                            self._extend_queued()
             except EngineRefusal as refusal:
                 return refusal.message
             return ""
-        return f"the registry did not respond for {silence_s:g} s"
+        return f"{STALLED} for {allowed_s:.0f} s"
 
 
 def _reporting(

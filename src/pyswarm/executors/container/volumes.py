@@ -11,11 +11,10 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-import trio
-
 from pyswarm._core.agent import TaskRejected
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm._io.docker_client.output import seconds
+from pyswarm._io.ioutil.thread import run_in_own_thread
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volumes import Volumes
 from pyswarm.model.engine import Volume
@@ -67,7 +66,7 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
     await client.version()
     for mount in mounts:
         if mount.type is MountType.BIND:
-            _check_source(client, mount)
+            await _check_source(client, mount)
         requested = mount.volume
         if mount.type is not MountType.VOLUME or not mount.source or requested is None:
             continue
@@ -99,7 +98,7 @@ async def make_volumes_writable(client: EngineClient, container: str, spec: Cont
     for mount in items(details.get("Mounts")):
         if mount["Destination"] in targets and mount.get("RW") and mount.get("Driver") == "local":
             volume = volume_of(await client.ask("GET", f"/volumes/{mount['Name']}"))
-            await trio.to_thread.run_sync(Volumes.make_writable, volume, User(uid), "")
+            await run_in_own_thread(Volumes.make_writable, volume, User(uid), "")
 
 
 async def _find_uid(client: EngineClient, container: str, name: str) -> int | None:
@@ -119,10 +118,10 @@ async def _find_uid(client: EngineClient, container: str, name: str) -> int | No
     return int(entry[1]) if entry else None
 
 
-def _check_source(client: EngineClient, mount: Mount) -> None:
+async def _check_source(client: EngineClient, mount: Mount) -> None:
     creates_source = mount.bind is not None and mount.bind.create_mountpoint
     if not client.is_podman or not client.address.socket or creates_source:
         return
-    if not os.path.lexists(mount.source):
+    if not await run_in_own_thread(os.path.lexists, mount.source):
         message = f"bind source path does not exist: {mount.source}"
         raise TaskRejected(f'invalid mount config for type "bind": {message}')

@@ -15,10 +15,10 @@ from typing import Any
 import trio
 
 from pyswarm._base.backoff import backoffs
-from pyswarm._io.docker_client.engine import EngineClient, fields
-from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.docker_client.engine import HANG_HINT, EngineClient, EngineRefusal, fields
+from pyswarm._io.ioutil.errorgroups import first_error, run_alongside
 from pyswarm._io.ioutil.waiter import RepeatingEvent
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.executors.container.leftovers import Leftovers
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -30,6 +30,8 @@ RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
 PING_INTERVAL_S = 5.0
 # How often the engine's version and resources are read again, which is expensive for Podman.
 REFRESH_S = 60.0
+# The interval and the timeout of a request that reaches containerd and runc, unlike a ping.
+RUNTIME_CHECK_S = 30.0
 
 RECHECK_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Delays after which all tasks inspect their containers again once the stream is open. An engine
@@ -108,8 +110,9 @@ class EngineWatch:
         with scope:
             while True:
                 try:
-                    async with run_alongside(self._ping_loop):
-                        await self._listen()
+                    with first_error():
+                        async with run_alongside(self._ping_loop):
+                            await self._listen()
                     pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 except SwarmError as error:
                     self._record_outage(error)
@@ -128,6 +131,22 @@ class EngineWatch:
         while True:
             await trio.sleep(PING_INTERVAL_S)
             await self._client.ping()
+
+    async def _runtime_loop(self) -> None:
+        while True:
+            await trio.sleep(RUNTIME_CHECK_S)
+            await self._check_runtime()
+
+    async def _check_runtime(self) -> None:
+        """Raise ``Unavailable`` if dockerd can neither start containers nor notice their ends."""
+        if self._client.is_podman:
+            return
+        # A socket proxy may forbid the route.
+        with trio.move_on_after(RUNTIME_CHECK_S) as scope, suppress(EngineRefusal):
+            await self._client.ask("GET", "/version")
+        if scope.cancelled_caught:
+            message = f"containerd or runc hangs behind the engine at {self._client.address}"
+            raise Unavailable(message, hint=HANG_HINT)
 
     async def _refresh_loop(self) -> None:
         """Notice that the engine was upgraded, or that its host was resized."""
@@ -148,17 +167,20 @@ class EngineWatch:
         is_new, self.outage = not self.outage, error.message
         if is_new:
             logger.warning("this node takes no tasks until its engine is back: %s", error)
-            if self.stops_containers:
+            if self.stops_containers and error.hint != HANG_HINT:
                 logger.warning(LIVE_RESTORE_HINT)
 
     async def _listen(self) -> None:
         await self._client.version()
+        if self.outage:
+            await self._check_runtime()
         types = ["container"] if self._client.is_podman else ["container", "plugin"]
         query: Mapping[str, Any] = {"filters": {"type": types}}
         async with (
             self._client.open("GET", "/events", query) as reply,
             run_alongside(self._notify_again),
             run_alongside(self._refresh_loop),
+            run_alongside(self._runtime_loop),
         ):
             if self.outage:
                 logger.warning("the engine at %s answers again", self._client.address)

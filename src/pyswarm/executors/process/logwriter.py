@@ -56,6 +56,8 @@ class Log:
         self._output: dict[int, dict[int, int]] = {}  # generation → stream → bytes, with newlines
         self.generation: int = 0
         self.size: int = 0
+        self.has_lost_lines: bool = False
+        self.is_dropping: bool = False  # whether the latest lines were lost
         self._fd = -1
         self._indexed = 0  # the last offset in the index
         self._rest = {1: bytearray(), 2: bytearray()}
@@ -172,6 +174,8 @@ class Log:
             # A full disk loses lines, never the task. The next write begins a new file, since this
             # one may end with an incomplete record.
             self.size = self.size_max
+        self.is_dropping = bool(data)
+        self.has_lost_lines |= self.is_dropping
 
     def finish(self) -> None:
         """Write the last line, which may lack its newline."""

@@ -21,6 +21,7 @@ import trio
 from pyswarm._core.agent.executor import Exited, TaskContext
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.process_table import kill_rest
+from pyswarm._io.ioutil.thread import run_in_own_thread
 from pyswarm.errors import TaskFailed, TaskGone, TemporaryFailure
 from pyswarm.executors.process.execution import (
     CANNOT_RUN,
@@ -36,6 +37,7 @@ from pyswarm.executors.process.launcher import Launcher, ZygoteClient
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.engine import Command
 from pyswarm.model.specs import PortConfig
+from pyswarm.model.stored_texts import OUTPUT_LOST
 
 KILLED = Exited(KILLED_CODE)
 DID_NOT_START = 128  # Docker's code when a step before the program's start failed
@@ -161,6 +163,9 @@ class SupervisedTask:
         self.supervisor_pid: int = pid
         self.pid: int = 0
         self.exited: Exited | None = None
+        self.has_lost_output: bool = False
+        self.is_dropping_output: bool = False
+        self.unkillable: Sequence[str] = ()  # the ids of processes that have outlasted SIGKILL
         self._error: TaskFailed | None = None
         self._probes: dict[int, _Probe] = {}
         self.probe_output: str = ""  # the end of what the last health check printed
@@ -322,7 +327,7 @@ class SupervisedTask:
                 self._socket.close()
             if not self._is_detached and self.supervisor_pid != NO_PROCESS:
                 with trio.CancelScope(shield=True):
-                    await launcher.thread.run(self._reap_supervisor)
+                    await self._reap_supervisor()
             self._finish()
 
     def _on_message(self, words: list[str]) -> None:
@@ -344,23 +349,30 @@ class SupervisedTask:
             case ["executed", number, code]:
                 self._executions.pop(int(number)).ended(int(code))
             case ["exit", code, *reason]:
-                self.exited = Exited(int(code), OUT_OF_MEMORY if reason else "")
+                note = OUTPUT_LOST if self.has_lost_output else ""
+                self.exited = Exited(int(code), OUT_OF_MEMORY if reason else "", note)
+            case ["dropping", flag]:
+                self.has_lost_output, self.is_dropping_output = True, flag == "1"
+            case ["unkillable", *pids]:
+                self.unkillable = pids
             case ["idle"]:
                 self._is_idle = True
             case _:
                 self._log_grew.set()
 
-    def _reap_supervisor(self) -> None:
+    async def _reap_supervisor(self) -> None:
         """Reap the supervisor. Kill the task's remaining processes if the supervisor was killed, or
         if it could not be their subreaper, which only Linux supports."""
         was_killed = self.exited is None and self._error is None
         if was_killed and self._zygote is not None:
-            self._zygote.kill(self.supervisor_pid)
+            await self._launcher.thread.run(self._zygote.kill, self.supervisor_pid)
         if was_killed or sys.platform != "linux":
             token = self._launch.env.get(TASK_TOKEN_VARIABLE)
-            kill_rest(self.supervisor_pid, f"{TASK_TOKEN_VARIABLE}={token}")
+            await run_in_own_thread(
+                kill_rest, self.supervisor_pid, f"{TASK_TOKEN_VARIABLE}={token}"
+            )
         if self._zygote is not None:
-            self._zygote.reap(self.supervisor_pid)
+            await self._launcher.thread.run(self._zygote.reap, self.supervisor_pid)
 
     def _finish(self) -> None:
         if self.exited is None and not self._is_detached:

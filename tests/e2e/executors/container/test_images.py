@@ -87,7 +87,7 @@ async def test_an_image_is_pulled_once_with_credentials_and_kept(
         async with gated(tmp_path) as (gate, image):
             bench = Bench(executor, ShellBehaviours(image))
             task = bench.task(bench.behaviours.exits(3))
-            with pytest.raises(TaskRejected, match=f"^No such image: {image} .*auth"):
+            with pytest.raises(TaskRejected, match=f"^cannot pull image {image}: .*auth"):
                 await executor.prepare(task)
             asked = gate.asked
             mine = attrs.evolve(task, registry_auth=AUTH, progress=told.append)

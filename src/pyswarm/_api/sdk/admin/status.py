@@ -113,6 +113,9 @@ class Status(Serializable):
     certificates_left_s: Mapping[str, float] = attrs.field(factory=dict, metadata=since(8))
     """The seconds until this node's certificates expire: that of the ``node``, the ``root``, and
     the first ``intermediate`` that ends before the root, if any. It is empty without TLS."""
+    disks: Mapping[str, Mapping[str, int]] = attrs.field(factory=dict, metadata=since(10))
+    """The ``free_bytes``, ``total_bytes``, ``free_inodes`` and ``total_inodes`` of the disks of
+    this node's ``state``, ``tasks`` and ``engine`` directories, as far as it has them."""
 
     def _summary(self) -> dict[str, object]:
         summary: dict[str, object] = {"hostname": self.hostname, "role": str(self.role)}

@@ -32,7 +32,8 @@ class CompletedRun(Serializable):
     stdout_truncated: bool = False
     """Whether the beginning of ``stdout`` is missing, because it was longer than 16 MiB. With your
     own ``max-size`` or ``max-file`` in ``log_options``, it is true if the log may have reached
-    those limits."""
+    those limits. It is also true if a full disk may have lost any part, which ``error`` then says.
+    """
     stderr_truncated: bool = False
     """The same for ``stderr``."""
 

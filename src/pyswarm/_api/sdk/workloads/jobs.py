@@ -66,6 +66,7 @@ from pyswarm.model.requests import (
     Step,
     Together,
 )
+from pyswarm.model.stored_texts import OUTPUT_LOST
 from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, MARK, extract_reply
 from pyswarm.runner.packing import unpack
 
@@ -363,15 +364,16 @@ async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
         raise _task_lost_error(node, "its output could not be read") from error
     stdout, stderr = streams.values()
     may_be_rotated = stdout.logged_bytes + stderr.logged_bytes >= _rotation_threshold(task.value)
+    loss = OUTPUT_LOST if task.value.message.endswith(OUTPUT_LOST) else ""
     return CompletedRun(
         task.exit_code,
         stdout.text(),
         stderr.text(),
         node,
         task.node_id,
-        task.err,
-        stdout.is_truncated or may_be_rotated,
-        stderr.is_truncated or may_be_rotated,
+        "; ".join(filter(None, (task.err, loss))),
+        stdout.is_truncated or may_be_rotated or bool(loss),
+        stderr.is_truncated or may_be_rotated or bool(loss),
     )
 
 
@@ -506,6 +508,7 @@ def _decode_reply(name: str, function: core.values.Function, result: CompletedRu
         raise
     except Exception as error:  # the reply may be malformed in any way
         advice = "; it may exceed the limits in log_options" if result.stdout_truncated else ""
+        advice = f"; {OUTPUT_LOST}" if OUTPUT_LOST in result.error else advice
         raise RemoteError.of(f"{context} sent an invalid result: {error}{advice}") from error
     advice = "; install it there, or send it with code=" if kind == "ModuleNotFoundError" else ""
     raise RemoteError.of(f"{context} raised {kind}: {message}{advice}", kind, message, traceback)

@@ -11,8 +11,10 @@ import logging
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterable
 
+from pyswarm._base.backoff import backoffs
 from pyswarm._core.agent.executor import Usage
 
 if sys.platform == "linux":
@@ -47,7 +49,9 @@ def signal_each(pids: Iterable[int], number: int) -> list[int]:
 def kill_rest(session: int, mark: str) -> None:
     """Kill every process of a session except its leader, and every process with ``mark``
     (``NAME=value``) in its environment, until only those are left that refuse signals."""
+    pauses = backoffs(0.001, 1.0)  # a process that waits for a dead device outlasts SIGKILL
     while pids := task_processes(session, mark):
         if signal_each(pids, signal.SIGKILL) == pids:
             logger.warning("the processes %s of a task belong to another user and run on", pids)
             return
+        time.sleep(next(pauses))

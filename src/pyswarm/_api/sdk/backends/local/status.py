@@ -84,6 +84,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
         state_bytes=state_bytes,
         state_quota=state_quota,
         certificates_left_s=node.certificate_check.seconds_left(),
+        disks={purpose: space.figures() for purpose, space in node.disk_space.items()},
     )
 
 
