@@ -80,10 +80,14 @@ def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanat
 def explain_service(
     view: Reader, service: Service, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
 ) -> tuple[Explanation, ...]:
-    """Explain each task that should run for a service; unplaced tasks come first."""
+    """Explain each task that should run for a service, and the last task of each slot in which a
+    job has failed for good. Unplaced tasks come first."""
     explain = _placement_explainer(view, service.id, make_scheduler, now)
     all_tasks = view.tasks_of_service(service.id)
     tasks = [task for task in all_tasks if is_wanted(task) or _is_unfinished_job(task)]
+    if (job := service.job_status) is not None:
+        latest = {slot_identity(t): t for t in all_tasks if t.job_iteration == job.iteration}
+        tasks += [task for task in latest.values() if task.state in FAILED and not is_wanted(task)]
     tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
     del tasks[EXPLAINED_MAX:]
     allocator = Allocator(view, 0.0) if any(map(_is_new, tasks)) else None
