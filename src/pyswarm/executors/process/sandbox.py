@@ -397,6 +397,18 @@ def clone_following(source: str, *, flat: bool, is_shared: bool) -> int:
     return clone(source, flat=flat)
 
 
+def attach_with_private_submounts(source: int, path: str) -> None:
+    def points_below() -> "list[str]":
+        return [point for point, _ in mount_points() if point != path and is_inside(point, path)]
+
+    covered = points_below()  # the kernel goes on listing the mounts that the new one hides
+    attach(source, path)
+    points = points_below()
+    for point in points:
+        if points.count(point) > covered.count(point):
+            mount("", point, "", MS_PRIVATE)
+
+
 def mount_points() -> "list[tuple[str, list[str]]]":
     """Return the mount points, oldest first, with their propagation."""
     points = []
@@ -454,11 +466,10 @@ def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
     else:
         is_directory = stat.S_ISDIR(os.fstat(source).st_mode)
         path = tree.place(target, is_directory)
-        attach(source, path)
         if planned["follows"] in ("slave", "shared"):
-            submounts = {point for point, _ in mount_points() if is_inside(point, path)} - {path}
-            for point in submounts:
-                mount("", point, "", MS_PRIVATE)
+            attach_with_private_submounts(source, path)
+        else:
+            attach(source, path)
         if is_directory and not planned["read_only"]:
             tree.own.append(path)
         if is_inside(tree.staging, path):  # the mount hides the node's state directory
