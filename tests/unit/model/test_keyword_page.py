@@ -77,6 +77,17 @@ def test_the_page_is_current(rewrite: bool) -> None:
     assert PAGE.read_text(encoding="utf-8") == text, "run .ci/regenerate"
 
 
+def test_the_docstring_of_run_is_current(rewrite: bool) -> None:
+    """``cluster.py`` imports the keywords only on first use, so it has to spell them out."""
+    path, lead = Path(inspect.getfile(pyswarm.Cluster.__init__)), "The keywords in ``options`` are:"
+    text = f"{lead} {', '.join(ServiceOptions.__annotations__)}. See {SERVICE_KEYWORDS_PAGE}."
+    text = "\n        ".join(textwrap.wrap(text, 92, break_on_hyphens=False))
+    if rewrite:
+        source = re.sub(f"(?s){lead}.*?{SERVICE_KEYWORDS_PAGE}\\.", text, path.read_text("utf-8"))
+        path.write_text(source, "utf-8")
+    assert text in path.read_text("utf-8"), "run .ci/regenerate"
+
+
 @pytest.mark.parametrize("api", [pyswarm, blocking])
 def test_help_lists_the_keywords(api) -> None:
     for function, options in (
