@@ -6,7 +6,8 @@ from base64 import b64decode, b64encode
 from contextlib import suppress
 
 import pytest
-from hypothesis import given, settings, strategies as st
+from cryptography import x509
+from hypothesis import assume, given, settings, strategies as st
 
 from pyswarm._base.env import Rng
 from pyswarm._base.ids import base36
@@ -63,16 +64,31 @@ def test_altered_certificate_is_rejected_or_equivalent(changed: list[tuple[int, 
 
 @given(changes)
 @settings(max_examples=200, deadline=None)
-def test_an_altered_request_or_root_is_refused(changed: list[tuple[int, int]]) -> None:
-    for attempt in (
-        lambda: ROOT.sign(rewritten(CSR, changed), NODE, NOW),
-        lambda: RootCA.load(rewritten(ROOT.cert_pem, changed), ROOT.key_pem),
-        lambda: RootCA.load(ROOT.cert_pem, rewritten(KEY, changed)),
-    ):
-        try:
-            attempt()
-        except InvalidCertificate as refused:
-            assert "PRIVATE" not in str(refused)
+def test_an_altered_request_is_refused(changed: list[tuple[int, int]]) -> None:
+    altered = rewritten(CSR, changed)
+    signed = x509.load_pem_x509_csr(CSR).tbs_certrequest_bytes
+    assume(signed not in body(altered))
+    with pytest.raises(InvalidCertificate):
+        ROOT.sign(altered, NODE, NOW)
+
+
+@given(changes)
+@settings(max_examples=200, deadline=None)
+def test_an_altered_root_is_refused_by_the_join_token(changed: list[tuple[int, int]]) -> None:
+    """Loading alone need not notice, since the signature of a trust anchor proves nothing."""
+    altered = rewritten(ROOT.cert_pem, changed)
+    token = JoinToken.generate(RootCA.load(rewritten(ROOT.cert_pem, [])))
+    assume(body(altered) != body(ROOT.cert_pem))
+    with pytest.raises(SwarmError):
+        token.check_root(RootCA.load(altered, ROOT.key_pem).cert_pem)
+
+
+@given(changes)
+@settings(max_examples=200, deadline=None)
+def test_a_wrong_key_is_refused_without_being_shown(changed: list[tuple[int, int]]) -> None:
+    with pytest.raises(InvalidCertificate) as refused:
+        RootCA.load(ROOT.cert_pem, rewritten(KEY, changed))
+    assert "PRIVATE" not in str(refused.value)
 
 
 @given(st.binary(max_size=200))

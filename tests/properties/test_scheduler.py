@@ -541,11 +541,14 @@ ANYTHING = st.recursive(
 @example({"services": [{"name": "s", "constraints": [False]}]})
 def test_any_document_is_read_or_refused_with_its_place(document: dict[str, Any]) -> None:
     try:
-        parse_plan(document, "file")
+        plan = parse_plan(document, "file")
     except InvalidArgument as error:
         assert str(error).startswith("file: ")
         assert error.details["file"] == "file"
         assert len(str(error)) < 400
+    else:
+        assert len(plan.nodes) == len(document.get("nodes", ()))
+        assert len(plan.services) == len(document.get("services", ()))
 
 
 class SlowBinPack(BinPack):

@@ -401,10 +401,10 @@ def test_corrupt_entries_and_snapshots_raise_typed_errors(
         world.follower.apply(world.tx.version, damaged)
     except SwarmError:
         assert world.follower.digest() == digest and world.follower.version == 0
+    else:  # the checksums of the log, not the store, notice a changed value
+        assert world.follower.version == world.tx.version
     world.leader.install(world.tx)
     chunks = list(world.leader.snapshot().chunks())
     chunks[place % len(chunks)] = noise
-    try:
+    with pytest.raises(SwarmError):
         Store.restore(chunks)
-    except SwarmError:
-        pass
