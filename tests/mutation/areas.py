@@ -69,6 +69,7 @@ AREAS = {
         """,
         """
         unit/_core/node/coordination/test_*grants*.py unit/_core/node/coordination/test_access*.py
+        unit/_core/node/members/test_rights.py
         unit/_api/control e2e/_api/sdk/admin/test_credentials.py
         e2e/_api/sdk/admin/test_misused_credentials.py e2e/_api/sdk/admin/test_task_grants.py
         """,
@@ -78,7 +79,7 @@ AREAS = {
         _core/dispatch/dispatcher.py _core/dispatch/session.py _core/dispatch/driven.py
         _core/agent/files.py _core/agent/context.py _runtime/plugins/secret_drivers.py
         """,
-        "unit/_core/dispatch unit/_core/agent unit/_runtime/plugins/test_secret_drivers.py",
+        "unit/_core/dispatch unit/_core/agent unit/_runtime/plugins/test_secret_driver*.py",
     ),
     "objects": _area(
         """
@@ -87,10 +88,11 @@ AREAS = {
         _api/sdk/data/object_removal.py
         """,
         """
-        unit/_core/store unit/_core/node/turns/test_*turn*.py unit/_core/node/handlers/test_batch.py
+        unit/_core/store unit/_core/node/turns/test_*turn*.py
+        unit/_core/node/handlers/test_batch*.py
         unit/_core/node/**/test_*object*.py unit/_core/node/test_requests.py
         unit/_core/node/turns/test_sliced_decisions.py
-        unit/_core/node/coordination/test_expiry_timers.py unit/_api/sdk/data/test_transactions.py
+        unit/_core/node/coordination/test_expiry_timers.py unit/_api/sdk/data
         e2e/_api/sdk/data/test_objects.py e2e/_api/sdk/data/test_object_apply.py
         e2e/_api/sdk/data/test_object_removal*.py e2e/_api/sdk/data/test_expiring_objects.py
         e2e/_api/sdk/data/test_case_sensitive_objects.py

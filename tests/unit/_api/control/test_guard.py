@@ -73,129 +73,195 @@ def costing(cost, search=0, **fields):
     return Permission(cost=lambda *_: cost, search_cost=lambda *_: search, **fields)
 
 
-async def test_a_call_is_paid_for_and_a_read_is_confirmed_before_it_is_shown(guard):
-    filtered = costing(0.002, 0.003, is_by_id=True, show=lambda _, items: items[1:])
-    for permission, called, result, steps in [
-        (costing(0.01), method("writes", lambda: [1]), [1], [("work", 0.01)]),
-        (costing(1), method("writes", name="_renew"), [], [("leases", 1)]),
-        (costing(0, 1), method("reads", int), 0, [("searches", 1), "fresh"]),
-        (
-            filtered,
-            method("reads", lambda: [1, 2]),
-            [2],
-            ["barrier", ("searches", 0.003), ("work", 0.002), "fresh", ("work", OBJECT_S)],
-        ),
-    ]:
-        guard.steps.clear()
-        assert (await guard._call(permission, called, (), {}), guard.steps) == (result, steps)
+async def run(guard, permission, called, *arguments):
+    return await guard._call(permission, called, arguments, {})
+
+
+async def test_a_write_is_charged_as_work(guard):
+    assert await run(guard, costing(0.01), method("writes", lambda: [1])) == [1]
+    assert guard.steps == [("work", 0.01)]
     assert not guard._is_sending()
 
 
-async def test_nothing_is_read_or_written_after_a_revocation_or_without_a_grant(guard):
+async def test_a_renewal_is_charged_to_the_budget_of_leases(guard):
+    await run(guard, costing(1), method("writes", name="_renew"))
+    assert guard.steps == [("leases", 1)]
+    assert not guard._is_sending()
+
+
+async def test_a_read_is_confirmed_before_it_is_shown(guard):
+    assert await run(guard, costing(0, search=1), method("reads", int)) == 0
+    assert guard.steps == [("searches", 1), "fresh"]
+
+
+async def test_a_read_by_id_catches_up_first_and_pays_for_what_it_shows(guard):
+    filtered = costing(0.002, search=0.003, is_by_id=True, show=lambda _, items: items[1:])
+    assert await run(guard, filtered, method("reads", lambda: [1, 2])) == [2]
+    assert guard.steps == [
+        "barrier",
+        ("searches", 0.003),
+        ("work", 0.002),
+        "fresh",
+        ("work", OBJECT_S),
+    ]
+
+
+async def test_a_call_without_a_grant_is_refused(guard):
+    refusing = Permission(Mock(side_effect=PermissionDenied("refused")))
     with pytest.raises(PermissionDenied, match="refused"):
-        await guard._call(
-            Permission(Mock(side_effect=PermissionDenied("refused"))), method("writes"), (), {}
-        )
-    for called in method("reads", guard.revoke), method("writes"):
-        with pytest.raises(PermissionDenied, match="was removed"):
-            await guard._call(Permission(), called, (), {})
+        await run(guard, refusing, method("writes"))
 
 
-async def test_a_malformed_call_is_refused_and_only_a_write_can_be_repeated(guard, monkeypatch):
-    for called, arguments in (method("streams"), ()), (method("reads"), (1,)):
-        with pytest.raises(InvalidArgument):
-            await guard._call(Permission(), called, arguments, {})
+async def test_a_revocation_during_a_read_withholds_its_result(guard):
+    with pytest.raises(PermissionDenied, match="was removed"):
+        await run(guard, Permission(), method("reads", guard.revoke))
+
+
+async def test_nothing_is_written_after_a_revocation(guard):
+    guard.revoke()
+    with pytest.raises(PermissionDenied, match="was removed"):
+        await run(guard, Permission(), method("writes"))
+
+
+async def test_streams_and_calls_cannot_be_confused(guard):
+    with pytest.raises(InvalidArgument):
+        await run(guard, Permission(), method("streams"))
     with pytest.raises(InvalidArgument):
         guard._open(Permission(), method("reads"), (), {})
+
+
+async def test_a_surplus_argument_is_refused(guard):
+    with pytest.raises(InvalidArgument):
+        await run(guard, Permission(), method("reads"), 1)
+
+
+@pytest.mark.parametrize(("age", "steps"), [(None, []), (1.0, [("work", RECORD_S)])])
+async def test_only_a_repeated_write_pays_for_searching_the_records(guard, monkeypatch, age, steps):
     tx = guard.state.begin()
     tx.create(RequestRecord("r", 1, 0.0, 0.0), WHY)
     guard.state.store.install(tx)
-    for age in None, 1.0:
-        monkeypatch.setattr(guards, "current_call", partial(SimpleNamespace, age=age))
-        await guard._call(Permission(), method("writes"), (), {})
-        assert guard.steps == [("work", RECORD_S)] * bool(age)
+    monkeypatch.setattr(guards, "current_call", lambda: SimpleNamespace(age=age))
+    await run(guard, Permission(), method("writes"))
+    assert guard.steps == steps
+
+
+async def test_only_a_write_can_be_repeated(guard, monkeypatch):
+    monkeypatch.setattr(guards, "current_call", lambda: SimpleNamespace(age=1.0))
     items = guards._GrantedItems(guard, Permission(), Mock(), 0)
-    for repeat in (
-        items.open,
-        items.take,
-        partial(guard._call, Permission(), method("reads"), (), {}),
-    ):
+    for repeat in items.open, items.take, partial(run, guard, Permission(), method("reads")):
         with pytest.raises(InvalidArgument, match="only a write"):
             await repeat()
 
 
-async def test_a_long_answer_takes_one_of_few_slots_until_it_is_sent(guard):
-    for cost, result, is_long in (
-        (0, [0] * 4, False),
-        (0, "a long text", False),
-        (0, [0] * 5, True),
-        (1, [], True),
-        (1, [0] * 5, True),
-    ):
-        await guard._call(costing(cost), method("writes", lambda result=result: result), (), {})
-        assert guard._long_answers.borrowed_tokens == is_long
-        guard.note_sent()
-    assert not guard._long_answers.borrowed_tokens
-    guard.steps.clear()
-    for size in 1024, 1025:
-        await guard.pay_for_answer(size)
+@pytest.mark.parametrize(
+    ("cost", "result", "slots"),
+    [(0, [0] * 4, 0), (0, "a long text", 0), (0, [0] * 5, 1), (1, [], 1), (1, [0] * 5, 1)],
+)
+async def test_a_long_answer_takes_one_of_few_slots_until_it_is_sent(guard, cost, result, slots):
+    await run(guard, costing(cost), method("writes", lambda: result))
+    assert guard._long_answers.borrowed_tokens == slots
+    guard.note_sent()
+    assert guard._long_answers.borrowed_tokens == 0
+
+
+async def test_an_answer_is_free_up_to_a_kilobyte(guard):
+    await guard.pay_for_answer(1024)
+    assert guard.steps == []
+    await guard.pay_for_answer(1025)
     assert guard.steps == [("work", 1025 * COPIED_BYTE_S)]
 
 
-@pytest.mark.parametrize("name", ["STREAMS", "ALL_STREAMS"])
-async def test_a_stream_is_counted_filtered_and_ended_by_a_revocation(guard, name, monkeypatch):
-    limit(monkeypatch, name, 1)
+@pytest.fixture
+def stream(monkeypatch):
+    """A stream with one batch."""
     monkeypatch.setattr(guards, "Stream", lambda loop, source: source)
-    inner = Mock(
-        _source=SimpleNamespace(
-            open=AsyncMock(), take=AsyncMock(side_effect=[[1, 2, 3], None, [4]])
-        )
-    )
-    start = partial(
-        guard._open,
-        costing(1, show=lambda _, batch: batch[1:]),
-        method("streams", lambda: inner),
-        (),
-        {},
-    )
-    await (items := start()).open()
+    take = AsyncMock(side_effect=[[1, 2, 3], None])
+    return Mock(_source=SimpleNamespace(open=AsyncMock(), take=take))
+
+
+async def open_guarded(guard, stream):
+    hides_the_first = costing(1, show=lambda _, batch: batch[1:])
+    items = guard._open(hides_the_first, method("streams", lambda: stream), (), {})
+    await items.open()
+    return items
+
+
+@pytest.mark.parametrize("name", ["STREAMS", "ALL_STREAMS"])
+async def test_the_number_of_streams_is_limited(guard, stream, name, monkeypatch):
+    limit(monkeypatch, name, 1)
+    await open_guarded(guard, stream)
     with pytest.raises(ResourceExhausted):
-        start()
-    assert (await items.take(), await items.take()) == ([2, 3], None)
+        await open_guarded(guard, stream)
+    stream._source.open.assert_called_once()
+
+
+async def test_a_stream_pays_for_hidden_items_as_a_search(guard, stream):
+    items = await open_guarded(guard, stream)
+    assert await items.take() == [2, 3]
+    assert await items.take() is None
     assert guard.steps == [("work", 1), ("searches", OBJECT_S), ("work", 2 * OBJECT_S), "fresh"]
+
+
+async def test_a_revocation_ends_a_stream(guard, stream):
+    items = await open_guarded(guard, stream)
     guard.revoke()
     with pytest.raises(PermissionDenied):
         await items.take()
-    items.close()
-    items.close()
-    assert (guard.streams, inner.close.call_count, inner._source.open.call_count) == (0, 1, 1)
 
 
-async def test_a_caller_cannot_choose_its_credential_or_anothers_request_ids(guard):
-    fences, id = (Fence("a", 1),), guard.access.id
-    assert guard.scope(RequestScope(fences, credential="admin")) == RequestScope(
-        fences, credential=id
-    )
-    assert guard.scope(None).credential == id
+async def test_a_stream_is_closed_only_once(guard, stream):
+    items = await open_guarded(guard, stream)
+    items.close()
+    items.close()
+    assert guard.streams == 0
+    stream.close.assert_called_once()
+
+
+async def test_a_caller_cannot_choose_its_credential(guard):
+    fences = (Fence("a", 1),)
+    claimed = RequestScope(fences, credential="admin")
+    assert guard.scope(claimed) == RequestScope(fences, credential=guard.access.id)
+    assert guard.scope(None).credential == guard.access.id
+
+
+async def test_the_number_of_fences_is_limited(guard):
     with pytest.raises(ResourceExhausted):
-        guard.scope(RequestScope(fences * 65))
+        guard.scope(RequestScope((Fence("a", 1),) * 65))
+
+
+async def test_a_caller_cannot_use_the_request_ids_of_others(guard):
     other = guards.Guard(access_with(), None, None, ())
-    assert len({guard.client_id("a"), other.client_id("a"), "a"}) == 3 and not guard.client_id("")
+    assert guard.client_id("a") not in ("a", other.client_id("a"))
+    assert not guard.client_id("")
+
+
+async def test_a_caller_cannot_send_special_values(guard):
     with pytest.raises(InvalidArgument, match="cannot send"):
         guard.wire_class._decode_special(None, "plan", [], 0)
 
 
-async def test_a_guard_limits_calls_and_is_kept_while_it_limits_anything(guard):
-    assert guard.is_idle and guard.lack_of_room() is None
-    for guard.calls, guard.call_bytes in (2049, 0), (1, 2**40):
-        assert isinstance(guard.lack_of_room(), ResourceExhausted)
-    for budget in guard.work, guard.searches:
-        budget.charge(1)
-        assert not guard.is_idle
-        await trio.sleep(2)
-    guard.connections[print] = None
+@pytest.mark.parametrize(("calls", "size"), [(2049, 0), (1, 2**40)])
+async def test_pending_calls_are_limited_in_number_and_bytes(guard, calls, size):
+    assert guard.lack_of_room() is None
+    guard.calls, guard.call_bytes = calls, size
+    assert isinstance(guard.lack_of_room(), ResourceExhausted)
+
+
+@pytest.mark.parametrize("budget", ["work", "searches"])
+async def test_a_guard_is_kept_while_a_budget_is_in_debt(guard, budget):
+    assert guard.is_idle
+    getattr(guard, budget).charge(1)
+    assert not guard.is_idle
+
+
+async def test_a_guard_is_kept_while_it_has_a_connection(guard):
+    guard.connections[Mock()] = None
+    assert not guard.is_idle
+
+
+async def test_a_demoted_node_knows_no_lease(guard):
     guard._member.is_manager = False
-    assert not guard.is_idle and not guard.knows_lease(LEASE)
+    assert not guard.knows_lease(LEASE)
 
 
 async def frames_of(guard, *sent, ends=True):
@@ -212,22 +278,18 @@ def call(number, name="_acquire", id=LEASE, *rest):
 
 
 async def test_only_renewals_known_releases_and_cancellations_overtake_the_backlog(guard):
-    sent = [
-        call(1),
-        call(2),
-        call(3, "_release", OTHER_LEASE),
-        call(4, "_renew", LEASE, "x" * 2**16),
-        call(5, "_renew"),
-        call(6, "_release"),
-        [Op.CANCEL, 2],
-        call(2),
-    ]
+    first, cancelled = call(1), call(2)
+    unknown_release = call(3, "_release", OTHER_LEASE)
+    large_renewal = call(4, "_renew", LEASE, "x" * 2**16)
+    cancellation, successor = [Op.CANCEL, 2], call(2)
+    urgent = [call(5, "_renew"), call(6, "_release"), cancellation]
+    sent = [first, cancelled, unknown_release, large_renewal, *urgent, successor]
     frames, handled = await frames_of(guard, *sent, ends=False), []
     guard.work = guards.Budget()
     guard.work.charge(9)
     with trio.move_on_after(60):
         await frames.dispatch(lambda frame, size: handled.append(frame))
-    assert handled == [sent[index] for index in (4, 5, 6, 0, 2, 3, 6, 7)]
+    assert handled == [*urgent, first, unknown_release, large_renewal, cancellation, successor]
     assert guard.backlog_bytes == 0
 
 
@@ -256,14 +318,29 @@ async def test_a_full_backlog_stops_all_but_small_frames(guard):
         assert scope.cancelled_caught != is_read
 
 
-async def test_a_frame_is_charged_by_bytes_and_values_and_refused_for_too_many(guard, monkeypatch):
-    limit(monkeypatch, "VALUES", 4)
-    guard.leases.charge = (charged := []).append
-    frames = await frames_of(guard, [1], [1, 2, 3], [1, 2, 3, 4], ["x" * 40, 2, 3, 4])
+async def test_a_frame_is_charged_by_bytes_and_values(guard):
+    guard.leases.charge = Mock()
+    frames = await frames_of(guard, [1])
     assert await frames.read() == [1]
     assert guard.steps == [("leases", 514 * COPIED_BYTE_S), ("leases", CALL_S + 2 * DECODED_BYTE_S)]
+    guard.leases.charge.assert_called_once_with(2 * VALUE_S)
+    assert await frames.read() is None
+
+
+async def test_a_call_with_too_many_values_gets_an_error_and_pays_for_the_limit(guard, monkeypatch):
+    limit(monkeypatch, "VALUES", 4)
+    charged = []
+    guard.leases.charge = charged.append
+    frames = await frames_of(guard, [1, 2, 3], [1, 2, 3, 4])
     assert await frames.read() == [1, 2, 3]
-    assert [*map(type, await frames.read())] == [int, int, ResourceExhausted]
+    *head, error = await frames.read()
+    assert head == [1, 2]
+    assert isinstance(error, ResourceExhausted)
+    assert charged == [4 * VALUE_S] * 2
+
+
+async def test_too_many_values_without_the_head_of_a_call_are_a_bad_frame(guard, monkeypatch):
+    limit(monkeypatch, "VALUES", 4)
+    frames = await frames_of(guard, ["x" * 40, 2, 3, 4])
     with pytest.raises(BadFrame):
         await frames.read()
-    assert (await frames.read(), charged) == (None, [n * VALUE_S for n in (2, 4, 4, 4)])

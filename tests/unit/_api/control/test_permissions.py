@@ -1,7 +1,5 @@
 """The arguments that a limited caller may pass, what it sees, and what its calls cost."""
 
-from contextlib import nullcontext
-
 import pytest
 
 from pyswarm._api.control import permissions
@@ -45,8 +43,13 @@ def store():
     return State(MINE, THEIRS, FLAG, OWN_LOCK, THEIR_LOCK).store
 
 
-CALLS = {
-    None: [
+def check(store, method, arguments):
+    permissions.permission_for(ACCESS, *method.split(".")).check(ACCESS, store, arguments)
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
         ("objects._find", KEY),
         ("objects._create", KEY),
         ("objects._list", {"kind": "Key"}),
@@ -68,7 +71,14 @@ CALLS = {
             },
         ),
     ],
-    PermissionDenied: [
+)
+def test_a_call_within_the_grants_raises_nothing(store, method, arguments):
+    check(store, method, arguments)
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
         *((f"objects._{one}", KEY | {"name": "a"}) for one in ("find", "create", "apply", "renew")),
         *((f"objects._{one}", {"kind": "Other"}) for one in ("list", "updates", "last_change")),
         *((f"objects._{one}", {"id": "theirs"}) for one in ("wait_changed", "is_permanent")),
@@ -89,7 +99,15 @@ CALLS = {
         ("services.list", {}),
         ("secrets.list", {}),
     ],
-    InvalidArgument: [
+)
+def test_a_call_beyond_the_grants_is_denied(store, method, arguments):
+    with pytest.raises(PermissionDenied):
+        check(store, method, arguments)
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
         ("objects._remove", {"id": LONG}),
         ("objects._remove", {"id": b"a"}),
         ("objects._remove_together", {"objects": [(LONG, 0)]}),
@@ -101,20 +119,26 @@ CALLS = {
         ("objects._update", {"id": "my-a", "payload": b"{"}),
         ("transactions._commit", {"changes": [("remove", "object", LONG)]}),
     ],
-    ResourceExhausted: [
+)
+def test_a_malformed_argument_is_refused(store, method, arguments):
+    with pytest.raises(InvalidArgument):
+        check(store, method, arguments)
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
         ("objects._remove_together", {"objects": [("a", 0)] * 1025}),
         ("locks._check_grant", {"name": "my-a", "ttl": 301}),
         ("transactions._commit", {"changes": [("remove", "object", "a")] * 1025}),
     ],
-}
+)
+def test_a_call_beyond_a_limit_is_refused(store, method, arguments):
+    with pytest.raises(ResourceExhausted):
+        check(store, method, arguments)
 
 
-@pytest.mark.parametrize("error", CALLS)
-def test_a_call_is_checked_by_its_arguments(store, error):
-    for method, arguments in CALLS[error]:
-        with pytest.raises(error) if error else nullcontext():
-            permissions.permission_for(ACCESS, *method.split(".")).check(ACCESS, store, arguments)
-            assert error is None, method
+def test_a_monitor_may_list_services():
     assert permissions.permission_for(MONITOR, "services", "list").needs_monitor
 
 
@@ -129,27 +153,26 @@ def test_a_costly_filter_is_left_to_the_client(conditions, prefix, is_kept):
     assert arguments["where"] == (where if is_kept else ObjectFilter())
 
 
-def test_results_have_only_what_the_caller_may_see():
-    sessions = [replace(lock, name="held/Key/1") for lock in (OWN_LOCK, THEIR_LOCK)]
+def test_a_list_has_only_the_objects_that_the_caller_may_read():
+    assert METHODS["objects._list"].show(ACCESS, [MINE, THEIRS]) == [MINE]
+
+
+def test_a_caller_sees_the_whole_queues_of_its_locks_and_no_others():
     rival = replace(THEIR_LOCK, name="my-lock")
-    updates = [("put", MINE), ("remove", FLAG), ("at", (1, 2))]
-    for method, result, seen in [
-        ("objects._list", [MINE, THEIRS], [MINE]),
-        ("locks.list", [rival, THEIR_LOCK, *sessions], [rival, sessions[0]]),
-        ("locks._records", [OWN_LOCK, THEIR_LOCK], [OWN_LOCK]),
-        (
-            "objects._updates",
-            [
-                ("list", ("my-a", "theirs", "flag")),
-                ("put", THEIRS),
-                ("remove", THEIRS),
-                ("owned", MINE),
-                *updates,
-            ],
-            [("list", ("my-a",)), *updates],
-        ),
-    ]:
-        assert METHODS[method].show(ACCESS, result) == seen
+    assert METHODS["locks.list"].show(ACCESS, [rival, THEIR_LOCK]) == [rival]
+    assert METHODS["locks._records"].show(ACCESS, [OWN_LOCK, THEIR_LOCK]) == [OWN_LOCK]
+
+
+def test_a_caller_sees_only_its_own_leases_of_held_objects():
+    own, theirs = (replace(lock, name="held/Key/1") for lock in (OWN_LOCK, THEIR_LOCK))
+    assert METHODS["locks.list"].show(ACCESS, [own, theirs]) == [own]
+
+
+def test_a_watch_has_only_the_objects_that_the_caller_may_read():
+    hidden = [("put", THEIRS), ("remove", THEIRS), ("owned", MINE)]
+    visible = [("put", MINE), ("remove", FLAG), ("at", (1, 2))]
+    updates = [("list", ("my-a", "theirs", "flag")), *hidden, *visible]
+    assert METHODS["objects._updates"].show(ACCESS, updates) == [("list", ("my-a",)), *visible]
 
 
 def test_events_are_filtered_and_the_last_remaining_one_ends_its_entry():
@@ -172,13 +195,10 @@ def test_events_are_filtered_and_the_last_remaining_one_ends_its_entry():
 
 
 def test_health_hides_the_names_of_objects():
-    health = Health(
-        True, tuple(Problem(code, "error", "payroll") for code in ("disk", "object-stuck"))
-    )
-    assert [
-        "payroll" in one.message
-        for one in METHODS["cluster._health"].show(MONITOR, health).problems
-    ] == [True, False]
+    problems = Problem("disk", "error", "payroll"), Problem("object-stuck", "error", "payroll")
+    disk, stuck = METHODS["cluster._health"].show(MONITOR, Health(True, problems)).problems
+    assert "payroll" in disk.message
+    assert "payroll" not in stuck.message
 
 
 def test_sealed_data_is_removed_from_every_place_that_has_it():
@@ -198,25 +218,29 @@ def test_sealed_data_is_removed_from_every_place_that_has_it():
     assert [*map(permissions.redacted, values("sealed", sealed(), (b"d",)))] == values("", None, ())
 
 
-def test_a_call_costs_what_it_has_to_read(store):
-    queue = 1 / 4 + 8 / 2 + 1 / 16
-    for method, arguments, count in [
+QUEUE = 1 / 4 + 8 / 2 + 1 / 16  # the cost of the queue of OWN_LOCK, in objects
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments", "objects"),
+    [
         ("objects._list", {"kind": "Flag"}, 1 + SCAN_S / OBJECT_S),
         ("objects._list_all", {}, 2 + 2 * SCAN_S / OBJECT_S),
         ("locks._renew", {"id": "own"}, 2 / 64),
         ("locks._renew", {"id": "a"}, 0),
-        ("locks._acquire", {"name": "my-lock"}, 2 * queue),
+        ("locks._acquire", {"name": "my-lock"}, 2 * QUEUE),
         ("locks._acquire", {"name": "a", "partitions": 10**9}, permissions.PARTITIONS.maximum),
-        ("locks._release_partitions", {"id": "own"}, queue),
+        ("locks._release_partitions", {"id": "own"}, QUEUE),
         ("locks._release_partitions", {"id": "a"}, permissions.PARTITIONS.maximum / 4),
-    ]:
-        assert METHODS[method].cost(ACCESS, store, arguments) == pytest.approx(count * OBJECT_S), (
-            method
-        )
-    costs = [
-        METHODS["locks.list"].search_cost(ACCESS, store, {"name": one}) for one in (None, "my-lock")
-    ]
-    assert costs == [2 * SCAN_S, SCAN_S]
+    ],
+)
+def test_a_call_costs_what_it_has_to_read(store, method, arguments, objects):
+    assert METHODS[method].cost(ACCESS, store, arguments) == pytest.approx(objects * OBJECT_S)
+
+
+@pytest.mark.parametrize(("name", "scanned"), [(None, 2), ("my-lock", 1)])
+def test_listing_locks_costs_what_it_has_to_scan(store, name, scanned):
+    assert METHODS["locks.list"].search_cost(ACCESS, store, {"name": name}) == scanned * SCAN_S
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm._core.agent import TaskFile, TaskRejected, parse_environment, task_context
+from pyswarm.model import GenericResource, NetworkAttachmentConfig, replace
 from pyswarm.model.objects import Endpoint, NetworkAttachment, Task
 from pyswarm.model.specs import AttachmentSpec, ContainerSpec, EndpointSpec, PortConfig, TaskSpec
 from pyswarm.model.states import Protocol, PublishMode
@@ -84,3 +85,30 @@ def test_task_without_a_container_spec_is_rejected() -> None:
     task = Task("t1", "s1", TaskSpec(attachment=AttachmentSpec("c")))
     with pytest.raises(TaskRejected, match="container spec"):
         task_context(task, hostname="h")
+
+
+@pytest.mark.parametrize(
+    ("resource", "variables"),
+    [
+        (GenericResource("gpu", 2), {"DOCKER_RESOURCE_GPU": "2"}),
+        (
+            GenericResource("gpu", 1, numbered=("0",)),
+            {"DOCKER_RESOURCE_GPU": "1", "PYSWARM_UNITS_GPU": "0"},
+        ),
+        (
+            GenericResource("gpu", names=("x",), thousandths=250),
+            {"DOCKER_RESOURCE_GPU": "x", "PYSWARM_UNITS_GPU": "x", "PYSWARM_SHARE_GPU": "0.25"},
+        ),
+    ],
+)
+def test_a_task_learns_its_units_and_shares(resource, variables) -> None:
+    env = task_context(make_task(assigned_generic=(resource,)), hostname="h").env
+    assert {name: value for name, value in env.items() if name.endswith("_GPU")} == variables
+
+
+@pytest.mark.parametrize(("own", "expected"), [((), "10.0.0.1"), (("10.0.1.1/24",), "10.0.1.1")])
+def test_the_ingress_address_counts_only_without_another(own, expected) -> None:
+    networks = NetworkAttachment("ingress", ("10.0.0.1/24",)), NetworkAttachment("own", own)
+    spec = TaskSpec(ContainerSpec("web"), networks=[NetworkAttachmentConfig("own")])
+    task = replace(make_task(networks=networks), spec=spec)
+    assert task_context(task, hostname="h").env["PYSWARM_TASK_ADDR"] == expected

@@ -4,8 +4,12 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._core.dispatch import Dispatcher, dispatcher
+from pyswarm._core.dispatch.session import Session, is_stable
 from pyswarm.model import (
     ContainerSpec,
+    Endpoint,
+    EndpointSpec,
+    GenericResource,
     ManagerStatus,
     Network,
     NetworkAttachment,
@@ -18,7 +22,7 @@ from pyswarm.model import (
     TaskStatus,
     replace,
 )
-from pyswarm.model.session import SessionChanged
+from pyswarm.model.session import Assignments, SessionChanged
 from pyswarm.model.stopping import STOPPED, STOPPING
 from support.dispatcher_harness import MANAGERS, PERIOD, DispatcherHarness
 
@@ -61,20 +65,85 @@ def test_a_stopping_node_also_gets_the_time_to_withdraw_its_tasks_from_virtual_i
     assert Dispatcher(harness.store, 100, Rng(1), period=1).wake_at() == 100 + 2 + 60 + 1
 
 
-def test_a_session_has_its_own_deadline_and_ends_with_a_stop():
+def test_a_node_that_is_down_has_no_deadline():
     harness = DispatcherHarness("down", state=NodeState.DOWN)
     harness.commit(Node("down", state=NodeState.DOWN, addr="a"))
     assert harness.dispatcher.wake_at() is None
+
+
+def with_admitted_node():
+    harness = DispatcherHarness()
     assert harness.dispatcher.admits(Node("n"), "n", "n", 100)
     harness.commit(Node("n"))
-    assert harness.dispatcher.wake_at() == 115
+    return harness
+
+
+def test_an_admitted_node_has_three_periods_to_open_its_session():
+    assert with_admitted_node().dispatcher.wake_at() == 100 + 3 * PERIOD
+
+
+def test_a_session_expires_after_three_of_its_own_periods():
+    harness = with_admitted_node()
     harness.dispatcher.opened(Node("n"), "n", harness.store, MANAGERS, 105)
-    assert (deadline := harness.dispatcher.wake_at()) == 105 + 3 * harness.said()[0].period
-    (refusal,) = harness.commit(Node("n", state=NodeState.DISCONNECTED))
-    harness.dispatcher.opened(Node("n"), "n", harness.store, MANAGERS, 105)
-    assert (refusal.code, harness.dispatcher.session_ids()) == ("unavailable", {})
-    harness.dispatcher.slept(0.1)
+    deadline = 105 + 3 * harness.said()[0].period
+    assert harness.dispatcher.wake_at() == deadline
+    harness.dispatcher.slept(0.1)  # too short a pause to extend it
     assert harness.dispatcher.expired(harness.store, deadline + 0.05)
+
+
+def test_a_node_that_has_stopped_loses_its_session_and_gets_no_new_one():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    (refusal,) = harness.commit(Node("n", state=NodeState.DISCONNECTED))
+    assert refusal.code == "unavailable"
+    harness.dispatcher.opened(Node("n"), "n", harness.store, MANAGERS, 105)
+    assert harness.dispatcher.session_ids() == {}
+
+
+def test_an_unchanged_task_is_not_sent_again():
+    running = task("a", 1)
+    assert is_stable(running, running)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"desired_state": TaskState.SHUTDOWN},
+        {"spec": TaskSpec()},
+        {"networks": (NetworkAttachment("net"),)},
+        {"endpoint": Endpoint(EndpointSpec())},
+        {"assigned_generic": (GenericResource("gpu", 1),)},
+        {"volumes": ("data",)},
+        {"is_timed_out": True},
+    ],
+)
+def test_a_task_is_sent_again_if_anything_but_its_status_changes(change):
+    running = task("a", 1)
+    assert not is_stable(running, replace(running, **change))
+
+
+def test_a_part_waits_until_the_one_before_it_is_confirmed():
+    session = Session("s", "n", "n:1", period=5, deadline=15, format=2)
+    first, second = (Assignments("s", sequence, False, more=True) for sequence in (1, 2))
+    session.queue(first)
+    session.queue(second)
+    assert [*session.take_sendable()] == [first]
+    session.confirm(0)
+    assert [*session.take_sendable()] == []
+    session.confirm(1)
+    assert [*session.take_sendable()] == [second]
+
+
+@pytest.mark.parametrize(
+    ("stored", "sent"),
+    [(TaskState.COMPLETE, TaskState.SHUTDOWN), (TaskState.REMOVE, TaskState.REMOVE)],
+)
+def test_a_task_beyond_its_time_limit_is_told_to_stop(stored, sent):
+    store, running = DispatcherHarness("n").store, task("a", 1)
+    session = Session("s", "n", "n:1", period=5, deadline=15)
+    session.full([running], store)
+    session.changed(running, replace(running, is_timed_out=True, desired_state=stored))
+    assert session.difference(store).tasks[0].desired_state is sent
 
 
 def test_only_a_restart_after_a_working_session_resets_the_rate_limit():
@@ -98,25 +167,32 @@ def test_a_report_is_split_by_bytes_and_has_the_latest_status_of_each_task():
     assert [*own.take_reports(9, bytes_max=6)] == [("n", 7, (("c", status),))]
 
 
-def test_an_agent_gets_numbered_notices_of_only_what_concerns_it():
+def test_an_agent_gets_no_notice_of_what_does_not_concern_it():
     harness = DispatcherHarness("n")
     harness.open("n")
-    assert (
-        harness.commit(
-            replace(harness.store.swarm, data_path_port=1), Network("o", NetworkSpec("o"))
-        )
-        == []
-    )
-    node = replace(harness.store.node("n"), manager=ManagerStatus(1, "n:1", 1))
-    attached = replace(node, attachments=(NetworkAttachment("gone"), NetworkAttachment("o")))
-    notices = [
-        one
-        for changed in (node, attached)
-        for one in harness.commit(changed)
-        if isinstance(one, SessionChanged)
-    ]
-    assert [[network.id for network in one.networks] for one in notices] == [[], ["o"]]
-    assert harness.dispatcher._sessions["n"].changes == 2
+    assert harness.commit(replace(harness.store.swarm, data_path_port=1)) == []
+    assert harness.commit(Network("o", NetworkSpec("o"))) == []
+
+
+def notices_of(harness, node):
+    return [one for one in harness.commit(node) if isinstance(one, SessionChanged)]
+
+
+def test_an_agent_gets_a_numbered_notice_when_its_node_becomes_a_manager():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    promoted = replace(harness.store.node("n"), manager=ManagerStatus(1, "n:1", 1))
+    assert len(notices_of(harness, promoted)) == 1
+    assert harness.dispatcher._sessions["n"].changes == 1
+
+
+def test_an_agent_learns_of_the_existing_networks_that_its_node_is_attached_to():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    harness.commit(Network("o", NetworkSpec("o")))
+    attachments = NetworkAttachment("gone"), NetworkAttachment("o")
+    (notice,) = notices_of(harness, replace(harness.store.node("n"), attachments=attachments))
+    assert [network.id for network in notice.networks] == ["o"]
 
 
 def test_every_agent_learns_of_a_node_local_network():

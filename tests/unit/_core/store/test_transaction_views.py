@@ -30,7 +30,10 @@ def test_every_query_follows_writes_and_rollbacks():
     for id in "a3", "b1", "a1", "a3", "a1":
         check(*(ids := sorted(one.id for one in tx.all("resource"))))
         points.append((tx.savepoint(), ids))
-        tx.delete("resource", id, WHY) if id in ids else tx.create(stored(id), WHY)
+        if id in ids:
+            tx.delete("resource", id, WHY)
+        else:
+            tx.create(stored(id), WHY)
         tx.create(Node(str(len(points))), WHY)
     for savepoint, ids in reversed(points):
         tx.rollback(savepoint)
@@ -83,14 +86,21 @@ def test_a_net_change_has_the_reason_of_its_creation_or_else_the_last(format):
 
 def test_reconcilers_do_not_see_what_is_set_aside():
     task = Task(id="t", spec=TaskSpec(), service_id="a")
-    tx = State(task, stored("a"), stored("b"), token_floor=1e6).begin()
+    tx = State(task, stored("a"), stored("b")).begin()
     tx.set_aside, tx.hides = ["a"], tx.is_set_aside
-    assert ([one.id for one in tx.all("resource")], tx.select("task", "service", "a")) == (
-        ["b"],
-        [],
-    )
-    assert len(tx.select("resource", "kind", "Key")) == 2 and tx.committed().is_fork
-    assert (tx.as_of, Store().begin(1, 9.0).as_of) == ((1e6, tx.version), (9.0, 1))
+    assert [one.id for one in tx.all("resource")] == ["b"]
+    assert tx.select("task", "service", "a") == []
+    assert len(tx.select("resource", "kind", "Key")) == 2
+
+
+def test_the_committed_view_is_a_fork():
+    assert State().begin().committed().is_fork
+
+
+def test_a_transaction_is_dated_no_earlier_than_the_floor_of_the_tokens():
+    assert Store().begin(1, 9.0).as_of == (9.0, 1)
+    tx = State(token_floor=1e6).begin()
+    assert tx.as_of == (1e6, tx.version)
 
 
 def test_a_spec_that_was_rolled_back_counts_again():

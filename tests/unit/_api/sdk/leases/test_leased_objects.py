@@ -1,5 +1,6 @@
 """A held object, when the requests of its block are slow, lost or refused."""
 
+from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -26,16 +27,27 @@ async def answer_lost(send):
     raise Unavailable("the connection ended", outcome="unknown")
 
 
-async def test_the_handle_is_fenced_and_nothing_outlasts_the_block():
+async def test_the_handle_is_fenced_by_its_lease():
+    async with one_node() as (_, cluster, members), members.hold("me", Member()) as me:
+        [lease] = await cluster.locks.list()
+        assert me._backend.scope.fences == (Fence(lease.name, lease.token),)
+
+
+async def test_the_end_of_a_block_removes_only_its_own_object():
+    async with one_node() as (_, _, members), members.hold("me", Member()) as me:
+        async with members.hold("brief", Member()) as brief:
+            pass
+        assert await names(members) == ["me"]
+        assert me.is_held
+        assert not brief.is_held
+
+
+async def test_the_last_block_releases_the_lease_at_once():
     async with one_node() as (_, cluster, members):
-        async with members.hold("me", Member()) as me:
-            [lease] = await cluster.locks.list()
-            assert me._backend.scope.fences == (Fence(lease.name, lease.token),)
-            async with members.hold("brief", Member()) as brief:
-                pass
-            assert (await names(members), brief.is_held, me.is_held) == (["me"], False, True)
+        async with members.hold("me", Member()):
             began = trio.current_time()
-        assert await cluster.locks.list(stale=True) == [] and trio.current_time() - began < 0.5
+        assert await cluster.locks.list(stale=True) == []
+        assert trio.current_time() - began < 0.5
         await trio.sleep(0.01)
         assert not members._holds._sessions
 
@@ -53,56 +65,78 @@ async def test_silence_is_told_from_a_name_that_is_taken(timeout, error, seconds
         assert await cluster.locks.list() == []
 
 
-async def test_a_waiter_does_not_poll_and_an_impatient_caller_does_not_wait(monkeypatch):
-    async with one_node() as (_, cluster, members), members.hold("me", Member()):
+async def test_a_waiter_does_not_poll(monkeypatch):
+    async with one_node() as (_, _, members), members.hold("me", Member()):
         calls = intercept(monkeypatch, ObjectRequests, "_create")
         with pytest.raises(DeadlineExceeded, match=r"within 0\.5 s"):
             await members.hold("me", Member(), timeout=0.5).start()
         assert len(calls) == 1
-        async with cluster.lock("hold/Member/queued"):
-            for name in "me", "queued":
-                with trio.fail_after(0.5), pytest.raises(DeadlineExceeded):
-                    await members.hold(name, Member(), timeout=0).start()
+
+
+@pytest.mark.parametrize("name", ["held", "queued"])
+async def test_a_timeout_of_zero_waits_neither_for_a_holder_nor_in_a_queue(name):
+    async with (
+        one_node() as (_, cluster, members),
+        members.hold("held", Member()),
+        cluster.lock("hold/Member/queued"),
+    ):
+        with trio.fail_after(0.5), pytest.raises(DeadlineExceeded):
+            await members.hold(name, Member(), timeout=0).start()
 
 
 @pytest.mark.parametrize(
-    "fault", [answer_lost, LeaseLost("lost"), AlreadyExists("gone by now", details={"name": "me"})]
+    ("fault", "is_delayed"),
+    [
+        (answer_lost, True),
+        (LeaseLost("lost"), True),
+        (AlreadyExists("gone by now", details={"name": "me"}), False),
+    ],
 )
-async def test_a_passing_failure_is_retried_and_its_object_removed(fault, monkeypatch):
+async def test_a_transient_failure_is_retried(fault, is_delayed, monkeypatch):
     async with one_node() as (_, _, members), members.hold("other", Member()):
         calls = intercept(monkeypatch, ObjectRequests, "_create", fault)
         async with members.hold("me", Member(), timeout=2):
             await trio.sleep(0.2)
-        assert len(calls) == 2 and bool(pauses(calls)[0]) != isinstance(fault, AlreadyExists)
+        [pause] = pauses(calls)
+        assert (pause > 0) == is_delayed
 
 
-async def test_a_lasting_failure_is_raised(monkeypatch):
-    final = [
-        Unavailable("a", details={"admission": 1}),
-        LeaseLost("b", details={"lock": "outer"}),
+@pytest.mark.parametrize(
+    "error",
+    [
+        Unavailable("admission has failed", details={"admission": 1}),
+        LeaseLost("the outer lock is lost", details={"lock": "outer"}),
         AlreadyExists("another kind"),
-        InvalidArgument("c"),
-    ]
-    async with one_node() as (_, cluster, members), cluster.lock("outer") as lease:
-        intercept(monkeypatch, ObjectRequests, "_create", *final, once := Unavailable("once"))
-        for error in *final, once:
-            with pytest.raises(type(error)) as raised:
-                await (
-                    lease.cluster.objects(Member)
-                    .hold("me", Member(), timeout=int(error is not once))
-                    .start()
-                )
-            assert raised.value is error
-        intercept(
-            monkeypatch,
-            ObjectUpdates,
-            "take",
-            PermissionDenied("no watch"),
-            AsyncMock(return_value=None),
-        )
-        for kind, text in (PermissionDenied, "no watch"), (Unavailable, "has stopped"):
-            with pytest.raises(kind, match=text):
-                await members.hold("me", Member(), timeout=0).start()
+        InvalidArgument("a bad name"),
+    ],
+)
+async def test_a_lasting_failure_is_raised(monkeypatch, error):
+    async with one_node() as (_, cluster, _), cluster.lock("outer") as lease:
+        intercept(monkeypatch, ObjectRequests, "_create", error)
+        with pytest.raises(type(error)) as raised:
+            await lease.cluster.objects(Member).hold("me", Member(), timeout=1).start()
+        assert raised.value is error
+
+
+async def test_nothing_is_retried_with_a_timeout_of_zero(monkeypatch):
+    async with one_node() as (_, _, members):
+        intercept(monkeypatch, ObjectRequests, "_create", Unavailable("once"))
+        with pytest.raises(Unavailable, match="once"):
+            await members.hold("me", Member(), timeout=0).start()
+
+
+@pytest.mark.parametrize(
+    ("fault", "error", "text"),
+    [
+        (PermissionDenied("no watch"), PermissionDenied, "no watch"),
+        (AsyncMock(return_value=None), Unavailable, "has stopped"),
+    ],
+)
+async def test_an_object_that_cannot_be_watched_is_not_held(monkeypatch, fault, error, text):
+    async with one_node() as (_, _, members):
+        intercept(monkeypatch, ObjectUpdates, "take", fault)
+        with pytest.raises(error, match=text):
+            await members.hold("me", Member(), timeout=0).start()
 
 
 @pytest.mark.parametrize(("is_closed", "has_stopped"), [(True, False), (False, True)])
@@ -111,44 +145,69 @@ def test_nothing_is_retried_on_a_cluster_that_has_ended(is_closed, has_stopped):
     assert not holds.Holds(cluster)._is_transient(Mock(scope=None), Unavailable("down"))
 
 
-@pytest.mark.parametrize(
-    ("is_lost", "error", "raised"),
-    [
-        (False, KeyError, KeyError),
-        (False, Unavailable, Unavailable),
-        (True, Unavailable, LeaseLost),
-        (True, None, LeaseLost),
-    ],
-)
-async def test_a_block_learns_at_its_end_that_its_lease_had_expired(is_lost, error, raised):
+@pytest.mark.parametrize("error", [KeyError, Unavailable])
+async def test_a_block_with_a_valid_lease_raises_its_own_error(error):
     async with one_node() as (_, _, members):
-        with pytest.raises(raised, match="not be renewed" if is_lost else "own"):
+        with pytest.raises(error, match="own"):
+            async with members.hold("me", Member()):
+                raise error("own")
+
+
+async def test_a_block_learns_at_its_end_that_its_lease_had_expired():
+    async with one_node() as (_, _, members):
+        with pytest.raises(LeaseLost, match="not be renewed"):
             async with members.hold("me", Member()) as me:
-                if is_lost:
-                    expire(me._claim._session.lease)
-                if error:
-                    raise error("own")
+                expire(me._claim._session.lease)
 
 
-@pytest.mark.parametrize("cause", ["removal", "finalizer", "lease", "resynchronization", "watch"])
-async def test_a_block_is_cancelled_as_soon_as_its_object_is_lost(cause, monkeypatch):
-    async def later(send):
-        updates = await send()
-        return None if cause == "watch" else [("list", ()), updates[-1]]
-
-    async with one_node() as (_, cluster, members):
-        if cause in ("resynchronization", "watch"):
-            intercept(monkeypatch, ObjectUpdates, "take", None, delayed(later))
-        with pytest.raises(LeaseLost) as raised, trio.fail_after(1):
+async def test_the_loss_of_the_lease_prevails_over_an_outage_in_the_block():
+    async with one_node() as (_, _, members):
+        with pytest.raises(LeaseLost, match="not be renewed"):
             async with members.hold("me", Member()) as me:
-                if cause == "finalizer":
-                    await ObjectRequests(cluster._backend)._set_finalizer("Member", True)
-                if cause == "lease":
-                    me._claim._session.lease._announce_loss()
-                elif cause in ("removal", "finalizer"):
-                    await members.remove("me")
-                await trio.sleep_forever()
-        assert ("it was removed" in raised.value.message) == (cause not in ("lease", "watch"))
+                expire(me._claim._session.lease)
+                raise Unavailable("own")
+
+
+@asynccontextmanager
+async def held_until_lost(members, *, is_removed):
+    """Hold "me", and expect the block to be cancelled within a second."""
+    with pytest.raises(LeaseLost) as raised, trio.fail_after(1):
+        async with members.hold("me", Member()) as me:
+            yield me
+            await trio.sleep_forever()
+    assert ("it was removed" in raised.value.message) == is_removed
+
+
+async def test_a_block_is_cancelled_when_its_object_is_removed():
+    async with one_node() as (_, _, members), held_until_lost(members, is_removed=True):
+        await members.remove("me")
+
+
+async def test_a_block_is_cancelled_when_its_object_awaits_its_finalizer():
+    async with one_node() as (_, cluster, members), held_until_lost(members, is_removed=True):
+        await ObjectRequests(cluster._backend)._set_finalizer("Member", True)
+        await members.remove("me")
+
+
+async def test_a_block_is_cancelled_when_its_lease_is_lost():
+    async with one_node() as (_, _, members), held_until_lost(members, is_removed=False) as me:
+        me._claim._session.lease._announce_loss()
+
+
+async def test_a_block_is_cancelled_when_a_new_listing_lacks_its_object(monkeypatch):
+    async def list_nothing(send):
+        *_, position = await send()
+        return [("list", ()), position]
+
+    intercept(monkeypatch, ObjectUpdates, "take", None, delayed(list_nothing))
+    async with one_node() as (_, _, members), held_until_lost(members, is_removed=True):
+        pass
+
+
+async def test_a_block_is_cancelled_when_its_watch_ends(monkeypatch):
+    intercept(monkeypatch, ObjectUpdates, "take", None, delayed(AsyncMock(return_value=None)))
+    async with one_node() as (_, _, members), held_until_lost(members, is_removed=False):
+        pass
 
 
 def delayed(fault):

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
+import trio.lowlevel
 
 from pyswarm._api.sdk.backends.local.member import Member as Backend
 from pyswarm._api.sdk.leases import callbacks, partitions, singletons
@@ -78,37 +79,52 @@ both = pytest.mark.parametrize("count", [0, 1], ids=["singleton", "partition"])
 
 
 @both
-async def test_failures_back_off_until_a_call_has_lasted(count, monkeypatch, caplog):
+async def test_failures_back_off_until_a_call_has_lasted(count, monkeypatch):
     for module in singletons, partitions:
         monkeypatch.setattr(module, "BACKOFF_MAX_S", 1)
-    async with running(work := Work(fail, fail, fail, partial(fail, after=1.1)), count) as (
-        cluster,
-        owner,
-    ):
-        [record] = await cluster.locks._records("job", False)
-        assert "bug" in repr(record) and not owner.is_active
+    work = Work(fail, fail, fail, partial(fail, after=1.1))
+    async with running(work, count) as (_, owner):
+        assert not owner.is_active
         await trio.sleep(3)
-        assert (pauses(work.calls), owner.failures, owner.is_active) == (
-            [0.1, 0.2, 0.4, 1.2],
-            4,
-            True,
-        )
-    assert (
-        next(one.levelname for one in caplog.records if "singleton.failed" in one.message)
-        == "ERROR"
-    )
+        assert pauses(work.calls) == [0.1, 0.2, 0.4, 1.2]
+        assert owner.failures == 4
+        assert owner.is_active
+
+
+@both
+async def test_a_failure_is_reported_to_the_swarm_and_in_the_log(count, caplog):
+    async with running(Work(fail), count) as (cluster, _):
+        [record] = await cluster.locks._records("job", False)
+        assert record.failures[0].error == "KeyError: 'bug'"
+    [line] = [one for one in caplog.records if "singleton.failed" in one.message]
+    assert line.levelname == "ERROR"
 
 
 @both
 async def test_a_released_lease_ends_its_call_and_what_it_has_started(count):
     async with running(work := Work(hang), count) as (_, owner):
-        inner = await (first := work.leases[0]).cluster.lock("inner").start()
-        await first.release()
+        inner = await work.leases[0].cluster.lock("inner").start()
+        await work.leases[0].release()
         assert not owner.is_active
         await trio.sleep(0.3)
-        assert [lease.is_held for lease in (inner, *work.leases)] == [False, False, True]
-        assert first._fence.token == 0 if count else pauses(work.calls)[0] >= 0.15
+        assert [lease.is_held for lease in work.leases] == [False, True]
+        assert not inner.is_held
         await inner.release()
+
+
+async def test_a_singleton_pauses_after_releasing_its_lease():
+    async with running(work := Work(hang)):
+        await work.leases[0].release()
+        released_at = trio.current_time()
+        await trio.sleep(0.3)
+        assert work.calls[1][0] - released_at >= 0.1
+
+
+async def test_the_released_lease_of_a_partition_has_no_valid_fence():
+    async with running(work := Work(hang), count=1):
+        await work.leases[0].release()
+        await trio.sleep(0.3)
+        assert work.leases[0]._fence.token == 0
 
 
 @both
@@ -202,16 +218,22 @@ async def test_a_singleton_of_a_stopped_cluster_does_not_try_again(is_closed):
         await singletons.Singleton(cluster, "job", None, 9)._stand_by(Unavailable("stopped"))
 
 
-def test_arguments_are_checked_before_the_block():
-    for arguments, text in (
-        ((hang, ["true"]), "not both"),
-        ((None, None), "needs a"),
-        ((lambda: 0, None), "lease"),
-    ):
+@pytest.mark.parametrize(
+    ("function", "command", "text"),
+    [(hang, ["true"], "not both"), (None, None, "needs a"), (lambda: 0, None, "lease")],
+)
+async def test_a_singleton_needs_either_a_command_or_a_function_of_the_lease(
+    function, command, text
+):
+    async with one_node() as (_, cluster, _):
         with pytest.raises(InvalidArgument, match=text):
-            singletons.work_of(*arguments)
-    with pytest.raises(InvalidArgument):
-        partitions.Partitions(None, "job", 0, hang, 9)
+            await cluster.singleton("job", function, command=command).start()
+
+
+async def test_there_must_be_at_least_one_partition():
+    async with one_node() as (_, cluster, _):
+        with pytest.raises(InvalidArgument):
+            await cluster.partitions("job", 0, hang).start()
 
 
 async def test_no_second_command_starts_before_the_first_has_ended(monkeypatch, caplog):
@@ -316,37 +338,88 @@ async def test_a_call_runs_only_under_the_grant_that_the_swarm_has_now(monkeypat
         assert not owner.held
 
 
-async def test_a_cancelled_call_does_not_begin_and_an_overdue_one_tells_its_block():
-    calls, stop, function = callbacks.RunningCallbacks(), Mock(), Mock()
-    callback = callbacks.Callback(calls, Mock(), "job", key="name", stop=stop, on_late_error=Mock())
-    callback.run = function
+def callback_in(calls, stop=None):
+    return callbacks.Callback(calls, Mock(), "job", key="name", stop=stop, on_late_error=Mock())
+
+
+async def test_a_cancelled_call_does_not_begin():
+    callback = callback_in(callbacks.RunningCallbacks())
+    callback.run = Mock()
     with trio.move_on_after(0):
         await callback.call(hang)
     await callback.wait_ended()
-    assert not function.called and callback.late_error is None
-    calls.calls[callback], callback.is_overdue, calls.on_overdue = None, True, Mock()
+    callback.run.assert_not_called()
+
+
+def test_an_overdue_call_notifies_its_block():
+    calls = callbacks.RunningCallbacks()
+    calls.on_overdue = Mock()
+    callback = callback_in(calls)
+    calls.calls[callback] = None
+    callback.is_overdue = True
     callback.on_overdue()
-    callback.on_cancel_thread()
-    callback.on_late_error(error := KeyError())
-    assert calls.on_overdue.called and stop.set.called
-    assert (calls.overdue(), callback.late_error) == ((WHOLE,), error)
+    calls.on_overdue.assert_called_once()
+    assert calls.overdue() == (WHOLE,)
 
 
-async def test_only_a_plain_function_is_timed_and_only_until_it_has_blocked(monkeypatch, caplog):
-    monkeypatch.setattr(callbacks, "threading", SimpleNamespace(Timer=(timer := Mock())))
-    check = callbacks.BlockingCheck("node", "job")
-    assert check.around(hang) is hang and callbacks.arguments_for(abs, [1]) == ([1],)
-    assert [check.around(partial(abs))(-1) for _ in range(2)] == [1, 1]
+def test_a_cancelled_thread_is_asked_to_stop():
+    stop = Mock()
+    callback_in(None, stop).on_cancel_thread()
+    stop.set.assert_called_once()
+
+
+def test_a_call_keeps_the_error_of_its_clean_up():
+    callback, error = callback_in(None), KeyError()
+    assert callback.late_error is None
+    callback.on_late_error(error)
+    assert callback.late_error is error
+
+
+@pytest.fixture
+def timer(monkeypatch):
+    monkeypatch.setattr(callbacks, "threading", SimpleNamespace(Timer=Mock()))
+    return callbacks.threading.Timer
+
+
+def timed(function):
+    return callbacks.BlockingCheck("node", "job").around(function)
+
+
+async def test_an_async_function_is_not_timed():
+    assert timed(hang) is hang
+
+
+async def test_each_call_of_a_plain_function_is_timed(timer):
+    function = timed(abs)
+    assert [function(-1), function(-2)] == [1, 2]
     assert timer.return_value.start.call_count == timer.return_value.cancel.call_count == 2
-    _, warn, arguments = timer.call_args.args
-    warn(*arguments)
-    assert (check.around(abs)(-1), timer.call_count) == (1, 2) and "callback=abs" in caplog.text
-    wrapped = callbacks.BlockingCheck("node", "job").around(lambda: Work()(None))
-    assert (await wrapped(), await wrapped(), timer.call_count) == (None, None, 3)
-    for name, value in ("user_loop", None), ("simulated_clock", object()):
-        with monkeypatch.context() as patch:
-            patch.setattr(callbacks, name, Mock(return_value=value))
-            assert check.around(abs) is abs
+
+
+async def test_a_function_that_blocks_is_reported_once(timer, caplog):
+    function = timed(partial(abs))
+    function(-1)
+    _, on_timeout, arguments = timer.call_args.args
+    on_timeout(*arguments)
+    assert "callback=abs" in caplog.text
+    assert function(-1) == 1
+    timer.assert_called_once()
+
+
+async def test_a_function_that_returns_an_awaitable_is_timed_only_once(timer):
+    function = timed(lambda: AsyncMock()())
+    await function()
+    await function()
+    timer.assert_called_once()
+
+
+async def test_a_function_of_blocking_code_is_not_timed(monkeypatch):
+    monkeypatch.setattr(callbacks, "user_loop", lambda: None)
+    assert timed(abs) is abs
+
+
+@pytest.mark.virtual_time
+async def test_no_function_is_timed_in_virtual_time():
+    assert timed(abs) is abs
 
 
 @pytest.mark.parametrize("has_loop", [False, True])

@@ -1,13 +1,11 @@
 """What the leader lets a credential, a task or a certificate do."""
 
-from contextlib import nullcontext
 from functools import partial
 
 import pytest
 
 from pyswarm._core.node.coordination import access, credentials
 from pyswarm._core.node.coordination.objects import hold_queue
-from pyswarm._core.node.members import rights
 from pyswarm.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -19,18 +17,13 @@ from pyswarm.errors import (
 from pyswarm.model import (
     Config,
     ConfigSpec,
-    Demotion,
     Extension,
     ExtensionSpec,
     Grants,
-    Identity,
     Lock,
     Node,
-    NodeSpec,
     NodeState,
     Predecessors,
-    Role,
-    RootCAState,
     Secret,
     SecretSpec,
     Task,
@@ -53,56 +46,86 @@ from pyswarm.model.requests import (
     Together,
     UpdateObject,
 )
-from pyswarm.model.session import Trust
 from support.control_harness import WHY
 from support.stored_state import CODE, GRANTS, LEASE, OTHER_LEASE, State, access_with, stored
 
+WRITER = access_with(Grants(read=["Flag"], write=["Key:My-*", "Key:one"]))
 
-def test_a_grant_covers_its_names_and_prefixes_in_the_case_of_the_kind():
-    own = access_with(Grants(read=["Flag"], write=["Key:My-*", "Key:one"]))
-    for name, ignoring_case, exactly in (
-        ("My-a", 1, 1),
-        ("MY-a", 1, 0),
-        ("one", 1, 1),
-        ("onex", 0, 0),
-        (None, 1, 1),
-    ):
-        for may in own.may_read, own.may_write:
-            assert (may("Key", name), may("Key", name, True)) == (ignoring_case, exactly)
-    assert own.may_read("Flag", "a") and not (own.may_write("Flag") or own.may_read("Other"))
-    assert [{*own.readable_names(kind)} for kind in ("Key", "Other")] == [{"My-*", "one"}, set()]
+
+@pytest.mark.parametrize(
+    ("name", "ignoring_case", "exactly"),
+    [
+        ("My-a", True, True),
+        ("MY-a", True, False),
+        ("one", True, True),
+        ("onex", False, False),
+        (None, True, True),
+    ],
+)
+def test_a_grant_covers_its_names_and_prefixes_in_the_case_of_the_kind(
+    name, ignoring_case, exactly
+):
+    for may in WRITER.may_read, WRITER.may_write:
+        assert may("Key", name) == ignoring_case
+        assert may("Key", name, True) == exactly
+
+
+def test_a_grant_to_read_a_kind_allows_nothing_else():
+    assert WRITER.may_read("Flag", "a")
+    assert not WRITER.may_write("Flag")
+    assert not WRITER.may_read("Other")
+
+
+def test_the_readable_names_are_those_of_the_grants_for_the_kind():
+    assert {*WRITER.readable_names("Key")} == {"My-*", "one"}
+    assert {*WRITER.readable_names("Other")} == set()
+
+
+LOCKER = access_with(
+    Grants(read=["Flag"], write=["Key:my-*", "Key:" + "x" * 250], locks=["my-*", "hold"])
+)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "my-a",
+        "my-a/b",
+        "hold",
+        "held/Key/1",
+        "hold/Key/my-a",
+        "hold/Key/MY-a",
+        hold_queue("Key", "my-A", True),
+        hold_queue("Key", "x" * 250),
+    ],
+)
+def test_a_lock_is_allowed_by_its_grant_or_that_of_its_object(name):
+    assert LOCKER.may_lock(name)
+    LOCKER.check_lock(name)
 
 
 @pytest.mark.parametrize(
     ("name", "grant"),
     [
-        ("my-a", None),
-        ("my-a/b", None),
-        ("hold", None),
         ("held", "lock=held"),
         ("controller", "lock=controller"),
         ("a/Key/my-a", "lock=a/Key/my-a"),
-        ("held/Key/1", None),
         ("held/Flag/1", "write=Flag"),
         ("controller/Key/my-a", ""),
-        ("hold/Key/my-a", None),
-        ("hold/Key/MY-a", None),
         ("hold/Key/a", "write=Key:a"),
-        (hold_queue("Key", "my-A", True), None),
         (hold_queue("Key", "MY-a", True), "write=Key:MY-a"),
-        (hold_queue("Key", "x" * 250), None),
     ],
 )
-def test_a_lock_needs_its_grant_or_that_of_its_object(name, grant):
-    own = access_with(
-        Grants(read=["Flag"], write=["Key:my-*", "Key:" + "x" * 250], locks=["my-*", "hold"])
-    )
-    assert own.may_lock(name) == (grant is None)
-    with nullcontext() if grant is None else pytest.raises(PermissionDenied) as raised:
-        own.check_lock(name)
-    assert grant is None or raised.value.details["grant"] == grant
+def test_the_refusal_of_a_lock_names_the_missing_grant(name, grant):
+    assert not LOCKER.may_lock(name)
+    with pytest.raises(PermissionDenied) as raised:
+        LOCKER.check_lock(name)
+    assert raised.value.details["grant"] == grant
+
+
+def test_a_grant_does_not_allow_an_overlong_lock_name():
     with pytest.raises(InvalidArgument):
-        own.check_lock("my-" * 999)
+        LOCKER.check_lock("my-" * 999)
 
 
 @pytest.mark.parametrize(
@@ -188,8 +211,9 @@ def update(id, **fields):
     return UpdateObject(id, 0, b"{}", **fields)
 
 
-def test_the_leader_refuses_what_no_grant_covers(state):
-    for body, text in [
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
         (CreateObject("Key", "new", b"{}"), "write=Key:new"),
         (RenewObject("Key", "theirs", 60), "write=Key:theirs"),
         (update("theirs"), "write=Key'"),
@@ -208,45 +232,78 @@ def test_the_leader_refuses_what_no_grant_covers(state):
         (RemoveCredential("ci"), "send the request"),
         (Together((update("my-a"), update("theirs"))), "write=Key'"),
         (Together(stack="shop"), "anything but objects"),
-    ]:
-        with pytest.raises(PermissionDenied, match=text):
-            state.ask_limited(body)
-    for scope in (
+    ],
+)
+def test_the_leader_refuses_a_request_that_no_grant_covers(state, body, text):
+    with pytest.raises(PermissionDenied, match=text):
+        state.ask_limited(body)
+
+
+@pytest.mark.parametrize(
+    "scope",
+    [
         {"owner": OTHER_LEASE},
         {"owner": "theirs"},
         {"fences": (Fence("their-lock", 7),)},
         {"credential": "gone"},
-    ):
-        with pytest.raises(PermissionDenied, match="credential ci"):
-            state.ask_limited(update("my-a"), **scope)
+    ],
+)
+def test_the_leader_refuses_a_scope_that_is_not_the_callers(state, scope):
+    with pytest.raises(PermissionDenied, match="credential ci"):
+        state.ask_limited(update("my-a"), **scope)
+
+
+def test_a_callers_outdated_fence_is_a_lost_lease(state):
     with pytest.raises(LeaseLost):
         state.ask_limited(update("my-a"), fences=(Fence("my-lock", 4),))
 
 
-def test_the_leader_allows_what_can_remove_nothing_of_others(state):
-    for body in (
+@pytest.mark.parametrize(
+    "body",
+    [
         update("my-timed", ttl=60),
         update("my-timed"),
         update("my-dated", deadline=5000),
         update("my-dated"),
-    ):
-        assert state.ask_limited(body).ttl_credential == ""
+    ],
+)
+def test_a_credential_may_keep_an_expiry_that_another_caller_has_set(state, body):
+    assert state.ask_limited(body).ttl_credential == ""
+
+
+def test_an_expiry_belongs_to_the_caller_that_has_set_it_last(state):
+    assert state.ask_limited(update("my-a", ttl=60)).ttl_credential == state.credential
+    assert state.ask(update("my-a", ttl=60)).ttl_credential == ""
+
+
+def test_a_credential_renews_its_own_lease(state):
     assert state.ask_limited(RenewLock(LEASE)).renewals == 1
+
+
+def test_an_unknown_lease_is_lost_rather_than_forbidden(state):
     with pytest.raises(LeaseLost):
         state.ask_limited(RenewLock("c" * 24))
+
+
+def test_a_credential_removes_the_object_that_it_holds(state):
     state.ask_limited(RemoveObject("my-held", force=True))
-    assert (
-        state.ask_limited(
-            CreateObject("Key", "my-new", b"{}", ttl=9, known_fields="null"), owner=LEASE
-        ).owner
-        == LEASE
-    )
+    assert state.store.get("resource", "my-held") is None
+
+
+def test_a_credential_creates_an_object_under_its_own_lease(state):
+    body = CreateObject("Key", "my-new", b"{}", ttl=9, known_fields="null")
+    assert state.ask_limited(body, owner=LEASE).owner == LEASE
+
+
+def test_a_credential_removes_an_object_in_a_cycle_of_its_own_objects(state):
     state.ask_limited(Together((RemoveObject("my-cycle", force=True),)))
     with pytest.raises(NotFound):
         state.ask_limited(RemoveObject("my-cycle"))
+
+
+def test_a_credential_cannot_skip_a_finalizer(state):
     state.ask(SetFinalizer("Key", True))
-    assert state.ask_limited(update("my-a", ttl=60)).ttl_credential == state.credential
-    assert state.ask(update("my-a", ttl=60)).ttl_credential == ""
+    state.ask_limited(update("my-a", ttl=60))
     with pytest.raises(PermissionDenied, match="finalizer"):
         state.ask_limited(RemoveObject("my-a", force=True))
 
@@ -284,54 +341,67 @@ def test_a_limit_can_be_reached_but_not_exceeded(state, limit, amount, body, mon
     state.ask_limited(RemoveObject("my-a"))
 
 
-@pytest.mark.parametrize(
-    ("owner", "is_limited"),
-    [
-        ("my-held", True),
-        ("inherited", True),
-        ("expiring", True),
-        ("finalizing", False),
-        ("trusted", False),
-        ("my-cycle", False),
-        (LEASE, False),
-    ],
-)
-def test_what_a_credential_can_let_expire_owns_only_what_it_may_write(state, owner, is_limited):
-    def is_refused(new):
-        tx = state.begin()
-        tx.change(tx.get("resource", "theirs"), WHY, generation=9)
-        tx.create(new, WHY)
-        try:
-            access.check_adoption(tx, 0, owner)
-        except PermissionDenied:
-            return True
+def may_own(state, owner, new):
+    tx = state.begin()
+    tx.change(tx.get("resource", "theirs"), WHY, generation=9)  # only new objects get the owner
+    tx.create(new, WHY)
+    try:
+        access.check_adoption(tx, 0, owner)
+    except PermissionDenied:
         return False
+    return True
 
+
+@pytest.mark.parametrize("owner", ["my-held", "inherited", "expiring"])
+def test_what_a_credential_can_let_expire_owns_only_what_it_may_write(state, owner):
     state.put(stored("expiring", ttl_credential=state.credential))
+    assert may_own(state, owner, stored("my-new"))
+    assert not may_own(state, owner, stored("new"))
+    assert not may_own(state, owner, Config("c", ConfigSpec("c")))
+
+
+@pytest.mark.parametrize("owner", ["finalizing", "trusted", "my-cycle", LEASE])
+def test_other_owners_are_not_limited_by_a_credentials_grants(state, owner):
     state.put(stored("finalizing", owner=LEASE, pending_delete=True))
     state.put(stored("trusted", owner=OTHER_LEASE))
-    assert is_refused(stored("new")) == is_refused(Config("c", ConfigSpec("c"))) == is_limited
-    rotated = Secret("v2", SecretSpec("v2"), predecessors=Predecessors("s"))
-    assert not any(map(is_refused, (stored("my-new"), Node("n"), rotated, CODE)))
+    assert may_own(state, owner, stored("new"))
+    assert may_own(state, owner, Config("c", ConfigSpec("c")))
+
+
+@pytest.mark.parametrize(
+    "new", [Node("n"), Secret("v2", SecretSpec("v2"), predecessors=Predecessors("s")), CODE]
+)
+def test_what_gets_no_owner_needs_no_grant(state, new):
+    assert may_own(state, "my-held", new)
+
+
+def test_the_held_object_of_a_removed_credential_can_own_nothing(state):
     state.ask(RemoveCredential("ci"))
-    assert is_refused(stored("my-new")) == is_limited
+    assert not may_own(state, "my-held", stored("my-new"))
 
 
-def test_credentials_have_valid_and_unique_names_and_a_limit(monkeypatch):
-    monkeypatch.setattr(credentials, "CREDENTIALS", access.Limit("credentials", 1))
-    state = State()
+def test_a_credential_needs_a_valid_name():
     with pytest.raises(InvalidArgument):
         credentials.check_credential_name(7)
     with pytest.raises(InvalidArgument):
-        state.ask(CreateCredential("a b"))
-    state.grant()
-    for body, error in (
-        (CreateCredential("CI"), AlreadyExists),
-        (CreateCredential("b"), InvalidArgument),
-        (RemoveCredential("b"), NotFound),
-    ):
-        with pytest.raises(error, match="credential"):
-            state.ask(body)
+        State().ask(CreateCredential("a b"))
+
+
+def test_the_names_of_credentials_are_unique_in_any_case(state):
+    with pytest.raises(AlreadyExists, match="credential"):
+        state.ask(CreateCredential("CI"))
+
+
+def test_the_number_of_credentials_is_limited(state, monkeypatch):
+    monkeypatch.setattr(credentials, "CREDENTIALS", access.Limit("credentials", 2))
+    state.ask(CreateCredential("second"))
+    with pytest.raises(InvalidArgument, match="credential"):
+        state.ask(CreateCredential("third"))
+
+
+def test_an_unknown_credential_cannot_be_removed(state):
+    with pytest.raises(NotFound, match="credential"):
+        state.ask(RemoveCredential("other"))
 
 
 @pytest.mark.parametrize(
@@ -350,42 +420,3 @@ def test_a_grant_is_lowered_only_where_that_covers_no_further_objects(format, ki
     tx = State(Extension("e", ExtensionSpec("Key")), stored("a"), format=format).begin()
     given, before = Grants(read=[f"{kind}:A"]), Grants(read=[f"{kind}:{previous}"])
     assert credentials.grants_to_store(tx, given, before).read == (f"{kind}:{name}",)
-
-
-@pytest.mark.parametrize(
-    ("id", "since", "role"),
-    [
-        ("gone", 99, Role.WORKER),
-        ("former", 10, Role.WORKER),
-        ("former", 11, Role.MANAGER),
-        ("other", 0, Role.MANAGER),
-    ],
-)
-def test_a_managers_certificate_counts_until_its_demotion_or_removal(id, since, role):
-    known = rights.Rights(Trust(removed=("gone",), demoted=(("former", 10.0),)))
-    assert known.identity_of(Identity(id, Role.MANAGER, "s"), since).role is role
-    assert known.is_removed(id) == (id == "gone")
-
-
-@pytest.mark.parametrize(("key", "until"), [(b"own", 8200), (b"", 10_000)])
-def test_role_changes_keep_the_list_of_former_managers(key, until):
-    def become(role, desired):
-        state.now = 10_000
-        tx = state.begin()
-        rights.record_role_changes(tx)
-        tx.change(
-            tx.node("n"), WHY, role=role, spec=NodeSpec(desired_role=desired), addr=str(tx.version)
-        )
-        rights.record_role_changes(tx)
-        state.store.install(tx)
-        return state.store.swarm.demoted
-
-    manager, worker, other = Role.MANAGER, Role.WORKER, Demotion("other", 1e5, 1e10)
-    state = State(Node("n"), format=6, demoted=(other,))
-    state.put(replace(state.store.swarm, root_ca=RootCAState(key=key)))
-    assert become(worker, manager) == become(manager, worker) == (other,)
-    first = Demotion("n", until, 10_000 + state.store.swarm.spec.ca.node_cert_expiry)
-    assert become(worker, worker) == become(worker, worker) == (other, first)
-    assert become(worker, manager) == (other, replace(first, is_lifted=True))
-    state.put(replace(state.store.swarm, certificates_until=1e9))
-    assert become(worker, worker) == (other, Demotion("n", until + 1, 1e9))

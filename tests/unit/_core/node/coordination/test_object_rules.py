@@ -7,7 +7,6 @@ import pytest
 
 from pyswarm._core.node.coordination import objects
 from pyswarm._core.node.coordination.objects import hold_queue
-from pyswarm._core.node.handlers import batch
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -16,36 +15,16 @@ from pyswarm.errors import (
     OutOfSequence,
     UndecodableObject,
 )
-from pyswarm.model import (
-    Config,
-    ConfigSpec,
-    ContainerSpec,
-    Lock,
-    Node,
-    Predecessors,
-    Secret,
-    SecretReference,
-    SecretSpec,
-    Service,
-    ServiceSpec,
-    TaskSpec,
-    replace,
-)
+from pyswarm.model import Config, ConfigSpec, Lock, Node, Predecessors, Secret, SecretSpec, replace
 from pyswarm.model.requests import (
     PERMANENT,
     CreateObject,
-    CreateSecret,
-    CreateService,
     Fence,
     RecordOutcomes,
     RemoveObject,
-    RemoveSecret,
-    RemoveService,
     RenewObject,
     SetFinalizer,
     UpdateObject,
-    UpdateSecret,
-    UpdateService,
 )
 from support.control_harness import WHY
 from support.stored_state import CODE, LEASE, State, stored
@@ -55,9 +34,9 @@ def create(name="a", kind="Key", payload=b"{}", **fields):
     return CreateObject(kind, name, payload, **fields)
 
 
-def test_an_invalid_object_is_refused():
-    state = State(stored("reserved", "pyswarm.stack"))
-    for body in [
+@pytest.mark.parametrize(
+    "body",
+    [
         create(""),
         create("\n"),
         create("x" * 9999),
@@ -71,9 +50,15 @@ def test_an_invalid_object_is_refused():
         RenewObject("pyswarm.stack", "reserved", 9),
         RemoveObject("reserved"),
         RecordOutcomes((("a", 1, bytes(2**23), ""),)),
-    ]:
-        with pytest.raises(InvalidArgument):
-            pytest.fail(f"accepted: {state.ask(body)}")
+    ],
+)
+def test_an_invalid_object_is_refused(body):
+    with pytest.raises(InvalidArgument):
+        State(stored("reserved", "pyswarm.stack")).ask(body)
+
+
+def test_a_duration_in_place_of_a_deadline_is_refused():
+    state = State()
     state.now = 2e9
     with pytest.raises(InvalidArgument, match="too far"):
         state.ask(create(deadline=3600))
@@ -86,18 +71,28 @@ def test_the_first_object_fixes_how_names_are_compared(exact, text):
     assert not objects.check_case_rule(state.store, "Key", exact)
     state.ask(create(case_sensitive=exact))
     assert objects.check_case_rule(state.store, "Key", exact)
-    assert (
-        objects.case_rule(state.store, "KEY")
-        is objects.find_object(state.store, "KEY", "a", exact)
-        is None
-    )
     for body in create(case_sensitive=not exact), RenewObject("Key", "a", 9, 0, not exact):
         with pytest.raises(FailedPrecondition, match=text):
             state.ask(body)
-    for kind, detail in ("KEY", "other_kind"), ("Key", "name"):
-        with pytest.raises(AlreadyExists) as raised:
-            state.ask(create(kind=kind, case_sensitive=exact))
-        assert detail in raised.value.details and "being removed" not in raised.value.hint
+
+
+@pytest.mark.parametrize("exact", [True, False])
+def test_a_kind_is_found_only_in_its_own_case(exact):
+    state = State()
+    state.ask(create(case_sensitive=exact))
+    assert objects.case_rule(state.store, "KEY") is None
+    assert objects.find_object(state.store, "KEY", "a", exact) is None
+
+
+@pytest.mark.parametrize("exact", [True, False])
+@pytest.mark.parametrize(("kind", "detail"), [("KEY", "other_kind"), ("Key", "name")])
+def test_a_conflict_says_whether_the_kind_or_the_name_is_taken(exact, kind, detail):
+    state = State()
+    state.ask(create(case_sensitive=exact))
+    with pytest.raises(AlreadyExists) as raised:
+        state.ask(create(kind=kind, case_sensitive=exact))
+    assert detail in raised.value.details
+    assert "being removed" not in raised.value.hint
 
 
 def test_each_name_has_a_valid_queue_of_its_own():
@@ -110,7 +105,8 @@ def test_each_name_has_a_valid_queue_of_its_own():
     assert len(queues) == 6 and all(one.isprintable() and len(one) <= most for one in queues)
 
 
-def test_a_write_needs_each_condition_that_it_states():
+@pytest.mark.parametrize("condition", ["generation", "if_version", "if_stamp", "if_labels"])
+def test_a_write_needs_each_condition_that_it_states(condition):
     state = State()
     one = state.ask(create(labels={"a": "b"}))
     right = {
@@ -119,14 +115,23 @@ def test_a_write_needs_each_condition_that_it_states():
         "if_stamp": one.edit_stamp,
         "if_labels": objects.labels_digest(one),
     }
-    for condition, value in right.items():
-        with pytest.raises(OutOfSequence):
-            state.ask(RemoveObject(one.id, **right | {condition: value * 2}))
-    assert state.ask(UpdateObject(one.id, 1, is_check=True)) is one
-    assert state.ask(UpdateObject(one.id, 1, b"{}", {"a": "b"})) is one
+    wrong = right | {condition: right[condition] * 2}
+    with pytest.raises(OutOfSequence):
+        state.ask(RemoveObject(one.id, **wrong))
     state.ask(RemoveObject(one.id, **right))
     with pytest.raises(NotFound):
         state.ask(RemoveObject(one.id))
+
+
+def test_an_update_without_a_change_writes_nothing():
+    state = State()
+    one = state.ask(create(labels={"a": "b"}))
+    assert state.ask(UpdateObject(one.id, 1, is_check=True)) is one
+    assert state.ask(UpdateObject(one.id, 1, b"{}", {"a": "b"})) is one
+
+
+def apply(**fields):
+    return create(known_fields="null", **fields)
 
 
 def test_an_older_class_cannot_replace_the_spec_of_a_newer_one():
@@ -135,18 +140,35 @@ def test_an_older_class_cannot_replace_the_spec_of_a_newer_one():
     with pytest.raises(UndecodableObject):
         state.ask(UpdateObject(id, 0, b"[]", class_version=0))
     with pytest.raises(AlreadyExists):
-        state.ask(create(known_fields="null"))
-    assert state.ask(UpdateObject(id, 0, b"{}", {"a": "b"}, 0)).spec.class_version == 2
-    for keeps, labels in (True, {"a": "b"}), (False, {}):
-        assert (
-            state.ask(create(class_version=2, known_fields="null", keeps_labels=keeps)).spec.labels
-            == labels
-        )
+        state.ask(apply())
+
+
+def test_an_older_class_can_change_the_labels():
+    state = State()
+    id = state.ask(create(class_version=2)).id
+    spec = state.ask(UpdateObject(id, 0, b"{}", {"a": "b"}, class_version=0)).spec
+    assert (spec.labels, spec.class_version) == ({"a": "b"}, 2)
+
+
+def test_a_newer_class_raises_the_stored_version():
+    state = State()
+    id = state.ask(create(class_version=2)).id
     changed = state.ask(UpdateObject(id, 0, b"[]", class_version=3))
-    assert (changed.spec.class_version, changed.generation) == (3, 4)
-    assert [
-        *map(objects.applied_name, (create(), RemoveObject(), create(known_fields="null")))
-    ] == ["", "", "Key/a"]
+    assert (changed.spec.class_version, changed.generation) == (3, 2)
+
+
+@pytest.mark.parametrize(("keeps", "labels"), [(True, {"a": "b"}), (False, {})])
+def test_apply_keeps_the_labels_only_on_request(keeps, labels):
+    state = State()
+    state.ask(create(labels={"a": "b"}, class_version=2))
+    assert state.ask(apply(class_version=2, keeps_labels=keeps)).spec.labels == labels
+
+
+@pytest.mark.parametrize(
+    ("body", "name"), [(create(), ""), (RemoveObject(), ""), (apply(), "Key/a")]
+)
+def test_only_apply_has_an_applied_name(body, name):
+    assert objects.applied_name(body) == name
 
 
 @pytest.mark.parametrize(
@@ -160,48 +182,77 @@ def test_what_admission_returns_is_checked_too(changes, error):
         state.ask(create())
 
 
-def test_a_write_keeps_or_replaces_the_expiry_and_only_a_deadline_is_a_change():
+def test_a_permanent_object_has_no_expiry_to_renew():
+    state = State()
+    state.ask(create())
+    with pytest.raises(FailedPrecondition):
+        state.ask(RenewObject("Key", "a"))
+
+
+@pytest.mark.parametrize("expiry", [{"ttl": 9}, {"deadline": 5000}])
+def test_a_held_object_cannot_get_an_expiry(expiry):
     state = State(Lock(LEASE, "held", 9.0), stored("held", owner=LEASE))
-    one = state.ask(create())
-    for body in (
-        RenewObject("Key", "a"),
-        RenewObject("Key", "held", 9),
-        RenewObject("Key", "held", 0, 5000),
-    ):
-        with pytest.raises(FailedPrecondition):
-            state.ask(body)
-    for given, ttl, deadline in [
-        ((9, 0), 9, 0),
-        ((0, 0), 9, 0),
-        ((PERMANENT, 0), 0, 0),
-        ((0, 5000), 0, 5000),
-        ((PERMANENT, 0), 0, 0),
-    ]:
-        before, one = one, state.ask(RenewObject("Key", "a", *given))
-        assert (one.ttl, one.deadline, one.expires_at) == (
-            ttl,
-            deadline,
-            state.now + ttl if ttl else deadline,
-        )
-        assert (one.changed_version == before.changed_version) == (deadline == before.deadline)
+    state.ask(create())
+    with pytest.raises(FailedPrecondition):
+        state.ask(RenewObject("Key", "held", **expiry))
 
 
-def test_an_object_is_gone_from_its_deadline_on_unless_it_awaits_its_finalizer():
+def test_a_renewal_repeats_the_last_ttl_without_counting_as_a_change():
+    state = State()
+    created = state.ask(create())
+    state.ask(RenewObject("Key", "a", ttl=9))
+    renewed = state.ask(RenewObject("Key", "a"))
+    assert (renewed.ttl, renewed.deadline, renewed.expires_at) == (9, 0, state.now + 9)
+    assert renewed.changed_version == created.changed_version
+
+
+def test_a_new_deadline_is_a_change():
+    state = State()
+    created = state.ask(create())
+    dated = state.ask(RenewObject("Key", "a", deadline=5000))
+    assert (dated.ttl, dated.deadline, dated.expires_at) == (0, 5000, 5000)
+    assert dated.changed_version != created.changed_version
+
+
+@pytest.mark.parametrize(("expiry", "is_change"), [({"ttl": 9}, False), ({"deadline": 5000}, True)])
+def test_an_expiring_object_can_become_permanent(expiry, is_change):
+    state = State()
+    created = state.ask(create(**expiry))
+    permanent = state.ask(RenewObject("Key", "a", PERMANENT))
+    assert (permanent.ttl, permanent.deadline, permanent.expires_at) == (0, 0, 0)
+    assert (permanent.changed_version != created.changed_version) == is_change
+
+
+@pytest.fixture
+def at_deadline():
+    """The deadline of "a" and "b" has just come, and "b" awaits its finalizer."""
     state = State(stored("a", deadline=5000.0), stored("b", deadline=5000.0, pending_delete=True))
-    assert [
-        bool(objects.find_live(state.store, "Key", name, False, now))
-        for name, now in (("a", 4999), ("a", 5000), ("b", 5000))
-    ] == [True, False, True]
     state.now = 5000
-    for body, error in [
+    return state
+
+
+def test_an_object_is_gone_from_its_deadline_on_unless_it_awaits_its_finalizer(at_deadline):
+    assert objects.find_live(at_deadline.store, "Key", "a", False, 4999)
+    assert not objects.find_live(at_deadline.store, "Key", "a", False, 5000)
+    assert objects.find_live(at_deadline.store, "Key", "b", False, 5000)
+
+
+@pytest.mark.parametrize(
+    ("body", "error"),
+    [
         (RemoveObject("a"), NotFound),
         (RenewObject("Key", "a", 9), NotFound),
         (RenewObject("Key", "b", 9), NotFound),
         (UpdateObject("b"), FailedPrecondition),
-    ]:
-        with pytest.raises(error):
-            state.ask_within(body)
-    assert state.ask_within(create()).id != "a"
+    ],
+)
+def test_an_object_cannot_be_written_from_its_deadline_on(at_deadline, body, error):
+    with pytest.raises(error):
+        at_deadline.ask_within(body)
+
+
+def test_a_name_is_free_from_the_deadline_on(at_deadline):
+    assert at_deadline.ask_within(create()).id != "a"
 
 
 def test_a_timer_removes_only_an_object_that_is_still_due():
@@ -219,53 +270,98 @@ def controllers(*ranks):
     return [Lock(str(rank), "controller/Key", 9.0, token=rank + 1, rank=rank) for rank in ranks]
 
 
-def test_only_the_newest_controller_completes_a_removal():
-    assert [
-        objects.controller_rank(version, has) for version in (1, 2) for has in (False, True)
-    ] == [0, 1, 2, 3]
-    state = State(*controllers(1, 3), stored("a"), stored("b"))
-    older, newer = (partial(state.ask_within, fences=(Fence("controller/Key", n),)) for n in (2, 4))
-    state.ask(SetFinalizer("Key", True))
-    for body in RemoveObject("a"), RemoveObject("a"), RemoveObject("b", force=True):
-        older(body)
-    with pytest.raises(FailedPrecondition, match="newer controller"):
-        older(RemoveObject("a", force=True))
-    newer(RemoveObject("a", force=True))
-    state.ask(RemoveObject(state.put(stored("c", pending_delete=True)).id, force=True))
-    assert not state.store.count("resource")
-
-
 @pytest.mark.parametrize(
-    ("present", "registered", "later", "waits"),
-    [
-        ([], 1, 1, "none"),
-        ([stored("a")], 1, 1, "none"),
-        ([stored("a", error="x")], 1, 1, "existing"),
-        ([stored("a", observed_generation=1)], 1, 1, "existing"),
-        ([stored("a", error="x")], 2, 2, "none"),
-        (controllers(0), 1, 1, "existing"),
-        (controllers(0), 1, 2, "none"),
-        ([], 2, 1, "existing"),
-        (controllers(0, 1), 1, 1, "all"),
-    ],
+    ("version", "finalizes", "rank"), [(1, False, 0), (1, True, 1), (2, False, 2), (2, True, 3)]
 )
-def test_only_a_later_release_ends_the_need_for_a_finalizer(present, registered, later, waits):
-    def kind():
-        return state.store.by_name("extension", "Key")
+def test_controllers_rank_by_version_and_then_by_having_a_finalizer(version, finalizes, rank):
+    assert objects.controller_rank(version, finalizes) == rank
 
+
+OLDER, NEWER = (Fence("controller/Key", 2),), (Fence("controller/Key", 4),)
+
+
+@pytest.fixture
+def two_controllers():
+    state = State(*controllers(1, 3), stored("a"))
+    state.ask(SetFinalizer("Key", True))
+    return state
+
+
+def test_an_older_controller_can_request_a_removal_but_not_complete_it(two_controllers):
+    for _ in range(2):
+        two_controllers.ask_within(RemoveObject("a"), fences=OLDER)
+    with pytest.raises(FailedPrecondition, match="newer controller"):
+        two_controllers.ask_within(RemoveObject("a", force=True), fences=OLDER)
+
+
+@pytest.mark.parametrize("fences", [NEWER, None])
+def test_the_newest_controller_or_an_operator_completes_a_removal(two_controllers, fences):
+    two_controllers.ask(RemoveObject("a"))
+    ask = partial(two_controllers.ask_within, fences=fences) if fences else two_controllers.ask
+    ask(RemoveObject("a", force=True))
+    assert not two_controllers.store.count("resource")
+
+
+def test_any_controller_can_force_a_removal_that_was_not_pending(two_controllers):
+    two_controllers.ask_within(RemoveObject("a", force=True), fences=OLDER)
+    assert not two_controllers.store.count("resource")
+
+
+def with_dropped_finalizer(present, registered=1, later=1):
+    """Return the state and the kind, after a controller of the version ``registered`` has
+    declared a finalizer, and one of the version ``later`` has twice declared none."""
     state = State(*present)
     state.ask(SetFinalizer("Key", True, registered))
     state.put(stored("reconciled", observed_generation=1))
-    for body in SetFinalizer("Key", True, 1), *[SetFinalizer("Key", False, later)] * 2:
-        state.ask(body)
-    assert (kind().has_finalizer, kind().finalizer_until) == (
-        waits != "none",
-        (state.now - 1) * (waits == "existing"),
-    )
-    for rank in 4, 5:
-        state.put(*controllers(rank))
-        objects.resume_finalizer(tx := state.begin(), "Key")
-        assert tx.is_empty != (waits == "existing" and rank == 5)
+    state.ask(SetFinalizer("Key", True, 1))
+    state.ask(SetFinalizer("Key", False, later))
+    state.ask(SetFinalizer("Key", False, later))
+    return state, state.store.by_name("extension", "Key")
+
+
+@pytest.mark.parametrize(
+    ("present", "registered", "later"),
+    [([], 1, 1), ([stored("a")], 1, 1), ([stored("a", error="x")], 2, 2), (controllers(0), 1, 2)],
+)
+def test_a_later_release_ends_the_need_for_a_finalizer(present, registered, later):
+    _, kind = with_dropped_finalizer(present, registered, later)
+    assert (kind.has_finalizer, kind.finalizer_until) == (False, 0)
+
+
+@pytest.mark.parametrize(
+    ("present", "registered"),
+    [
+        ([stored("a", error="x")], 1),
+        ([stored("a", observed_generation=1)], 1),
+        (controllers(0), 1),
+        ([], 2),
+    ],
+)
+def test_existing_objects_keep_their_finalizer_when_an_earlier_release_returns(present, registered):
+    state, kind = with_dropped_finalizer(present, registered)
+    assert (kind.has_finalizer, kind.finalizer_until) == (True, state.now - 1)
+
+
+def test_all_objects_keep_their_finalizer_while_its_controller_runs():
+    _, kind = with_dropped_finalizer(controllers(0, 1))
+    assert (kind.has_finalizer, kind.finalizer_until) == (True, 0)
+
+
+@pytest.mark.parametrize(
+    ("present", "finalizes", "resumes"),
+    [
+        (controllers(0), True, True),
+        (controllers(0), False, False),
+        ([], True, False),
+        (controllers(0, 1), True, False),
+    ],
+)
+def test_a_suspended_finalizer_resumes_when_a_controller_has_it_again(present, finalizes, resumes):
+    state, _ = with_dropped_finalizer(present)
+    state.put(*controllers(objects.controller_rank(3, finalizes)))
+    tx = state.begin()
+    objects.resume_finalizer(tx, "Key")
+    assert bool(tx.changes()) == resumes
 
 
 def test_outcomes_record_since_when_an_object_is_unsettled():
@@ -310,51 +406,3 @@ def test_an_owner_gets_what_is_new_and_its_own_and_must_exist():
         objects.adopt(tx, 0, "gone")
     objects.adopt(tx, 0, "owner")
     assert [one.id for one in tx.changes() if getattr(one.new, "owner", "")] == ["c"]
-
-
-def test_a_batch_names_the_object_of_a_failed_or_repeated_step():
-    store = State(
-        stored("a"),
-        Secret("s", SecretSpec("db")),
-        Service("w", ServiceSpec(name="web", task=TaskSpec())),
-    ).store
-    for step, name in [
-        (create(), "Key/a"),
-        (RemoveObject("a"), "Key/a"),
-        (RemoveObject("gone"), ""),
-        (RemoveSecret("s"), "db"),
-        (RemoveService("w"), "web"),
-        (RemoveService("gone"), ""),
-        (CreateSecret(SecretSpec("new")), "new"),
-    ]:
-        assert batch.error_details(store, step)["name"] == name
-    for step in RemoveObject("a", 1), UpdateSecret("s", 1), UpdateService("w", 1):
-        batch.check_not_repeated(store, step, (create(), RemoveObject("a", 2)))
-        with pytest.raises(OutOfSequence, match="earlier in this transaction"):
-            batch.check_not_repeated(store, step, (step,))
-    batch.check_not_repeated(store, create(), (create(),))
-    batch.check_size(batch.PAYLOADS_BYTES_MAX)
-    batch.check_expected(store, (("service", "w", store.version),))
-    with pytest.raises(OutOfSequence):
-        batch.check_expected(store, (("service", "w", 1),))
-
-
-@pytest.mark.parametrize(
-    ("given", "found"),
-    [
-        (("", "DB"), ("s", "DB")),
-        (("", "key"), ("k", "key_v2")),
-        (("x", "db"), ("x", "db")),
-        (("", "no"), ("", "no")),
-    ],
-)
-def test_a_batch_resolves_a_name_to_the_current_version(given, found):
-    rotated = Secret(
-        "k", SecretSpec("key_v2"), predecessors=Predecessors("key"), has_recorded_origin=True
-    )
-    store = State(Secret("s", SecretSpec("db")), rotated).store
-    task = TaskSpec(container=ContainerSpec(image="web", secrets=[SecretReference(*given)]))
-    (one,) = batch.resolve_references(
-        store, CreateService(ServiceSpec(name="web", task=task))
-    ).spec.task.container.secrets
-    assert (one.secret_id, one.secret_name) == found

@@ -45,44 +45,68 @@ def commit(state, *works):
 @pytest.mark.parametrize(
     ("error", "answer"),
     [
-        (NotFound("x" * 9999), NotFound),
+        (NotFound("gone"), NotFound),
         (UnicodeEncodeError("utf-8", "a", 0, 1, ""), InvalidArgument),
         (KeyError("bug"), Internal),
     ],
 )
-def test_a_failed_request_writes_nothing_and_only_a_refusal_is_final(state, error, answer):
+def test_a_failed_request_writes_nothing_and_spares_the_next(state, error, answer):
+    before = state.store.get("resource", "a")
     failed, other = commit(state, edit("a", "r1", error), edit("b", "r2"))
-    assert isinstance(failed.error, answer) and (
-        answer is not Internal or failed.error.__cause__ is error
-    )
-    assert state.store.get("resource", "a").generation == other.value.generation - 1
+    assert isinstance(failed.error, answer)
+    assert state.store.get("resource", "a") == before
+    assert other.value.generation == before.generation + 1
+
+
+@pytest.mark.parametrize(
+    "error", [NotFound("x" * 9999), UnicodeEncodeError("utf-8", "a", 0, 1, "")]
+)
+def test_a_retry_gets_the_recorded_refusal_at_a_limited_length(state, error):
+    commit(state, edit("a", "r1", error))
     (again,) = commit(state, edit("a", "r1"))
-    assert again.value if answer is Internal else len(again.error.message) <= 4096
+    assert len(again.error.message) <= 4096
 
 
-def test_a_retry_gets_its_own_result_or_learns_that_it_is_gone(state):
-    first, empty = commit(state, edit("a", "r1"), Work(lambda tx: None, request_id="r0"))
-    for id in "r2", "r3":
-        latest, *again = commit(
-            state,
-            edit("a", id),
-            first.work,
-            attrs.evolve(first.work, wants_current=True),
-            empty.work,
-        )
-        assert [(one.value, one.error) for one in again] == [
-            (first.value, None),
-            (latest.value, None),
-            (None, None),
-        ]
-    store = Store.restore(state.store.snapshot().chunks())
-    for id in "a", "gone":
-        record = replace(
-            store.get("request", "r1"), written=(("resource", id, first.value.version),)
-        )
-        assert turn.recorded_answer(store, store, record).error.details["applied"]
-    one, twin = commit(state, edit("a", "r4"), edit("a", "r4"))
-    assert one.value == twin.value
+def test_a_request_that_has_met_a_bug_can_be_retried(state):
+    bug = KeyError("bug")
+    (failed,) = commit(state, edit("a", "r1", bug))
+    assert failed.error.__cause__ is bug
+    (again,) = commit(state, edit("a", "r1"))
+    assert again.value == state.store.get("resource", "a")
+
+
+def test_a_retry_gets_its_own_result_despite_later_writes(state):
+    (first,) = commit(state, edit("a", "r1"))
+    for later in "r2", "r3":
+        _, again = commit(state, edit("a", later), first.work)
+        assert again.value == first.value
+
+
+def test_a_retry_can_ask_for_the_current_object(state):
+    (first,) = commit(state, edit("a", "r1"))
+    latest, again = commit(state, edit("a", "r2"), attrs.evolve(first.work, wants_current=True))
+    assert again.value == latest.value
+
+
+def test_the_retry_of_a_request_without_a_result_succeeds(state):
+    work = Work(lambda tx: None, request_id="r1")
+    commit(state, work)
+    (again,) = commit(state, work)
+    assert (again.value, again.error) == (None, None)
+
+
+@pytest.mark.parametrize("id", ["a", "gone"])
+def test_a_retry_whose_result_is_no_longer_known_learns_that_it_was_applied(state, id):
+    (first,) = commit(state, edit("a", "r1"))
+    commit(state, edit("a", "r2"))
+    store = Store.restore(state.store.snapshot().chunks())  # it has no history
+    record = replace(store.get("request", "r1"), written=(("resource", id, first.value.version),))
+    assert turn.recorded_answer(store, store, record).error.details["applied"]
+
+
+def test_a_retry_in_the_same_turn_is_not_run_again(state):
+    first, again = commit(state, edit("a", "r1"), edit("a", "r1"))
+    assert first.value == again.value
 
 
 def test_a_write_has_the_caller_of_its_own_request(state):
@@ -99,20 +123,39 @@ def test_a_turn_ends_before_it_would_hide_an_acknowledged_write(state):
     assert (len(decided.answers), [*decided.tx.overlays["request"]]) == (2, ["r1"])
 
 
-def test_a_turn_and_its_reconcilers_are_limited_in_bytes(state, monkeypatch):
-    works = edit("a", "r1", error=None, status=bytes(3000)), edit("b", "r2", status=bytes(3000))
-    size = decide(state, works[0]).tx.size
-    for name, value in ("TURN_BYTES_MAX", size), ("REQUEST_BYTES", access.Limit("bytes", size - 1)):
-        with monkeypatch.context() as patch:
-            patch.setattr(turn, name, value)
-            decided = decide(state, *works)
-            assert (len(decided.answers), decided.tx.size) == (1, size)
-    for most, expected in (size, size), (2**30, size + 2**20):
-        monkeypatch.setattr(turn, "RECONCILED_BYTES_MAX", most)
-        turn.reserve_for_reconcilers(decided.tx)
-        assert (decided.tx.bytes_max, bool(decided.tx.room)) == (expected, most > size)
+LARGE = edit("a", "r1", status=bytes(3000)), edit("b", "r2", status=bytes(3000))
+
+
+def test_a_full_turn_takes_no_further_request(state, monkeypatch):
+    monkeypatch.setattr(turn, "TURN_BYTES_MAX", decide(state, LARGE[0]).tx.size)
+    assert len(decide(state, *LARGE).answers) == 1
+
+
+def test_a_request_that_would_make_the_entry_too_large_waits_for_the_next_turn(state, monkeypatch):
+    size = decide(state, LARGE[0]).tx.size
+    monkeypatch.setattr(turn, "REQUEST_BYTES", access.Limit("bytes", size - 1))
+    decided = decide(state, *LARGE)
+    assert len(decided.answers) == 1
+    assert decided.tx.size == size
+
+
+def test_a_request_that_is_too_large_by_itself_is_refused(state, monkeypatch):
     monkeypatch.setattr(turn, "REQUEST_BYTES", access.Limit("bytes", 1000))
-    assert isinstance(decide(state, works[0]).answers[0].error, InvalidArgument)
+    assert isinstance(decide(state, LARGE[0]).answers[0].error, InvalidArgument)
+
+
+def test_reconcilers_may_add_a_megabyte_to_a_turn(state):
+    tx = decide(state, LARGE[0]).tx
+    turn.reserve_for_reconcilers(tx)
+    assert tx.bytes_max == tx.size + 2**20
+    assert tx.room
+
+
+def test_reconcilers_may_add_nothing_to_a_turn_at_its_limit(state, monkeypatch):
+    tx = decide(state, LARGE[0]).tx
+    monkeypatch.setattr(turn, "RECONCILED_BYTES_MAX", tx.size)
+    turn.reserve_for_reconcilers(tx)
+    assert not tx.room
 
 
 def test_the_quota_counts_all_uncommitted_requests_but_not_the_leaders_work(state, monkeypatch):
@@ -161,14 +204,15 @@ def test_a_chain_ends_at_anything_but_the_update_of_an_object(state, last):
     assert state.store.version == first.tx.version + 2
 
 
-def test_no_chain_follows_a_full_turn_or_a_change_of_the_swarm(state, monkeypatch):
-    queue = deque([edit("a", "r2")])
-    assert not chained_turns.chain_turns(
-        state.store, decide(state, Work(lambda tx: tx.create(Node("n"), WHY))), queue
-    )
+def test_no_chain_follows_a_change_of_the_swarm(state):
+    first = decide(state, Work(lambda tx: tx.create(Node("n"), WHY)))
+    assert not chained_turns.chain_turns(state.store, first, deque([edit("a", "r2")]))
+
+
+def test_no_chain_follows_a_full_turn(state, monkeypatch):
     first = decide(state, edit("a", "r1"))
     monkeypatch.setattr(chained_turns, "TURN_BYTES_MAX", first.tx.size)
-    assert not chained_turns.chain_turns(state.store, first, queue)
+    assert not chained_turns.chain_turns(state.store, first, deque([edit("a", "r2")]))
 
 
 def test_an_internal_error_is_not_wrapped_again():
