@@ -186,6 +186,42 @@ def test_an_application_that_polls_an_event_gets_an_error(monkeypatch):
     stop.set()
 
 
+def test_a_thread_that_finishes_while_the_loop_looks_at_it_is_not_stuck(monkeypatch):
+    is_watched, check, started = threading.Event(), virtual_threads._Watch.check, []
+
+    def check_late(watch, *arguments):
+        if watch._thread in started:
+            is_watched.set()
+            watch._thread.join()
+        return check(watch, *arguments)
+
+    def application(cluster):
+        started.append(threading.current_thread())
+        is_watched.wait()
+
+    monkeypatch.setattr(virtual_threads._Watch, "check", check_late)
+    with virtual() as swarm:
+        swarm.run_on_managers(application)
+        swarm.advance(1)
+    assert is_watched.is_set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("calls", "seconds"), [(1, 1.5), (40, 0.04)])
+def test_waiting_for_a_pool_that_computes_is_not_being_blocked(monkeypatch, calls, seconds):
+    def compute():
+        until = time.thread_time() + seconds
+        while time.thread_time() < until:
+            pass
+        return "done"
+
+    monkeypatch.setattr(virtual_threads, "BLOCKED_MAX_S", 0.5)
+    with virtual(), ThreadPoolExecutor() as pool:
+        for _ in range(calls):
+            assert pool.submit(compute).result() == "done"
+            time.sleep(0.1)
+
+
 def test_what_a_seed_cannot_repeat_is_refused():
     def call_from_a_thread(swarm):
         def call():

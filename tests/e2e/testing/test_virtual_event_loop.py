@@ -210,6 +210,18 @@ def test_a_thread_that_waits_for_virtual_time_is_reported(monkeypatch):
         run(main())
 
 
+@pytest.mark.long
+def test_a_worker_thread_that_computes_may_take_longer_than_one_that_waits(monkeypatch):
+    def compute():
+        until = time.thread_time() + 1.2
+        while time.thread_time() < until:
+            pass
+        return "done"
+
+    monkeypatch.setattr(event_loop, "THREAD_WAIT_S", 1)
+    assert run(asyncio.to_thread(compute)) == "done"
+
+
 async def in_a_controller(mistake):
     async def reconcile(thing, cluster):
         await mistake()

@@ -8,6 +8,7 @@ import runpy
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections import Counter
 from functools import partial
@@ -394,3 +395,20 @@ async def test_a_task_on_a_network_opens_no_real_socket():
         await swarm.advance(1)
         assert set(psutil.Process().net_connections()) <= before
     assert [one.rpartition(":")[2] for one in seen] == ["53"]
+
+
+async def test_the_speed_of_reading_a_file_does_not_change_the_history(monkeypatch):
+    async def order_of_configs(slow):
+        def read_file(kind, path):
+            threading.Event().wait(0.1 if path == slow else 0)
+            return b"data"
+
+        monkeypatch.setattr("pyswarm._api.sdk.sources._read_file", read_file)
+        async with LocalSwarm(1, 0, virtual_time=True, seed=1) as swarm:
+            cluster = await swarm.leader()
+            async with trio.open_nursery() as nursery:
+                for name in "ab":
+                    nursery.start_soon(cluster.configs.create, name, Path(name))
+            return [(config.id, config.name) for config in await cluster.configs.list()]
+
+    assert await order_of_configs(slow="a") == await order_of_configs(slow="b")

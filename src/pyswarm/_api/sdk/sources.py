@@ -16,10 +16,10 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 import attrs
-import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.determinism import run_blocking
 from pyswarm._io.ioutil.user_calls import call_user
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
@@ -51,7 +51,7 @@ async def read_payload(kind: core.Kind, source: Source) -> bytes:
     if isinstance(source, (bytes, bytearray, memoryview)):
         return bytes(source)
     if isinstance(source, os.PathLike):
-        return await trio.to_thread.run_sync(_read_file, kind, os.fspath(source))
+        return await run_blocking(_read_file, kind, os.fspath(source))
     if callable(getattr(source, "read", None)):
         return await _read_all(kind, source)
     raise InvalidArgument(

@@ -18,9 +18,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 
+import trio
+
+from pyswarm._io.ioutil.clock import virtual_clock
 from pyswarm.errors import Unimplemented
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 SOCKET, SUBPROCESS = "a real socket", "a subprocess"
 
@@ -78,6 +84,15 @@ def deterministic(report: _Report) -> Iterator[None]:
     finally:
         _thread.report = previous
         reports.clear()
+
+
+async def run_blocking(function: Callable[[*Ts], T], *args: *Ts) -> T:
+    """Call ``function`` in a worker thread. In virtual time it runs in the loop, since the order in
+    which threads finish would change the history."""
+    if virtual_clock() is None:
+        return await trio.to_thread.run_sync(function, *args)
+    await trio.lowlevel.checkpoint()
+    return function(*args)
 
 
 def _current_report() -> _Report | None:

@@ -14,9 +14,9 @@ import heapq
 import math
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent import futures
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 from functools import partial
 from itertools import count
@@ -35,6 +35,11 @@ from pyswarm._io.ioutil.internals import RoundBasedLoop, context_of, run_handle
 from pyswarm._io.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm._io.ioutil.virtual.virtual_clock import START_S, VirtualGuest, spin_step
 from pyswarm._io.ioutil.virtual.virtual_process import current_process
+from pyswarm._io.ioutil.virtual.virtual_threads import (
+    BUSY_MAX_S,
+    WORKING_SHARE,
+    cpu_of_other_threads,
+)
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.testing.virtual.anyio_support import Workers, is_repeated_cancellation
 
@@ -331,7 +336,7 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
         speed of a thread does not change the order of events."""
         job, result = self._jobs[0]
         if not (job.done() or result.done()):
-            if self._sleep(THREAD_WAIT_S):
+            if any(map(self._sleep, _thread_timeouts())):
                 return
             self._fail(error := _slow_thread_error())
             result.set_exception(error)
@@ -347,14 +352,13 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
 
     def _hear_from_anyio(self) -> bool:
         """Wait for the next callback of one of anyio's threads; return whether it came."""
-        try:
-            handle = self._anyio_workers.receive(THREAD_WAIT_S)
-        except Empty:
-            self._fail(_slow_thread_error())
-            return False
-        if handle is not None:
-            self._due_callbacks.append(handle)
-        return handle is not None
+        for timeout in _thread_timeouts():
+            with suppress(Empty):
+                if (handle := self._anyio_workers.receive(timeout)) is not None:
+                    self._due_callbacks.append(handle)
+                return handle is not None
+        self._fail(_slow_thread_error())
+        return False
 
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -382,6 +386,18 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
         await self._hold_clock(
             self.create_task(super().shutdown_default_executor(*args, **options))
         )
+
+
+def _thread_timeouts() -> Iterator[float]:
+    """Yield the timeouts of the waits for a thread. After the first, threads that compute are
+    limited by their CPU time, which does not depend on the machine's load."""
+    yield THREAD_WAIT_S / 2
+    began = latest = cpu_of_other_threads()
+    while latest - began < BUSY_MAX_S:
+        yield THREAD_WAIT_S / 2
+        before, latest = latest, cpu_of_other_threads()
+        if latest - before < THREAD_WAIT_S / 2 * WORKING_SHARE:
+            return
 
 
 def _slow_thread_error() -> Unimplemented:

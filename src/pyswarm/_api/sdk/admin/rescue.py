@@ -7,7 +7,6 @@ from collections import deque
 from functools import partial
 
 import attrs
-import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.admin.recovery_plan import Recovery
@@ -15,6 +14,7 @@ from pyswarm._api.sdk.backends.protocols import Backend, NodeBackend, require_no
 from pyswarm._api.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.ioutil.determinism import run_blocking
 from pyswarm.model.formats import FORMAT
 
 PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's heartbeats
@@ -76,4 +76,4 @@ async def download_backup(
     target = core.backup_target(path)
     async with Rescue(backend)._backup_parts(stale) as stream:
         image = core.backup_transfer.decode_image([part async for part in stream])
-    return await trio.to_thread.run_sync(partial(core.write_image, image, target, wall_time()))
+    return await run_blocking(partial(core.write_image, image, target, wall_time()))

@@ -42,6 +42,7 @@ from pyswarm._core.node.handlers.stacks import (
     with_force_count,
 )
 from pyswarm._core.store import Reader
+from pyswarm._io.ioutil.determinism import run_blocking
 from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm._io.registry.resolver import keep_pinned
@@ -100,7 +101,7 @@ async def read_stack(
             profiles=profiles,
         )
 
-    return await trio.to_thread.run_sync(load)
+    return await run_blocking(load)
 
 
 @attrs.frozen

@@ -19,7 +19,7 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
@@ -43,7 +43,11 @@ WATCH_S = 0.02  # how often the loop looks at the running thread, in real time
 
 BLOCKED_MAX_S = 5.0
 """How long a thread may wait for something other than the loop, in real time. Short waits are
-harmless, for example for a disk or for a thread pool that only computes."""
+harmless, for example for a disk."""
+
+WORKING_SHARE = 0.05
+"""A wait does not count while other threads use this much of a CPU. It may be for a pool that
+computes, which takes longer on a busy machine."""
 
 BUSY_MAX_S = 30.0
 """How much CPU time a thread may use without a request. Database migrations take seconds."""
@@ -110,8 +114,16 @@ class VirtualThread:
         self._refusals = 0
         self._blocked_s = 0.0
         self._is_stuck = False
+        self._cpu_clock: int | None = None
 
     # -- in the thread
+
+    def begin(self) -> None:
+        """Make the calling thread take turns with the loop."""
+        _this.virtual = self
+        if sys.platform != "win32" and hasattr(time, "pthread_getcpuclockid"):
+            # For a thread that has just ended, this call could crash the interpreter.
+            self._cpu_clock = time.pthread_getcpuclockid(threading.get_ident())
 
     def call(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
         """Let the loop run until ``await function(*args)`` has ended, and return its result."""
@@ -178,16 +190,22 @@ class VirtualThread:
 
     def next_request(self) -> Call | None:
         """Block the loop while the thread runs. A thread that is stuck counts as finished."""
-        watch: _Watch | None = None
+        watch = _Watch(self.thread, self._blocked_s)
         while not self._is_stuck:
             try:
                 return self._requests.get(timeout=WATCH_S)
             except Empty:
-                watch = watch or _Watch(self.thread, self._blocked_s)
-                error, self._blocked_s = watch.check(), watch.blocked_s
-                if error is not None:
+                error, self._blocked_s = watch.check(self._cpu_time()), watch.blocked_s
+                # The thread may have made its request, or finished, since the timeout.
+                if error is not None and self._requests.empty():
                     self._is_stuck, self.final_error = True, error
                     self._report_stuck(error)
+        return None
+
+    def _cpu_time(self) -> float | None:
+        if sys.platform != "win32" and self._cpu_clock is not None:
+            with suppress(OSError):  # the thread has ended
+                return time.clock_gettime(self._cpu_clock)
         return None
 
     def _report_stuck(self, error: Unimplemented) -> None:
@@ -209,8 +227,9 @@ class _Watch:
         self._idle_s = 0.0
         self._progress: object = None
         self._cpu_at_start = time.process_time()
+        self._others_cpu = cpu_of_other_threads()
 
-    def check(self) -> Unimplemented | None:
+    def check(self, cpu_time: float | None) -> Unimplemented | None:
         frame = sys._current_frames().get(self._thread.ident or 0)
         if frame is None:
             return self._error("has ended without closing the swarm", [])
@@ -218,21 +237,18 @@ class _Watch:
         if any(_module_of(frame) in _DEBUGGERS for frame in stack):
             self._idle_s, self._cpu_at_start = 0.0, time.process_time()
             return None
-        progress = self._cpu_time() or (id(frame), frame.f_lasti)
-        self._idle_s = self._idle_s + WATCH_S if progress == self._progress else 0.0
+        before, self._others_cpu = self._others_cpu, cpu_of_other_threads()
+        waited = WATCH_S - (self._others_cpu - before) / WORKING_SHARE
+        progress = cpu_time or (id(frame), frame.f_lasti)
+        self._idle_s = max(self._idle_s + waited, 0.0) if progress == self._progress else 0.0
         self._progress = progress
         if _module_of(frame) == "threading" and all(f.f_code.co_name != "start" for f in stack[:3]):
-            self.blocked_s += WATCH_S
+            self.blocked_s = max(self.blocked_s + waited, 0.0)
         if max(self.blocked_s, self._idle_s) >= BLOCKED_MAX_S:
             return self._error(f"has been blocked for {BLOCKED_MAX_S:g} s of real time", stack)
         if time.process_time() - self._cpu_at_start >= BUSY_MAX_S:
             return self._error(f"has been busy for {BUSY_MAX_S:g} s of real time", stack)
         return None
-
-    def _cpu_time(self) -> float | None:
-        if sys.platform == "win32" or not hasattr(time, "pthread_getcpuclockid"):
-            return None
-        return time.clock_gettime(time.pthread_getcpuclockid(self._thread.ident or 0))
 
     def _error(self, problem: str, stack: list[FrameType]) -> Unimplemented:
         own = (frame for frame in stack if _module_of(frame) not in sys.stdlib_module_names)
@@ -243,6 +259,11 @@ class _Watch:
             hint="in virtual time, wait only in time.sleep and in pyswarm's calls, not for an "
             "event, queue, lock or thread of your own",
         )
+
+
+def cpu_of_other_threads() -> float:
+    """Return the CPU seconds that this process has used outside the calling thread."""
+    return time.process_time() - time.thread_time()
 
 
 def _fail(error: Exception) -> None:
@@ -265,7 +286,7 @@ async def run_in_virtual_thread(function: Callable[[], T], *, abandon: bool = Fa
     outcome, ended = Call(trio.sleep_forever, ()), trio.Event()
 
     def main() -> None:
-        _this.virtual = virtual
+        virtual.begin()
         _this.fail = clock.fail
         try:
             with deterministic(clock.fail):
@@ -457,7 +478,7 @@ class VirtualBlock(HostedBlock[T]):
 
     def enter(self) -> T:
         body, settings = self._body, self._settings
-        _this.virtual = body
+        body.begin()
         settings.callback(setattr, _this, "virtual", None)
         settings.enter_context(_virtual_sleep())
         settings.enter_context(_noting_real_threads())

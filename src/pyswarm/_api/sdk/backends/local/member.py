@@ -35,6 +35,7 @@ from pyswarm._core.node.queries.suspects import Suspects
 from pyswarm._core.store import Store
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.determinism import run_blocking
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.platforms import IS_WINDOWS
@@ -252,7 +253,7 @@ class Member(NodeBackend):
         if self.node.machine.manager is None:  # a stopped worker's barrier would invite a retry
             raise FailedPrecondition(NOT_A_MANAGER)
         image = await self.capture(stale=stale)
-        return await trio.to_thread.run_sync(write_image, image, target, SystemClock().realtime())
+        return await run_blocking(write_image, image, target, SystemClock().realtime())
 
     async def capture(self, *, stale: bool) -> Image:
         if not stale:
