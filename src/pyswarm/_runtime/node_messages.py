@@ -66,6 +66,7 @@ class NodeMessages:
         if isinstance(self.endpoint, TlsEndpoint):
             self._revocations = Revocations(node.disk, self.endpoint.restrict)
             self.endpoint.count_nodes = self._count_nodes
+            self.endpoint.clones.name_in_session = self._name_in_session
             self.follow_revocations()
         elif type(self.endpoint) is not MemoryEndpoint:  # the user's own transport
             name = node.machine.config.description.hostname
@@ -116,6 +117,15 @@ class NodeMessages:
                 is_urgent = self._is_over_sockets and type(message) is RaftPacket
             deliver = self._node.driver.act if is_urgent else self._node.driver.post
             deliver(FromPeer(identity, addr, message))
+
+    def _name_in_session(self, node_id: str) -> str:
+        manager = self._machine.manager
+        if manager is None or manager.leadership is None:
+            return ""
+        dispatcher, node = manager.leadership.dispatcher, manager.store.node(node_id)
+        if dispatcher is None or node is None or not dispatcher.has_session(node_id):
+            return ""
+        return node.hostname or node_id
 
     def _count_nodes(self) -> int:
         manager = self._machine.manager

@@ -19,9 +19,11 @@ from pyswarm._core.node.manager import Manager
 from pyswarm._runtime.disk_check import DiskCheck
 from pyswarm._runtime.host_check import HostCheck
 from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.faults import (
     BACKUP_DIFFERS,
+    CLONED,
     OUTAGE_CODE,
     REJOINING,
     TASK_STUCK,
@@ -74,6 +76,8 @@ class SelfCheck:
         lasting += self.host.faults
         lasting += self.disks.faults.values()
         lasting += self._task_faults()
+        if isinstance(endpoint := self._node.endpoint, TlsEndpoint):
+            lasting += [(CLONED, problem) for problem in endpoint.clones.problems()]
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
         return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)})
 

@@ -22,12 +22,17 @@ ROTATION_STUCK = "rotation-stuck"
 FORWARDING_BLOCKED = "forwarding-blocked"  # becomes "host" when a task has tried to connect
 DISK_FILLING, DISK_FULL = "disk-filling", "disk-full"
 OUTPUT_DROPPED = "output-lost"
+CLONED = "node-cloned"  # also the code with which the leader refuses the clone a session
+CLONE_RETRY_S = 30.0  # a clone asks rarely, so that it seldom takes the session after an election
+CLONE_ADVICE = "stop the copy, delete its state directory, and let it join as a new node"
+NODE_SICK = "node-sick"
 TASK_STUCK = "task-stuck"
 EXECUTOR_PLUGIN = "the executor"  # its name in the messages with the code "plugin"
 WARNINGS = frozenset(
     {
         DISK_FILLING,
         OUTPUT_DROPPED,
+        NODE_SICK,
         FORWARDING_BLOCKED,
         BACKUP_DIFFERS,
         CERTIFICATE_EXPIRING,

@@ -34,6 +34,7 @@ from pyswarm._core.agent.events import (
 from pyswarm._core.agent.reporter import Reporter
 from pyswarm._core.agent.session import AgentSession
 from pyswarm._core.agent.worker import Worker
+from pyswarm.model.faults import CLONED
 from pyswarm.model.objects import Network, Node, NodeDescription, Task, TaskStatus
 from pyswarm.model.session import (
     Assignments,
@@ -204,6 +205,8 @@ class Agent:
             case SessionChanged():
                 return session.changed(now, message)
             case SessionRefused():
+                if message.code == CLONED:  # its tasks belong to the other host
+                    self._worker.assign(now, Assignments("", 0, full=True))
                 return session.on_refused(now, message, manager)
         return []
 

@@ -13,6 +13,7 @@ import attrs
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent.executor import Exited, Started
 from pyswarm.errors import SwarmError
+from pyswarm.model.faults import CLONE_ADVICE
 from pyswarm.model.objects import NodeDescription, Sealed, Task, TaskStatus
 from pyswarm.model.session import (
     Driven,
@@ -225,6 +226,8 @@ class SessionMissing(Effect):
     @property
     def hint(self) -> str:
         """What the operator should do next."""
+        if self.reason.endswith(CLONE_ADVICE):
+            return CLONE_ADVICE
         if self.untrusted:
             return (
                 "a replica at that address may still be waiting for its peers; otherwise "

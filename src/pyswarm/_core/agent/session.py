@@ -30,6 +30,7 @@ from pyswarm._core.agent.events import ManagersKnown, SessionFound, SessionLost,
 from pyswarm._core.agent.outage import Outage
 from pyswarm._core.agent.remotes import BAD, GOOD, Remotes
 from pyswarm.model.assignment_parts import join_parts
+from pyswarm.model.faults import CLONE_ADVICE, CLONE_RETRY_S, CLONED
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription
 from pyswarm.model.session import (
@@ -205,6 +206,12 @@ class AgentSession:
     ) -> list[Effect]:
         """Handle a refusal or the end of the session: ask the leader if the refusal names it, and
         otherwise the next manager."""
+        if message.code == CLONED:
+            self.reason = message.message
+            self.outage.on_failed(manager.addr, f"{message.message}; {CLONE_ADVICE}")
+            self._wait(now)
+            self._deadline = now + CLONE_RETRY_S
+            return []
         if self.phase is Phase.IDLE or (self.is_open and message.session_id != self.id):
             return []
         if self.is_open:

@@ -407,6 +407,9 @@ class Dispatcher:
         self._bytes_left = self._step_bytes
         return out
 
+    def has_session(self, node_id: str) -> bool:
+        return node_id in self._sessions
+
     def session_ids(self) -> dict[str, str]:
         return {node_id: session.id for node_id, session in self._sessions.items()}
 

@@ -45,6 +45,7 @@ from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL
 from pyswarm._runtime.network import OnBroken, Receive
 from pyswarm._runtime.tls import wire
+from pyswarm._runtime.tls.clones import Clones
 from pyswarm._runtime.tls.connection import (
     CONNECTION_ERRORS,
     PeerConnection,
@@ -130,6 +131,7 @@ class TlsEndpoint:
         self._addr = addr
         self._host: str = listener.getsockname()[0]
         self.refused: Counter[str] = Counter()  # counts of refusals, by reason
+        self.clones: Clones = Clones()
         self.rights: Rights = Rights()
         self.on_refused: Callable[[str, dict[str, Any]], None] = lambda reason, fields: None
         self.present_root: Callable[[], bytes] = lambda: self.credentials.root_pem
@@ -620,6 +622,7 @@ class TlsEndpoint:
             if connection.is_removed:
                 self._limit_removed(connection)
             else:
+                await self._check_not_cloned(connection)
                 self._check_claimed_address(connection)
             if len(self._members) >= MEMBERS_MAX:
                 raise PeerRefused("too many connections")
@@ -629,6 +632,19 @@ class TlsEndpoint:
             return
         link = None if connection.is_removed else self._adopt(connection)
         await self._run_connection(link, connection)
+
+    async def _check_not_cloned(self, connection: PeerConnection) -> None:
+        assert connection.identity is not None
+        link = self._by_node.get(connection.identity.node_id)
+        if link is None or link.connection is None:
+            return
+        try:
+            if await self.clones.refuse(connection, link.connection):
+                raise PeerRefused("another host runs with the same state directory")
+        except trio.Cancelled:
+            connection.close()
+            raise
+        self._apply_rights(connection)  # they may have changed meanwhile
 
     def _limit_removed(self, connection: PeerConnection) -> None:
         """End a removed node's other connections, so that it cannot use up the limit."""

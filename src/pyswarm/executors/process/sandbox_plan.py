@@ -121,6 +121,8 @@ def plan_sandbox(
     )
     mounts += [_bind(source, target, read_only=True) for target, source in files]
     mounts += _remount_work(mounts, work)
+    if files:
+        mounts += _remount_work(mounts, Path(directories.secrets_dir(task.id)))
     mounts += [_bind(str(work), WORK)] if closed_parents(work, user) else []
     env = {
         f"PYSWARM_MOUNT_{number}": mount.target for number, mount in enumerate(container.mounts, 1)
@@ -189,7 +191,7 @@ def _bind(source: str, target: str, *, read_only: bool = False) -> PlannedMount:
 
 
 def _remount_work(mounts: list[PlannedMount], work: Path) -> list[PlannedMount]:
-    """Mount the task's own directory again if another mount covers it."""
+    """Mount one of the task's own directories again if another mount covers it."""
     targets = (Path(os.path.realpath(native_path(str(mount["target"])))) for mount in mounts)
     return [_bind(str(work), str(work))] if any(map(work.is_relative_to, targets)) else []
 

@@ -36,7 +36,7 @@ from pyswarm._core.orchestrator.diagnosis import (
 )
 from pyswarm._core.orchestrator.schedules import blocks_schedule
 from pyswarm.model import Node, NodeState, Role, Service, Task
-from pyswarm.model.faults import OUTAGE_CODE, REJOINING, WARNINGS, reported_faults
+from pyswarm.model.faults import CLONE_ADVICE, OUTAGE_CODE, REJOINING, WARNINGS, reported_faults
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
 
@@ -64,6 +64,8 @@ ADVICE: Mapping[str, str] = {
     "disk-filling": "free some space, for example by limiting logs and pruning images",
     "disk-full": "free some space, or repair the disk",
     "output-lost": "free some space, or repair the disk",
+    "node-cloned": CLONE_ADVICE,
+    "node-sick": "repair it; new tasks go to other nodes meanwhile",
     "task-stuck": "check the devices, file servers and engine that the task uses",
     "few-voters": "start more replicas, or lower `managers`",
     "older-leader": "finish the upgrade, so that an upgraded manager leads",

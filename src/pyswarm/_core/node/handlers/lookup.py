@@ -46,8 +46,11 @@ def find(
     if not matches:
         raise NotFound(f"{kind} {reference} not found")
     if len(matches) > 1:
+        message = f"{kind} {reference} is ambiguous ({len(matches)} matches found)"
+        if kind == "node":  # a reinstalled host leaves its old node behind
+            message += ": " + ", ".join(f"{n.id} is {n.state}" for n in matches[:MATCHES_SHOWN])
         raise InvalidArgument(
-            f"{kind} {reference} is ambiguous ({len(matches)} matches found)",
+            message,
             hint=f"use one of these ids: {', '.join(obj.id for obj in matches[:MATCHES_SHOWN])}",
         )
     return matches[0]

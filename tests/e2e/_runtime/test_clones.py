@@ -1,0 +1,62 @@
+"""Two nodes with one state directory are reported, and a node that has moved is not."""
+
+import shutil
+from collections import Counter
+
+import pytest
+import trio
+
+from pyswarm import Cluster
+from pyswarm.executors import CallableExecutor
+
+COPY = "copy", "127.0.0.3"
+
+
+async def clone_reports(manager):
+    return [one.message for one in (await manager.health()).problems if one.code == "node-cloned"]
+
+
+@pytest.mark.parametrize("original_runs", [True, False])
+async def test_a_copy_gets_tasks_only_if_the_original_has_stopped(
+    tmp_path, monkeypatch, original_runs
+):
+    monkeypatch.setattr("pyswarm._api.sdk.backends.local.startup.CHECK_EVERY_S", 0.1)
+    starts = Counter()
+
+    def options(name, host):
+        async def serve(task):
+            starts[name] += 1
+            await trio.sleep_forever()
+
+        executor = CallableExecutor({"app": serve}, hostname=name)
+        return {"state_dir": tmp_path / name, "listen_addr": f"{host}:0", "executor": executor}
+
+    async def run(name, host, task_status=trio.TASK_STATUS_IGNORED):
+        async with Cluster.open(**options(name, host)):
+            task_status.started()
+            await trio.sleep_forever()
+
+    async with Cluster.init(**options("manager", "127.0.0.1")) as manager:
+        token = await manager.join_token("worker")
+        async with Cluster.join(manager.addr, token, **options("original", "127.0.0.2")):
+            pass
+        shutil.copytree(tmp_path / "original", tmp_path / "copy")
+        async with trio.open_nursery() as nursery:
+            await nursery.start(run, *(("original", "127.0.0.2") if original_runs else COPY))
+            web = await manager.services.create(
+                "web", image="app", constraints=["node.role==worker"]
+            )
+            await web.wait_converged(timeout=60)
+            if original_runs:
+                nursery.start_soon(run, *COPY)
+                with trio.fail_after(60):
+                    while not (reports := await clone_reports(manager)):  # noqa: ASYNC110
+                        await trio.sleep(0.05)
+                assert "127.0.0.2:" in reports[0] and "127.0.0.3:" in reports[0]
+            await web.scale(2)
+            with trio.fail_after(60):
+                while starts.total() < 2:  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+            assert starts == {"original" if original_runs else "copy": 2}
+            assert bool(await clone_reports(manager)) is original_runs
+            nursery.cancel_scope.cancel()
