@@ -1,8 +1,9 @@
 """The cost of submitting a job, of its end and of a node's join, by the length of the queue.
 
 A swarm in virtual time has full nodes of four CPUs, and each task needs one. Each job is a service
-of its own, as with ``cluster.run``, except that ``replicas`` is one large job. The times are
-medians of the whole process's CPU time, without garbage collection.
+of its own, as with ``cluster.run``, except that ``replicas`` is one large job. The jobs of
+``sizes`` reserve 50 different amounts of memory. The times are medians of the whole process's
+CPU time, without garbage collection.
 """
 
 from __future__ import annotations
@@ -25,13 +26,14 @@ from pyswarm.testing import LocalSwarm
 JOBS: dict[str, dict[str, Any]] = {
     "plain": {},
     "replicas": {},
+    "sizes": {},
     "gangs": {"gang": True, "replicas": 2},
     "limits": {"max_replicas_per_node": 1, "replicas": 2},
     "filter": {},
     "task-filter": {},
     "neighbours": {"constraints": ["services!=db"]},
 }
-BATCH, ROUNDS = 100, 7
+BATCH, ROUNDS, SIZES = 100, 7, 50
 
 
 async def seconds(action: Callable[[int], Awaitable[object]]) -> float:
@@ -70,6 +72,8 @@ async def costs(kind: str, waiting: int) -> dict[str, float]:
         for first in range(0, 0 if kind == "replicas" else waiting // size, BATCH):
             async with cluster.transaction() as tx:
                 for number in range(first, first + BATCH):
+                    if kind == "sizes":
+                        options["reserve_memory"] = f"{10 + number % SIZES}M"
                     tx.services.create(f"job-{number}", **options)
         await trio.sleep(3)
         for number in range(BATCH):  # each commit compresses a part of the bulk writes' history

@@ -420,6 +420,12 @@ class Task(Serializable):
     """Whether the task has exceeded its job's time limit. Its node stops it, and it then fails."""
     timed_since: float = attrs.field(default=0.0, metadata=since(9))
     """When its node began to start it, if its job has a time limit. The limit counts from then."""
+    preempted_by: str = attrs.field(default="", metadata=since(10))
+    """The name of the service that preempted this task, or else the task that it replaces."""
+    preempted_at: float = attrs.field(default=0.0, metadata=since(10))
+    """The cluster time of that preemption."""
+    preemptions: int = attrs.field(default=0, metadata=since(10))
+    """How many tasks of the slot were preempted in quick succession, up to that preemption."""
 
     @property
     def name(self) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import cached_property
 
 import attrs
@@ -23,13 +23,14 @@ from pyswarm.model.states import TaskState
 from pyswarm.model.strings import abridged, printable_lines, quantity
 from pyswarm.model.value import since
 from pyswarm.scheduler.matching.filters import FILTERS, Filter
-from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
+from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, holders, without
 from pyswarm.scheduler.matching.reservation import Holder, Reservation, is_set_aside, task_of
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.ranking.plugins import GuardedStrategy
 from pyswarm.scheduler.ranking.strategy import Path, affinity, count_branches, paths_of
 from pyswarm.scheduler.scheduler import Scheduler
+from pyswarm.scheduler.tracking.backoff import preemption_of
 
 RANKED = 5  # how many of the best nodes an explanation shows
 SHOWN_MAX = 5  # rejected nodes shown in text for each filter; all are in `rejections`
@@ -95,7 +96,7 @@ class Explanation(Serializable):
     ranking: tuple[Candidate, ...]
     """The nodes that can take it, best first."""
     note: str = ""
-    """Why a placed task does not run yet, and why earlier tasks failed on that node."""
+    """Why a placed task does not run yet, why earlier tasks failed, and who preempted its slot."""
     lacks: str = ""
     """What is unavailable to the task on that node."""
     errors: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
@@ -230,6 +231,12 @@ def describe_reservation(scheduler: Scheduler, task: Task) -> str:
     return f"room is reserved for it on {info.name}{ending}"
 
 
+def _preemption_note(scheduler: Scheduler, task: Task) -> str:
+    latest = preemption_of(task) if task.preemptions else scheduler._backoff.latest(task)
+    repeats = f" ({latest.in_a_row} preemptions in a row)" if latest.in_a_row > 1 else ""
+    return latest.by and f"its slot was preempted by {latest.by}{repeats}"
+
+
 def _services(found: Iterable[Holder]) -> tuple[str, ...]:
     tasks = map(task_of, found)
     return tuple(sorted({task.service_name or task.service_id: None for task in tasks}))
@@ -355,7 +362,7 @@ class Explainer:
     def __init__(self, scheduler: Scheduler) -> None:
         scheduler.reservations.update_nodes()
         self._scheduler = scheduler
-        self._views: dict[GroupKey, GroupView] = {}
+        self._views: dict[Hashable, GroupView] = {}
 
     def explain(self, task: Task) -> Explanation:
         """Explain where ``task`` runs, or why it is pending, from the scheduler's current state.
@@ -365,14 +372,22 @@ class Explainer:
         check_type("task", task, Task, "a Task")
         scheduler = self._scheduler
         group = scheduler.group_of(task)
-        view = self._views.setdefault(group.key, GroupView(scheduler, group))
+        key = group.key, group.shape, group.max_replicas, group.levels
+        view = self._views.setdefault(key, GroupView(scheduler, group))
         if scheduler.reads_tasks and view.group.task.id != task.id:
             view = GroupView(scheduler, scheduler.new_group(group.key, task))
         info = scheduler.by_id.get(task.node_id)
         name = info.name if info is not None else task.node_id
+        note = _preemption_note(scheduler, task)
         if task.state is TaskState.PENDING:
             explanation = Explanation(
-                task.id, "", task.err, {}, (), reservation=describe_reservation(scheduler, task)
+                task.id,
+                "",
+                task.err,
+                {},
+                (),
+                note,
+                reservation=describe_reservation(scheduler, task),
             )
             if not task.node_id:
                 return attrs.evolve(
@@ -387,7 +402,9 @@ class Explainer:
             return attrs.evolve(explanation, rejections=rejections, behind=behind)
         own = info if task.id in scheduler.tasks else None
         counted = own is not None and task.desired_state <= TaskState.COMPLETE
-        return Explanation(task.id, name, "", {}, view.ranking(own, counted), errors=view.errors)
+        return Explanation(
+            task.id, name, "", {}, view.ranking(own, counted), note, errors=view.errors
+        )
 
 
 def explain(scheduler: Scheduler, task: Task) -> Explanation:

@@ -13,6 +13,7 @@ import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from math import isfinite
 
 import attrs
 
@@ -481,9 +482,19 @@ def planned_task(service: Service, slot: int, node_id: str, created_at: float) -
     )
 
 
-def pending_task(service: ServiceSpec, slot: int = 1, *, id: str | None = None) -> Task:
-    """Return a task of ``service`` that waits for a node. Its default ID is ``NAME.SLOT``."""
+def pending_task(
+    service: ServiceSpec, slot: int = 1, *, id: str | None = None, now: float = 0.0
+) -> Task:
+    """Return a task of ``service`` that waits for a node. Its default ID is ``NAME.SLOT``.
+
+    ``now`` is when it began to wait, on the clock of :meth:`Scheduler.schedule`. Older tasks are
+    served first, and equally old ones in the order of their services' names. Raises
+    ``InvalidArgument`` unless it is a finite number.
+    """
     check_type("service", service, ServiceSpec, "a ServiceSpec, as service_spec() returns it")
     check_type("slot", slot, int, "an integer")
-    task = planned_task(Service(service.name, service), slot, "", 0.0)
+    check_type("now", now, float | int, "a number of seconds")
+    if not isfinite(now):
+        raise InvalidArgument(f"now must be a finite number of seconds, not {now}")
+    task = planned_task(Service(service.name, service), slot, "", float(now))
     return attrs.evolve(task, id=f"{service.name}.{slot}" if id is None else id)

@@ -1,8 +1,7 @@
 """The saved form of a scheduler: its inputs and decisions, without its caches.
 
-Loading reports the same objects to an empty scheduler, as a new leader does, so the loaded
-scheduler makes the same decisions as the original. Nodes keep their order, because that breaks
-ties.
+Loading reports the same objects to an empty scheduler, as a new leader does. Nodes keep their
+order, because that breaks ties. :mod:`~pyswarm.scheduler.queueing.progress` saves the rest.
 """
 
 from __future__ import annotations
@@ -23,25 +22,34 @@ def fields_of(state: ClusterState) -> dict[str, object]:
     """Return the state as JSON data."""
     waiting = [task for group in state.groups.values() for task in group.tasks.values()]
     known = [*state.tasks.values(), *waiting, *state.preassigned.values()]
-    tasks = (state.reservations.owners | {task.id: task for task in known}).values()
+    tasks = {task.id: task for task in known}
+    ended = [task for id, task in state.reservations.owners.items() if id not in tasks]
     return {
         "networks": {id: list(map(attrs.astuple, needs)) for id, needs in state.drivers.items()},
         "nodes": [saved.to_text(info.node) for info in state.nodes if info is not None],
+        "removed_nodes": [index for index, info in enumerate(state.nodes) if info is None],
         "labels": {id: dict(labels) for id, labels in state.service_labels.items()},
         "global_jobs": list(state.global_jobs),
         "policies": {id: attrs.asdict(policy) for id, policy in state.policies.items()},
         "slot_nodes": state.slot_nodes,
         "failures": state.failures.by_task,
-        "tasks": [saved.to_text(task) for task in (*tasks, *state._agenda.to_shut_down.values())],
+        "tasks": [
+            saved.to_text(task)
+            for task in (*tasks.values(), *ended, *state._agenda.to_shut_down.values())
+        ],
     }
 
 
-def restore(state: ClusterState, fields: dict[str, Any]) -> None:
-    """Fill an empty state from the result of :func:`fields_of`."""
+def restore(state: ClusterState, fields: dict[str, Any]) -> dict[str, Task]:
+    """Fill an empty state from the result of :func:`fields_of`, and return its tasks by id."""
     for id, needs in fields["networks"].items():
         state.drivers[id] = tuple(_network_need(*item) for item in enumerate(needs))
-    for text in fields["nodes"]:
-        state.upsert_node(saved.from_text(Node, text))
+    texts, removed = fields["nodes"][::-1], dict.fromkeys(fields.get("removed_nodes", ()))
+    for index in range(len(texts) + len(removed)):
+        if index in removed:
+            state.nodes.append(None)
+        else:
+            state.upsert_node(saved.from_text(Node, texts.pop()))
     for id, labels in fields["labels"].items():
         state.service_labels[id] = FrozenDict(labels)  # the answers of filters are cached by them
     state.global_jobs.update(dict.fromkeys(fields["global_jobs"]))
@@ -50,8 +58,10 @@ def restore(state: ClusterState, fields: dict[str, Any]) -> None:
         state.set_policy(id, policy, tuple(fields["slot_nodes"].get(id, ())))
     for task_id, events in fields["failures"].items():
         state.failures.add(task_id, _tuples(events))
-    for text in fields["tasks"]:
-        state.upsert_task(saved.from_text(Task, text))
+    tasks = [saved.from_text(Task, text) for text in fields["tasks"]]
+    for task in tasks:
+        state.upsert_task(task)
+    return {task.id: task for task in tasks}
 
 
 def _network_need(position: int, fields: list[Any]) -> PluginNeed:

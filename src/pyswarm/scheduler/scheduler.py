@@ -2,9 +2,8 @@
 
 Callers report nodes, networks and tasks as they change (:meth:`Scheduler.upsert_node` …).
 :meth:`Scheduler.schedule` then returns decisions: a task with its node, or with the reason why no
-node can take it. The scheduler takes plain objects, not a store, and derives all its state from
-them: it makes the same decisions whether it has seen every change or only the final objects. It
-uses no randomness: ties go to the node that was known first.
+node can take it. The scheduler takes plain objects, not a store. It uses no randomness, so the same
+calls give the same decisions: ties go to the node that was known first.
 
 Waiting tasks are served in one order (:data:`~pyswarm.scheduler.matching.group.Turn`), in groups of
 a service and spec version. Each task goes to the node that is best at its turn, so a group gets the
@@ -35,10 +34,12 @@ from pyswarm.scheduler.matching.filters import Filter, FilterFunction
 from pyswarm.scheduler.matching.group import TaskGroup, Turn
 from pyswarm.scheduler.matching.node import NodeInfo, holders
 from pyswarm.scheduler.matching.verdicts import Verdicts
+from pyswarm.scheduler.placing.backfill import next_lapse
 from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.placing.rankings import Rankings
 from pyswarm.scheduler.queueing.job_lines import JobLines
+from pyswarm.scheduler.queueing.progress import Progress
 from pyswarm.scheduler.queueing.reasons import Reasons
 from pyswarm.scheduler.queueing.wakeups import Wakeups
 from pyswarm.scheduler.ranking.strategy import STRATEGIES, Strategy
@@ -55,7 +56,7 @@ class Scheduler(ClusterState):
     * :meth:`upsert_node` and :meth:`remove_node` report nodes.
     * :meth:`upsert_service` reports the policies of a service.
     * :meth:`upsert_task` and :meth:`remove_task` report tasks.
-    * :meth:`schedule` returns the decisions.
+    * :meth:`schedule` returns the decisions, and :attr:`due_at` says when to call it again.
     * :meth:`dump` and :meth:`load` save and restore the state.
     """
 
@@ -82,6 +83,13 @@ class Scheduler(ClusterState):
     def is_due(self) -> bool:
         """Whether :meth:`schedule` has decisions to make without any further change."""
         return self._agenda.has_work or self._lines.has_work
+
+    @property
+    def due_at(self) -> float | None:
+        """When to call :meth:`schedule` again if nothing changes, or None if there is no need.
+        While :attr:`is_due`, it is the time of the previous call."""
+        deadline = self.now if self.is_due else self._agenda.deadline
+        return None if deadline == inf else deadline
 
     def reschedule(self) -> None:
         """Forget the answers of plug-ins, and try every waiting task again."""
@@ -117,8 +125,8 @@ class Scheduler(ClusterState):
                 self.touch_freed(info)
 
     def dump(self) -> bytes:
-        """Return the nodes, tasks, policies and recent failures, as JSON. It includes the tasks'
-        specs with their environment, and no code: custom plug-ins are passed to :meth:`load`."""
+        """Return everything that later decisions depend on, as JSON. It includes the tasks' specs
+        with their environment, and no code: custom plug-ins are passed to :meth:`load`."""
         names = (
             name for name, strategy in STRATEGIES.items() if type(strategy) is type(self.strategy)
         )
@@ -128,6 +136,7 @@ class Scheduler(ClusterState):
             has_filters=bool(self.filters),
             may_evict=self.may_evict,
             **saving.fields_of(self),
+            progress=self._progress().save(),
         )
 
     @classmethod
@@ -138,7 +147,8 @@ class Scheduler(ClusterState):
         strategy: Strategy | str | None = None,
         filters: Iterable[Filter | FilterFunction] | None = None,
     ) -> Scheduler:
-        """Restore what :meth:`dump` saved. The result makes the same decisions as the original.
+        """Restore what :meth:`dump` saved. Given the same calls, the result makes the same
+        decisions as the original, if both run the same release.
 
         Raises ``InvalidArgument`` for other data, and if the original had a custom ``strategy`` or
         ``filters`` and that argument is omitted.
@@ -155,8 +165,13 @@ class Scheduler(ClusterState):
         self = cls(strategy=strategy, filters=filters or ())
         with saved.as_invalid("Scheduler"):
             self.may_evict = fields["may_evict"]
-            saving.restore(self, fields)
+            tasks = saving.restore(self, fields)
+            if "progress" in fields:  # releases before 1.3 saved none
+                self._progress().restore(fields["progress"], tasks)
         return self
+
+    def _progress(self) -> Progress:
+        return Progress(self, self._contention, self._wakeups, self._reasons)
 
     def warm(self) -> None:
         """Rank the nodes for tasks without needs in advance, so that the first placement is
@@ -202,12 +217,13 @@ class Scheduler(ClusterState):
         self.version = version
         for node_id in self.failures.expire(now):
             self.improve(node_id)
+        self._backoff.expire(now)
         self._shut_down_waiting(decisions, limit)
         self._contention.begin_call()
         self.regroup_changed()
         yield from self._lines.fill_fronts(self)
-        self._wakeups.wake_held_back()
-        while len(decisions) < limit:
+        yield from self._wakeups.begin_call()
+        while len(decisions) < limit and not self._agenda.must_retry_all:
             start = len(decisions)
             preassigned = yield from self._wakeups.begin_pass()
             limit = yield from self._serve_queue(preassigned, decisions, limit)
@@ -219,6 +235,8 @@ class Scheduler(ClusterState):
         self._lines.write_reasons(self, decisions, limit)
         if self.filters:  # they may have read more for the reasons
             self._follow_reads()
+        self._agenda.renew_reservations_at(next_lapse(self))
+        self._trim_neighbours()
         self._rankings.trim()
         self._contention.answers.drop_outdated()
 
@@ -239,7 +257,11 @@ class Scheduler(ClusterState):
         parked = bool(self._lines.line_of or self._lines.whole.jobs)
         may_pause = self._slice_work < inf
         is_ordinary = not (
-            self.policies or self._plugins.are_custom or self.reservations.owners or parked
+            self.policies
+            or self._plugins.are_custom
+            or self.reservations.owners
+            or parked
+            or agenda.postponed
         )
         while (queue or preassigned) and len(decisions) < limit and not self._agenda.must_restart:
             if may_pause:

@@ -196,11 +196,12 @@ def test_a_task_waits_for_a_jobs_room_once_its_predecessor_is_gone(is_removed):
 
 
 def test_a_reason_counts_what_others_reserve_beside_the_tasks_own_reservation():
-    swarm = SchedulerHarness(a=3)
+    swarm = SchedulerHarness(a=4)
+    swarm.job("filler", 1)
     swarm.job("batch", 1, ports=["80:80@host"])
     swarm.add("web", 2, ports=["80:80@host"])
     assert "port already in use" in swarm.tasks["web.1"].err
-    swarm.add("other", 1)
+    swarm.add("other", 2)
     assert swarm.where("web") == swarm.where("other") == "(a)"
     assert "insufficient resources" in swarm.tasks["web.1"].err
 

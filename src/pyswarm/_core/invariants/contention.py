@@ -130,6 +130,10 @@ class _Decisions:
     ) -> Iterator[Violation]:
         """Check a placement against a task that comes earlier in the queue and still waits."""
         need, node_id = _cpus([ahead]), task.node_id
+        siblings = (other for other in self._waiting if other.service_id == ahead.service_id)
+        backs_off = any(t.preemptions and t.start_after > self._commit.stamp for t in siblings)
+        if backs_off or self._may_overtake_reservation(task):
+            return
         if ahead.reserved_on == previous.reserved_on == node_id and free < need:
             yield Violation("reservations", f"{task.name} took the room of {ahead.name}")
         if self._policy(ahead).is_gang or ahead.node_id or self._policy(task).is_gang:
@@ -142,6 +146,29 @@ class _Decisions:
             and not any(other.reserved_on or other.kept_room for other in self._waiting)
         ):
             yield Violation("starvation", f"{task.name} overtook {ahead.name}, which reserves none")
+
+    def _may_overtake_reservation(self, task: Task) -> bool:
+        """Return whether a task's service may have run before, and a reservation on its node may
+        wait for a service to end."""
+        service = self._view.service(task.service_id)
+        siblings = self._view.tasks_of_service(task.service_id)
+        is_new = service is not None and service.created_at == task.created_at
+        if task.job_iteration is not None or (
+            is_new and sum(bool(t.node_id) for t in siblings) < 2
+        ):
+            return False
+        owners = [
+            t for t in (*self._waiting, *filter(None, self._before.values())) if t.reserved_on
+        ]
+        here = {owner.service_id for owner in owners if owner.reserved_on == task.node_id}
+        return any(
+            other.id != task.id
+            and other.job_iteration is None
+            and other.created_at > owner.created_at
+            for owner in owners
+            if owner.service_id in here
+            for other in self._view.tasks_of_node(owner.reserved_on)
+        )
 
     def _check_avoids_failures(self, task: Task) -> Iterator[Violation]:
         """Check that a task did not return to a node where it keeps failing, if another had

@@ -361,6 +361,8 @@ def check_rebuilt_reconcilers(
     reconciler may wake for an obsolete deadline, and do nothing.)
     """
     originals = list(live)
+    for name in filter(None, (getattr(one, "missed_task", "") for one in originals)):
+        return [Violation("missed wake-up", f"only a sweep has started or stopped {name}")]
     deadlines = [reconciler.wake_at() for reconciler in originals]
     if any(at is not None and at <= now for at in deadlines):
         return []

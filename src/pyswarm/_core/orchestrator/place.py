@@ -5,6 +5,9 @@ decisions. Both see a task from PENDING on, when the allocator is done with it. 
 node is assigned to a node. A task that was created for a particular node, as in a global service,
 is confirmed on that node. The scheduler counts its decisions at once, so it ignores them when they
 come back as changes.
+
+The scheduler retries a pending task only after a change that may help it. In case those rules
+are wrong, a leader *sweeps*: some time after a change, it retries all waiting tasks.
 """
 
 from __future__ import annotations
@@ -22,16 +25,19 @@ from pyswarm._core.orchestrator.task import is_wanted, new_task, predecessor, su
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm._core.store.transaction import SLICE_WORK
 from pyswarm.model import Task, replace
-from pyswarm.model.policies import policy_of, with_slot_nodes
+from pyswarm.model.policies import has_policy_labels, policy_of, with_slot_nodes
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler import Decision, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.scheduler.scheduler import SLICES_MAX
+from pyswarm.scheduler.tracking.backoff import preemption_of
 
 PLACED = because("placed")
 CONFIRMED = because("confirmed")
 UNPLACED = because("unplaced")
 NEVER_PLACED = because("never-placed")
+
+SWEEP_S = 30.0  # the delay of a sweep; even with long queues, sweeps then take under 1 % of a core
 
 
 def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
@@ -73,13 +79,19 @@ class Placer(LoadsInSteps):
         self.parks_jobs: bool = in_steps  # all but a leader ask the scheduler about waiting tasks
         self._sticky: dict[str, None] = {}  # services whose slots may have new nodes
         self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
+        self._doomed: list[Task] = []  # tasks of removed services, which are yet to be reported
+        self._sweep_at: float | None = None
+        self._is_sweeping = False
+        self.missed_task: str = ""
+        """The name of the last task that only a sweep has started or stopped."""
         self._start_loading(self._load(view, now), in_steps)
 
     def _load(self, view: Reader, now: float) -> Iterator[None]:
         yield from _load_all_but_tasks(self.scheduler, view)
         for task in view.tasks():
-            self._report_task(task)
+            self._report_task(view, task)
             yield
+        self.scheduler.now = now
         for node_id in self.scheduler.failures.expire(now):
             self.scheduler.improve(node_id)
         for _ in self.scheduler._rankings.pool(self.scheduler.plain):  # `warm()`, in steps
@@ -91,8 +103,11 @@ class Placer(LoadsInSteps):
         return isinstance(obj, Task) and obj.state > TaskState.PENDING
 
     def wake_at(self) -> float | None:
-        """Return 0.0 while decisions remain that the last turn had no room for."""
-        return 0.0 if self.scheduler.is_due or self._upgraded_in else None
+        """Return the next deadline; 0.0 while decisions remain that a turn had no room for."""
+        if self.scheduler.is_due or self._upgraded_in:
+            return 0.0
+        deadlines = (self.scheduler.due_at, self._sweep_at)
+        return min((at for at in deadlines if at is not None), default=None)
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Tell the scheduler what changed, then write the decisions that fit into the turn."""
@@ -104,9 +119,19 @@ class Placer(LoadsInSteps):
             service = change.new if change.kind == "service" else None
             if service and (service.slot_nodes or self.scheduler.policy(change.id).is_sticky):
                 sticky[change.id] = None
+        if changed:
+            self._is_sweeping = False  # further decisions may be the result of these changes
+            if self.parks_jobs and self._sweep_at is None:
+                self._sweep_at = now + SWEEP_S
+        while self._doomed:
+            if tx.must_pause():
+                return
+            self._report_task(tx, replace(self._doomed.pop(), desired_state=TaskState.REMOVE))
         if 0 < self._upgraded_in < tx.version:  # a new format applies from the next turn on
             self._upgraded_in = 0
             self._reload_reservations(tx)
+        if self._is_sweeping and self.scheduler._agenda.deadline <= now:
+            self._is_sweeping = False
         policies, evicted = self.scheduler.policies, []
         self.scheduler._slice_work = SLICE_WORK if tx.is_sliced else inf
         decisions = self.scheduler.schedule(now, max(0, tx.room), version=tx.version)
@@ -114,6 +139,7 @@ class Placer(LoadsInSteps):
             tx.has_paused = True
             return
         self._sticky = {}
+        self._follow_sweep(decisions, now)
         for decision in decisions:
             new = decision.new
             if policies and self.scheduler.policy(new.service_id).is_sticky:
@@ -132,13 +158,31 @@ class Placer(LoadsInSteps):
         if self.scheduler._pauses >= SLICES_MAX and decisions:
             tx.changes_max = tx.mark()  # the turn has taken long enough
 
+    def _follow_sweep(self, decisions: list[Decision], now: float) -> None:
+        """Note what a sweep has decided, and begin one if it is time and no other work is left."""
+        scheduler = self.scheduler
+        for decision in decisions if self._is_sweeping else ():
+            if decision.placed or decision.evicted:
+                self.missed_task = decision.new.name
+        if scheduler.is_due:
+            return
+        self._is_sweeping = False
+        if not (scheduler.groups or scheduler.preassigned):
+            self._sweep_at = None
+        elif self._sweep_at is not None and self._sweep_at <= now and not decisions:
+            self._sweep_at, self._is_sweeping = None, True
+            scheduler._agenda.retry_all()
+
     def _reload_reservations(self, view: Reader) -> None:
         """Drop the reservations that an older format did not store, so that they are made again."""
         for task_id in list(self.scheduler.reservations.reserved):
             if (task := view.task(task_id)) is not None:
                 self.scheduler.upsert_task(task)
 
-    def _report_task(self, task: Task) -> None:
+    def _report_task(self, view: Reader, task: Task) -> None:
+        is_unknown = task.service_id not in self.scheduler.service_labels
+        if is_unknown and task.state is TaskState.PENDING and _has_lost_policy(view, task):
+            task = replace(task, desired_state=TaskState.REMOVE)
         may_park = task.job_iteration is not None and self.parks_jobs
         if not (may_park and self.scheduler._lines.park(self.scheduler, task)):
             self.scheduler.upsert_task(task)
@@ -148,7 +192,7 @@ class Placer(LoadsInSteps):
         scheduler = self.scheduler
         if kind == "task":
             if new is not None:
-                self._report_task(new)
+                self._report_task(view, new)
             else:
                 scheduler._lines.remove(change.old)
                 scheduler.remove_task(change.old.id)
@@ -172,13 +216,20 @@ class Placer(LoadsInSteps):
                 scheduler.upsert_service(new)
             else:
                 scheduler.remove_service(change.old.id)
+                # The reaper runs later. Until then, the tasks would compete without their policy.
+                self._doomed += view.tasks_of_service(change.id)
             scheduler._lines.whole.note_change(change.id)
-            if parked and scheduler.policy(change.id) != policy:
+            if parked and new is not None and scheduler.policy(change.id) != policy:
                 for task in view.tasks_of_service(change.id):
                     if task.id in parked:  # it may belong to another line now
-                        self._report_task(parked[task.id].parked[task.id])
+                        self._report_task(view, parked[task.id].parked[task.id])
         elif kind == "swarm" and change.old and change.old.reschedules != new.reschedules:
             scheduler.reschedule()
+
+
+def _has_lost_policy(view: Reader, task: Task) -> bool:
+    """Return whether a task's service was removed, and had scheduling policies."""
+    return has_policy_labels(task.service_labels) and view.service(task.service_id) is None
 
 
 def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
@@ -189,6 +240,7 @@ def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
     siblings = tx.tasks_of_slot(task.service_id, task.slot) if task.job_iteration is None else ()
     # The slot's other live task, if it has one, holds the slot now.
     if not any(map(is_wanted, siblings)):
+        preempted = preemption_of(task)
         successor = new_task(
             tx,
             template,
@@ -196,11 +248,11 @@ def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
             slot=task.slot,
             desired=TaskState.READY,
             origin=successor_origin(task, service),
-            start_after=now,
+            start_after=max(now, preempted.at + preempted.delay),
             replaces=predecessor(siblings, tx) or task.id,
             succeeds=[task],
         )
-        change_slot(tx, because("requeued"), create=successor)
+        change_slot(tx, because("requeued"), create=preempted.recorded_in(successor))
 
 
 def _record_slot_nodes(tx: Transaction, service_id: str) -> None:

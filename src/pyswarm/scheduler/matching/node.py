@@ -251,7 +251,8 @@ def without(info: NodeInfo, is_gone: Callable[[Holder], bool]) -> NodeInfo:
             result.add(task)
     for reservation in info._reservations.values():
         if not is_gone(reservation):
-            result._put(reservation)
+            has_donors = all(id in result.tasks for id in reservation.donors)
+            result._put(reservation if has_donors else reservation.in_full())
     return result
 
 
@@ -265,5 +266,6 @@ def with_owners(info: NodeInfo) -> NodeInfo:
     if not info._reservations:
         return info
     result = copy(info)
+    result._reservations = {}
     result.tasks = {task.id: task for task in tasks_and_owners(info)}
     return result

@@ -25,6 +25,15 @@ class Reservation:
     is_kept: bool = False
     """Whether an earlier task of the slot held this room. Otherwise the owner got it at its turn
     in the queue."""
+    is_imminent: bool = False
+    """Whether it waits only for tasks that are stopping."""
+    is_tentative: bool = False
+    """Whether it waits for a service to end, which may never happen."""
+    neighbours: dict[str, str] = attrs.Factory(dict)
+    """The tasks of lower priority that the owner needs beside it: their nodes' ids, by task id."""
+    donors: tuple[str, ...] = ()
+    """The ids of the tasks that hold the devices or host ports for which the owner waits.
+    ``resources`` leaves out the CPUs and memory that become free along with those."""
 
     @property
     def id(self) -> str:
@@ -33,6 +42,12 @@ class Reservation:
     @property
     def service_id(self) -> str:
         return self.owner.service_id
+
+    def in_full(self) -> Reservation:
+        """Return the reservation for a node on which the donors may have ended."""
+        if not self.donors:
+            return self
+        return attrs.evolve(self, resources=resources_of(self.owner), donors=())
 
     def stand_in(self) -> Task:
         """Return the owner as an inactive task of the node, for rules that keep tasks apart."""

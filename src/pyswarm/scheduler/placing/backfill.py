@@ -9,6 +9,9 @@ So a task reserves nothing, and delays no other task, if it fits on no node or i
 occupy the room that it needs. Once those services are gone, it waits only for the tasks that
 overtook it in the meantime.
 
+A reservation that waits for a later *service* is *tentative*, since that service may stay. It holds
+back no service that has run before, and it lapses when the awaited slot is ``SHORT_LIVED_S`` old.
+
 A node on which only jobs must end is preferred, since jobs are certain to end. Among such nodes, a
 task keeps the node that it has reserved already, or else takes the node with the smallest shortage
 of resources.
@@ -18,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import chain
+from math import nextafter
 
 import attrs
 
@@ -39,6 +43,7 @@ from pyswarm.scheduler.tracking.reservations import holds_room, reservation_for
 from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 NEVER = float("inf")
+SHORT_LIVED_S = 600.0  # a service's slot that is older than this is expected to stay
 
 Rank = tuple[bool, float, int]  # whether services must end, the node's shortage, and its index
 
@@ -67,6 +72,9 @@ class Backfill:
     _trials: dict[int, NodeInfo] = attrs.Factory(dict)  # nodes as they will be, with reservations
     _counts: dict[int, int] = attrs.Factory(dict)
     _may_have_reservations: bool = False  # whether the service may have reservations in force
+
+    def __attrs_post_init__(self) -> None:
+        self._since = max(self._since, self._state.now - SHORT_LIVED_S)
 
     def search(
         self, shared: SharedAnswers, waiting: Waiting, earlier: Iterable[Reservation] = ()
@@ -113,9 +121,9 @@ class Backfill:
         ending = filter(self.is_expected_to_end, holders(info))
         if not any(self._state.filters or _competes(task, shape) for task in ending):
             return False
-        return self._may_fit(info, shape)
+        return self.may_fit(info, shape)
 
-    def _may_fit(self, info: NodeInfo, shape: Shape) -> bool:
+    def may_fit(self, info: NodeInfo, shape: Shape) -> bool:
         if not shape.admits(info):
             return False
         trial = self._future_node(info, self._since)
@@ -131,7 +139,7 @@ class Backfill:
         shared_search, shape = Backfill(self._state, self._priority, answers.since), group.shape
 
         def evaluate(info: NodeInfo) -> tuple[Rank | None, bool]:
-            if not shared_search._may_fit(info, shape):
+            if not shared_search.may_fit(info, shape):
                 return None, True
             needs_services = not shape.fits(shared_search._future_node(info, NEVER))
             return (needs_services, _shortage(info, shape), info.index), True
@@ -160,7 +168,8 @@ class Backfill:
         if state.rejected_by(trial, group) is not None:
             return False
         reservation = self.reservations[task.id] = reservation_for(task, trial)
-        self.awaits_services |= since != NEVER
+        reservation.is_tentative = since != NEVER
+        self.awaits_services |= reservation.is_tentative
         trial._put(reservation)
         self._add(info, reservation)
         return True
@@ -180,8 +189,9 @@ class Backfill:
         """Return whether a task is expected to free its room. Tasks whose slots were queued after
         ``since`` count as later work."""
         state, task = self._state, task_of(holder)
-        if is_queued(holder):
-            return False
+        if isinstance(holder, Reservation) and not holder.is_kept:
+            # Such a job is about to start, and will then end like any other.
+            return holder.is_imminent and is_job(task) and task.service_id != self._service_id
         if holder.id in self._own or state.reservations.is_leaving(holder):
             return True
         policy, is_own = state.policy(task.service_id), task.service_id == self._service_id
@@ -191,6 +201,16 @@ class Backfill:
         if is_job(task):
             return not (is_own and policy.is_gang) and holds_room(holder)
         return is_rival and queued_at(task) > since and holds_room(holder)
+
+
+def next_lapse(state: ClusterState) -> float:
+    """Return when a tentative reservation may next lapse, or ``NEVER``."""
+    earliest, since = NEVER, state.now - SHORT_LIVED_S
+    for reservation in state.reservations.tentative.values():
+        tasks = map(task_of, holders(state.by_id[reservation.node_id]))
+        arrivals = (queued_at(task) for task in tasks if not is_job(task))
+        earliest = min([earliest, *(at for at in arrivals if at > since)])
+    return nextafter(earliest + SHORT_LIVED_S, NEVER)  # the sum may have been rounded down
 
 
 def _competes(task: Holder, shape: Shape) -> bool:

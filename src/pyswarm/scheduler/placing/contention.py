@@ -10,8 +10,10 @@ undone unless all its tasks fit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import chain, groupby, islice, takewhile
+from math import inf
 
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import KeptRoom, Task
@@ -36,8 +38,8 @@ from pyswarm.scheduler.matching.shape import (
     is_stricter,
     needs_of,
 )
-from pyswarm.scheduler.placing.answers import SharedAnswers
-from pyswarm.scheduler.placing.backfill import Backfill
+from pyswarm.scheduler.placing.answers import SharedAnswers, search_work
+from pyswarm.scheduler.placing.backfill import NEVER, Backfill
 from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.placing.preemption import Preemption, Waiting
 from pyswarm.scheduler.tracking.reservations import room_of
@@ -62,18 +64,20 @@ class Contention:
         self.has_rewritten: bool = False  # whether a task may be in more than one decision
         # An upper bound for the queue position of any task that has a reservation.
         self.last_reserved: Turn | None = None
-        self.first_jobs: dict[Hashable, str] = {}
+        self.first_jobs: dict[tuple[Needs, int], str] = {}
         """For each shape and priority, the id of the only waiting job task with a reservation."""
         self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
         """The shapes and priorities for which neither a node nor a reservation was found. Each
         value is the end position of the change log ``freed`` at that moment, and the time at which
         the refused task began to wait."""
         self.lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
+        self._highest_evicted = -inf  # the highest priority among the victims of this call
 
     def begin_call(self) -> None:
         """Forget what is valid only within one call of ``schedule``."""
         self.lowest_placed = None
         self._refused.clear()
+        self._highest_evicted = -inf
 
     # Groups
 
@@ -82,10 +86,63 @@ class Contention:
     ) -> Steps[None]:
         """Serve the tasks of a group that are ahead of ``rival``, the next group's turn in the
         queue."""
-        state, agenda = self._state, self._agenda
         if group.policy.is_gang:
             yield from self._serve_gang(group.service_id, decisions)
             return
+        if self._agenda.is_postponed(group):
+            self._record_reservations([group], {}, decisions)
+            self._state._keep_pending(group)
+            return
+        yield from self._place_group(group, rival, decisions, limit)
+        if self._has_no_node(group):
+            with self._overtaking([group], decisions) as has_more_room:
+                if has_more_room:
+                    self._agenda.add(group)
+                    yield from self._place_group(group, rival, decisions, limit)
+                if self._has_no_node(group):
+                    yield from self._set_room_aside([group], decisions, limit)
+
+    def _has_no_node(self, group: TaskGroup) -> bool:
+        is_pending = group.key in self._state.groups and group.key not in self._agenda.due
+        return is_pending and not self._plugins.has_read_more()
+
+    @contextmanager
+    def _overtaking(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> Iterator[bool]:
+        """Lift the tentative reservations that may hold back a service that has run, for the
+        duration of the block. Yield whether there are any."""
+        state, reservations, first = self._state, self._state.reservations, groups[0]
+        if not reservations.tentative or not any(map(state._has_run, groups)):
+            yield False
+            return
+        search = Backfill(state, first.policy.priority, NEVER, first.service_id)
+        others = {
+            id: one
+            for id, one in reservations.tentative.items()
+            if one.service_id != first.service_id
+        }
+
+        def is_obstacle(reservation: Reservation) -> bool:
+            if first.task.node_id not in ("", reservation.node_id):
+                return False
+            info = state.by_id[reservation.node_id]
+            state._work += search_work(info)
+            trial = without(info, lambda one: one.id in others or one.id in own)
+            return any(search.may_fit(trial, group.shape) for group in groups)
+
+        own = self._taken_over_by(task for group in groups for task in group.tasks.values())
+        lifted, start = list(filter(is_obstacle, others.values())), len(decisions)
+        reservations.lift(one.owner.id for one in lifted)
+        yield bool(lifted)
+        for reservation in lifted:
+            reservations.reserve(reservation)
+        if lifted and any(decision.placed for decision in decisions[start:]):
+            self._agenda.renew_reservations()
+            self._agenda.restart_pass()
+
+    def _place_group(
+        self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
+    ) -> Steps[None]:
+        state, agenda = self._state, self._agenda
         start = len(decisions)
         if state.reservations.kept:
             yield from self._return_to_kept_room(group, decisions, limit)
@@ -97,12 +154,6 @@ class Contention:
                 by_node = {one.new.node_id: one.new for one in decisions[start:] if one.placed}
                 if any(map(self._displaces_sibling, by_node.values())):
                     agenda.renew_reservations()
-        if (
-            group.key in state.groups
-            and group.key not in agenda.due
-            and not self._plugins.has_read_more()
-        ):
-            yield from self._set_room_aside([group], decisions, limit)
 
     def _displaces_sibling(self, task: Task) -> bool:
         """Return whether a task was placed on a node that an older or newer spec of its service has
@@ -211,7 +262,7 @@ class Contention:
         if self._state.reservations.reserved:
             self._agenda.renew_reservations()
 
-    def _release(self, decisions: Iterable[Decision]) -> None:
+    def _release(self, decisions: Sequence[Decision]) -> None:
         """Release the room that was set aside for the tasks that these decisions place."""
         state = self._state
         reservations = state.reservations
@@ -229,15 +280,22 @@ class Contention:
             ):
                 self._agenda.restart_pass()
             reservations.forget(task.id)
+        for task in (one.new for one in decisions if one.placed and one.new.assigned_generic):
+            if any(one.assigned_generic for one in queued_on(state.by_id[task.node_id])):
+                self._agenda.renew_reservations()  # their owners may inherit from this task
 
     # Tasks that were created for a node
 
     def serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> Steps[None]:
         state = self._state
-        info = state.by_id.get(task.node_id)
-        if info is None:
-            return  # the node is not known yet
-        group, start = state.group_of(task), len(decisions)
+        if task.node_id in state.by_id:  # otherwise the node is not known yet
+            group = state.group_of(task)
+            with self._overtaking([group], decisions):
+                yield from self._confirm(group, decisions, limit)
+
+    def _confirm(self, group: TaskGroup, decisions: list[Decision], limit: int) -> Steps[None]:
+        state, task, start = self._state, group.task, len(decisions)
+        info = state.by_id[task.node_id]
         is_returning = state.reservations.lift_kept(task.id)
         if is_returning and _fits_kept_room(task):
             info = without(info, is_queued)
@@ -264,27 +322,37 @@ class Contention:
         size, members = state.policy(service_id).gang_size, state.active_tasks_of(service_id)
         groups = state._groups_of(service_id)
         waiting = [task for group in groups for task in group.tasks.values()]
-        if len(members) + len(waiting) < size:
+        if len(members) + len(waiting) < size or any(map(self._agenda.is_postponed, groups)):
             self._record_reservations(groups, {}, decisions)
         elif (yield from self._try_gang(groups, decisions)):
             return
         elif not self._plugins.has_read_more():
-            groups = state._groups_of(service_id)  # the trial may have given up kept room
-            waiting = [task for group in groups for task in group.tasks.values()]
-            will_fit = yield from self._set_room_aside(groups, decisions, NO_LIMIT)
-            if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
-                return
-            is_incomplete = len(members) < (size or NO_LIMIT)
-            may_stay = self._is_stuck_update(members, waiting) or _is_within_budget(
-                state.policy(service_id), members, waiting
-            )
-            if not will_fit and is_incomplete and not may_stay:
-                self._stop(members, MESSAGE_GANG_STOPPED, decisions)
-                for task in waiting if members and state.may_evict else ():
-                    if task.id in state.reservations.kept:
-                        self._give_up_kept_room(task, decisions)
+            groups = state._groups_of(service_id)  # the trial has formed them again
+            with self._overtaking(groups, decisions) as has_more_room:
+                if has_more_room and (yield from self._try_gang(groups, decisions)):
+                    return
+                yield from self._reserve_for_gang(service_id, members, decisions)
         for group in state._groups_of(service_id):
             state._keep_pending(group)
+
+    def _reserve_for_gang(
+        self, service_id: str, members: Sequence[Task], decisions: list[Decision]
+    ) -> Steps[None]:
+        state, size = self._state, self._state.policy(service_id).gang_size
+        groups = state._groups_of(service_id)  # the trial may have given up kept room
+        waiting = [task for group in groups for task in group.tasks.values()]
+        will_fit = yield from self._set_room_aside(groups, decisions, NO_LIMIT)
+        if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
+            return
+        is_incomplete = len(members) < (size or NO_LIMIT)
+        may_stay = self._is_stuck_update(members, waiting) or _is_within_budget(
+            state.policy(service_id), members, waiting
+        )
+        if not will_fit and is_incomplete and not may_stay:
+            self._stop(members, MESSAGE_GANG_STOPPED, decisions)
+            for task in waiting if members and state.may_evict else ():
+                if task.id in state.reservations.kept:
+                    self._give_up_kept_room(task, decisions)
 
     def _is_stuck_update(self, members: Sequence[Task], waiting: Sequence[Task]) -> bool:
         """Return whether a gang may be incomplete only because its new spec finds no room, so that
@@ -395,15 +463,23 @@ class Contention:
             yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
             self._agenda.hold_back(search.held_back)
             is_ready = len(search.reservations) == len(waiting)
+            if (
+                search.victims
+                and policy.priority <= self._highest_evicted
+                and (is_ready or not policy.is_gang)
+            ):
+                # The successors of earlier victims may be ahead of these tasks, and take the room.
+                # They are reported only after this call.
+                self._agenda.retry_all()
+                return True
             if is_ready and len(waiting) < limit - len(decisions) and self._unpark(groups[0]):
                 # The tasks choose their victims together.
                 return (yield from self._set_room_aside(groups, decisions, limit))
             if (is_ready or not policy.is_gang) and not self._plugins.has_read_more():
                 found = search.reservations
-                why = f"preempted by {waiting[0][1].service_name}"
-                self._stop(
-                    [task for victim in search.victims for task in victim.tasks], why, decisions
-                )
+                winner = waiting[0][1].service_name
+                victims = [task for victim in search.victims for task in victim.tasks]
+                self._stop(victims, f"preempted by {winner}", decisions, winner)
         if may_backfill and len(found) < len(waiting):
             if not policy.is_gang and not is_job(waiting[0][1]):
                 found = yield from self._backfill_each(waiting, own, found)
@@ -437,6 +513,8 @@ class Contention:
         freed_end, since = self._refused.get((group.shape, group.policy.priority), (-1, 0.0))
         if freed_end != state.freed.end or not self.is_plain(group):
             return False
+        if state.reservations.tentative and state._has_run(group):
+            return False
         for task in group.tasks.values():
             if task.created_at < since or task.replaces in state.tasks:
                 return False
@@ -445,7 +523,12 @@ class Contention:
 
     def is_plain(self, group: TaskGroup) -> bool:
         """Return whether the shape of a group is all that decides which nodes can take it."""
-        if group.policy.is_gang or group.has_limits or self._awaited_budget(group):
+        if (
+            group.policy.is_gang
+            or group.has_limits
+            or self._awaited_budget(group)
+            or self._agenda.is_postponed(group)
+        ):
             return False
         return self._state.reservations.owners.keys().isdisjoint(group.tasks)
 
@@ -530,7 +613,7 @@ class Contention:
         state = self._state
         group, task = waiting[0]
         is_unique = group.policy.is_gang or group.has_limits or state.filters or task.node_id
-        kind = (group.shape, group.policy.priority)
+        kind = (group.shape.needs, group.policy.priority)
         if not is_unique and state.reservations.is_in_force(self.first_jobs.get(kind, "")):
             return {}
         if any(state._running_predecessor(task) for _, task in waiting):
@@ -540,6 +623,8 @@ class Contention:
         yield from search.search(self.answers, waiting)
         if len(search.reservations) < len(waiting) or self._plugins.has_read_more():
             return {}
+        for reservation in search.reservations.values():  # a gang uses all of them or none
+            reservation.is_tentative = search.awaits_services
         if not is_unique:
             self.first_jobs[kind] = task.id
         return search.reservations
@@ -614,8 +699,14 @@ class Contention:
         self.has_rewritten = True
         decisions.append(Decision(old, new))
 
-    def _stop(self, tasks: Iterable[Holder], reason: str, decisions: list[Decision]) -> None:
-        """Evict running tasks, and take away kept room."""
+    def _stop(
+        self,
+        tasks: Iterable[Holder],
+        reason: str,
+        decisions: list[Decision],
+        winner: str | None = None,
+    ) -> None:
+        """Evict running tasks, and take away kept room. ``winner`` is the preempting service."""
         state = self._state
         for chosen in tasks if state.may_evict else ():
             task = state.tasks.get(chosen.id, chosen)  # a cached victim may have an earlier state
@@ -627,12 +718,18 @@ class Contention:
             if isinstance(task, Reservation):
                 self._agenda.restart_pass()
             elif task.desired_state <= TaskState.COMPLETE and state.can_evict(task):
-                self._evict_task(task, reason, decisions)
+                self._evict_task(task, reason, decisions, winner)
             self._agenda.repeat_pass()
 
-    def _evict_task(self, task: Task, reason: str, decisions: list[Decision]) -> None:
+    def _evict_task(
+        self, task: Task, reason: str, decisions: list[Decision], winner: str | None = None
+    ) -> None:
+        state = self._state
         new = replace(task, desired_state=TaskState.SHUTDOWN, err=reason)
-        self._state.upsert_task(new)
+        if winner is not None:
+            new = state._backoff.count(new, winner, state.now, remembers=state.infers_policies)
+        self._highest_evicted = max(self._highest_evicted, state.policy(task.service_id).priority)
+        state.upsert_task(new)
         decisions.append(Decision(task, new))
 
 

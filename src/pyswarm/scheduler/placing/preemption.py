@@ -23,6 +23,8 @@ from heapq import heappop, heappush, nsmallest
 from operator import attrgetter
 from typing import NamedTuple
 
+import attrs
+
 from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
@@ -74,6 +76,7 @@ class Room(NamedTuple):
     loss: tuple[int, ...]  # the number of tasks that stop, and their size
     rank: tuple[float, ...]
     """The sort key of this room for a service that has no tasks on the node and no preferences."""
+    neighbours: dict[str, str]  # see `Reservation`
 
 
 class Offer(NamedTuple):
@@ -132,6 +135,10 @@ class Preemption:
         self._taken: dict[int, list[tuple[TaskGroup, Task]]] = {}  # by node index
         self._counts: dict[int, int] = {}  # the service's tasks and reservations by node index
         self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
+        dependent = state.reservations.dependent.values()
+        self._required = {id: None for one in dependent for id in one.neighbours}
+        """The neighbours that earlier tasks need. Preempting one would undo that task's own
+        preemption, and all would begin again."""
         self._gangs: dict[str, Victim] = {}
         self._budgets: dict[str, Budget] = {}
         self._is_volatile = False  # whether a victim's cost depends on tasks on other nodes
@@ -174,7 +181,7 @@ class Preemption:
             state.note_full_labels(group, self.reservations.values())
             info = state.node_set_aside_for(task)
             yield 1 if info is None else search_work(info)
-            room = self._room(info, group, may_preempt=False) if info is not None else None
+            room = self._room_without_victims(info, group) if info is not None else None
             if room is not None and self._is_below_replica_limit(room.node, group):
                 self._take(group, task, room)
             else:
@@ -282,7 +289,9 @@ class Preemption:
     def _take(self, group: TaskGroup, task: Task, room: Room) -> dict[int, None]:
         """Give a room to a task; return the indexes of the nodes that this changes."""
         index = room.node.index
-        self.reservations[task.id] = reservation_for(task, room.node)
+        self.reservations[task.id] = attrs.evolve(
+            reservation_for(task, room.node), is_imminent=True, neighbours=room.neighbours
+        )
         self._taken.setdefault(index, []).append((group, task))
         self._counts[index] = self._counts.get(index, 0) + 1
         changed = {index: None}
@@ -311,27 +320,41 @@ class Preemption:
 
     # One node
 
-    def _room(self, info: NodeInfo, group: TaskGroup, *, may_preempt: bool = True) -> Room | None:
+    def _room_without_victims(self, info: NodeInfo, group: TaskGroup) -> Room | None:
+        trial = without(info, self._is_gone)
+        for _, task in self._taken.get(info.index, ()):
+            trial._put(self.reservations[task.id])
+        if not group.shape.admits(info) or not self._state.has_room(trial, group):
+            return None
+        room = self._room(info, group) if self._may_need_neighbours(group) else None
+        return Room(trial, (), NO_VICTIM, (), (), room.neighbours if room else {})
+
+    def _may_need_neighbours(self, group: TaskGroup) -> bool:
+        return bool(group.shape.party or (self._state.filters and self._state.filters_read_tasks))
+
+    def _room(self, info: NodeInfo, group: TaskGroup) -> Room | None:
         """Return the node's room for one more task, with the fewest and smallest victims."""
         state = self._state
         if not group.shape.admits(info):
             return None
-        trial = NodeInfo(info.index, info.node, info.class_id)
         lower: dict[str, list[Holder]] = {}  # by the id of the task, or of the service for a gang
+        gone: dict[str, None] = {}
         for task in holders(info):
             if self._is_gone(task):
-                continue
-            if may_preempt and self._may_preempt(task):
+                gone[task.id] = None
+            elif self._may_preempt(task):
+                gone[task.id] = None
                 is_gang = state.policy(task.service_id).is_gang
                 lower.setdefault(task.service_id if is_gang else task.id, []).append(task)
-            else:
-                trial._put(task)
+        trial = without(info, lambda holder: holder.id in gone)
         for _, task in self._taken.get(info.index, ()):
             trial._put(self.reservations[task.id])
-        if not state.has_room(trial, group) and not (
-            state.filters and self._spare_required(trial, group, lower)
-        ):
-            return None
+        neighbours: dict[str, str] = {}
+        if not state.has_room(trial, group):
+            for key in self._spare_required(trial, group, lower):
+                neighbours |= {one.id: one.node_id for one in self._victim(lower.pop(key)[0]).tasks}
+            if not neighbours:
+                return None
         candidates = [Candidate(self._victim(tasks[0]), tasks) for tasks in lower.values()]
         candidates.sort(key=lambda candidate: _sparing_order(candidate.victim))
         if any(state.policy(tasks[0].service_id).budget for _, tasks in candidates):
@@ -350,22 +373,36 @@ class Preemption:
         score = (
             state._plugins.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
         )
-        return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
+        return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index), neighbours)
 
     def _spare_required(
         self, trial: NodeInfo, group: TaskGroup, lower: dict[str, list[Holder]]
-    ) -> bool:
-        """Move one candidate from ``lower`` back to ``trial`` if a custom filter accepts the node
-        only with it. Return whether there is such a candidate."""
-        for key, tasks in lower.items() if self._state.filters_read_tasks else ():
-            for task in tasks:
-                trial._put(task)
-            if self._state.has_room(trial, group):
-                del lower[key]
-                return True
-            for task in tasks:
-                trial._take(task)
-        return False
+    ) -> list[str]:
+        """Put the candidates back on ``trial`` that a constraint or a custom filter requires, and
+        return their keys in ``lower``. The result is empty if the task does not fit even so."""
+        state, party = self._state, group.shape.party
+        if not (lower and self._may_need_neighbours(group) and group.shape.has_room(trial)):
+            return []
+        for key, tasks in lower.items():
+            _exchange(trial, tasks, [])
+            if state.has_room(trial, group):
+                return [key]
+            _exchange(trial, [], tasks)
+
+        def broken_rules() -> list[object]:
+            unmet = party.unmet(trial.node, trial.tasks.values()) if party else []
+            return [*unmet, *(one for one in state._plugins.filters if not one.check(trial, group))]
+
+        # It may need several: begin with all, and keep those without which another rule breaks.
+        _exchange(trial, [task for tasks in lower.values() for task in tasks], [])
+        required = []
+        for key, tasks in reversed(lower.items()):
+            before = broken_rules()
+            _exchange(trial, [], tasks)
+            if any(rule not in before for rule in broken_rules()):
+                _exchange(trial, tasks, [])
+                required.append(key)
+        return required if state.has_room(trial, group) else []
 
     def _with_protection(self, victims: Iterable[Victim]) -> tuple[Victim, ...]:
         """Return the victims with the priorities that they have if they stop in this order."""
@@ -397,16 +434,10 @@ class Preemption:
         remaining candidates, which are the victims."""
 
         def exchange(added: list[Holder], removed: list[Holder]) -> bool:
-            for task in removed:
-                trial._take(task)
-            for task in added:
-                trial._put(task)
+            _exchange(trial, added, removed)
             if self._state.has_room(trial, group):
                 return True
-            for task in added:
-                trial._take(task)
-            for task in removed:
-                trial._put(task)
+            _exchange(trial, removed, added)
             return False
 
         kept: list[Candidate] = []
@@ -428,6 +459,8 @@ class Preemption:
 
     def _may_preempt(self, task: Holder) -> bool:
         state = self._state
+        if task.id in self._required:
+            return False
         is_lower = state.policy(task.service_id).priority < self._priority
         return (
             is_lower and state.may_evict and state.can_evict(task_of(task)) and not is_queued(task)
@@ -456,10 +489,18 @@ class Preemption:
                 if not state.has_room(trial, group):
                     self._stopped |= dict.fromkeys(ids)
                     return
-                renewed[task.id] = reservation_for(task, trial)
+                units = reservation_for(task, trial).assigned_generic
+                renewed[task.id] = attrs.evolve(self.reservations[task.id], assigned_generic=units)
                 trial._put(renewed[task.id])
         self.victims.remove(victim)
         self.reservations |= renewed
+
+
+def _exchange(trial: NodeInfo, added: list[Holder], removed: list[Holder]) -> None:
+    for holder in removed:
+        trial._take(holder)
+    for holder in added:
+        trial._put(holder)
 
 
 def _cost(victim: Victim) -> tuple[int, int, Size]:

@@ -203,6 +203,7 @@ class Rankings:
         if not (
             view is not None
             and view.shape is shape
+            and view.max_replicas == group.max_replicas
             and view.counts is counts
             and view.penalties is penalties
             and (yield from view.catch_up(state.freed))

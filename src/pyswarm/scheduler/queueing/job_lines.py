@@ -15,7 +15,9 @@ it does whenever a leader's turn ends after that placement.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
+from collections import Counter
 from itertools import islice
+from typing import NamedTuple
 
 import attrs
 
@@ -28,14 +30,30 @@ from pyswarm.scheduler.matching.shape import Needs
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.queueing.parked_jobs import ParkedJobs
 from pyswarm.scheduler.ranking.plugins import Scope
-from pyswarm.scheduler.tracking.state import ClusterState
+from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
-FRONT_TASKS = 64
+FRONT_TASKS = 64  # the lines of ordinary jobs share this many once more tasks wait
 WHOLE_TASKS_MAX = 1024  # a larger job gets its own line at once
 
-Kind = tuple[Needs, int, tuple[str, int] | None]
-"""The needs and the priority, and the service and spec version of a job with its own rules."""
-Order = tuple[float, str, GroupKey, int, str]  # as in the scheduler's queue; it ends with the id
+
+class Kind(NamedTuple):
+    """What the tasks of one line have in common."""
+
+    needs: Needs
+    priority: int
+    job: tuple[str, int] | None  # the service and spec version of a job with its own rules
+
+
+class Order(NamedTuple):
+    """A task's position, as in the scheduler's queue."""
+
+    job: tuple[float, str, GroupKey]
+    slot: int
+    task_id: str
+
+    @property
+    def group_key(self) -> GroupKey:
+        return self.job[-1]
 
 
 @attrs.define(eq=False)
@@ -55,6 +73,7 @@ class JobLines:
         self.line_of: dict[str, _Line] = {}  # by the id of each parked task
         self.whole: ParkedJobs = ParkedJobs(FRONT_TASKS)
         self.has_work: bool = False
+        self._shared_front = FRONT_TASKS
 
     def park(self, state: ClusterState, task: Task) -> bool:
         """Take a new version of a job's task, or return False if it is for the scheduler."""
@@ -63,7 +82,7 @@ class JobLines:
             return False
         self.has_work = True
         kind = _kind_of(state, task)
-        if kind is not None and (kind[2] is None or kind in self._lines):
+        if kind is not None and (kind.job is None or kind in self._lines):
             self._line_up(task, kind)
             return True
         self.whole.add(task)
@@ -100,6 +119,8 @@ class JobLines:
             line.without_reason.pop(task_id, None)
 
     def fill_fronts(self, state: ClusterState) -> Steps[None]:
+        if self.line_of:
+            self._share_front(state)
         for line in list(self._lines.values()) if state.on_neighbours else ():
             yield from self._move_changed(state, line)
         for tasks in self.whole.advance(state) if self.whole.is_used else ():
@@ -111,12 +132,24 @@ class JobLines:
             if not line.front:
                 del self._lines[line.kind]
 
+    def _share_front(self, state: ClusterState) -> None:
+        """Divide the front among the kinds of waiting jobs. The result must not depend on which
+        tasks are parked, or a new leader would write other reasons."""
+        sizes = Counter({kind: len(line.parked) for kind, line in self._lines.items()})
+        for group in state.groups.values():
+            if is_job(group.task):
+                sizes[_kind_of_group(state, group)] += len(group.tasks)
+        shared = [size for kind, size in sizes.items() if size and kind and kind.job is None]
+        self._shared_front = (
+            max(1, FRONT_TASKS // len(shared)) if sum(shared) > FRONT_TASKS else FRONT_TASKS
+        )
+
     def _move_changed(self, state: ClusterState, line: _Line) -> Steps[None]:
         """Park the next tasks of a line again if a new constraint on neighbours names them. They
         could not hold up this line, so all of them would enter its front."""
         position, missing = 0, FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
         while position < min(missing, len(line.orders)):
-            task = line.parked[line.orders[position][-1]]
+            task = line.parked[line.orders[position].task_id]
             if _kind_of(state, task) == line.kind:
                 position += 1
             elif not self.park(state, task):
@@ -137,9 +170,9 @@ class JobLines:
     def double(self, state: ClusterState, group: TaskGroup) -> None:
         """Give a group as many tasks again as it has, if they are next in its line."""
         line, size = self._lines.get(_kind_of_group(state, group)), len(group.tasks)
-        if line is not None and line.orders and line.orders[0][2] == group.key:
+        if line is not None and line.orders and line.orders[0].group_key == group.key:
             for order in line.orders[:size]:
-                if order[2] == group.key:
+                if order.group_key == group.key:
                     self._admit(state, line, order)
 
     def write_reasons(self, state: ClusterState, decisions: list[Decision], limit: int) -> None:
@@ -156,7 +189,8 @@ class JobLines:
 
     def _advance(self, state: ClusterState, line: _Line) -> None:
         line.front = {id: order for id, order in line.front.items() if id in state.waiting}
-        missing = FRONT_TASKS - len(self._blockers(state, line, FRONT_TASKS))
+        wanted = FRONT_TASKS if line.kind.job else self._shared_front
+        missing = wanted - len(self._blockers(state, line, wanted))
         while missing and line.parked:
             missing -= self._admit(state, line, line.orders[0])
         self._admit_next_job(state, line)
@@ -165,16 +199,18 @@ class JobLines:
         """Let the front reach beyond a large job. While some of that job's tasks wait for stopping
         tasks, the line's backfill reservation goes to the next job."""
         front = [order for id, order in line.front.items() if id in state.waiting]
-        blocking = (order for order in sorted(front) if _is_blocking(state, order[-1], line.kind))
-        job = next(blocking, ())[:3]
-        position = bisect_right(line.orders, job, key=lambda order: order[:3])
+        blocking = (
+            order for order in sorted(front) if _is_blocking(state, order.task_id, line.kind)
+        )
+        job = next((order.job for order in blocking), ())
+        position = bisect_right(line.orders, job, key=lambda order: order.job)
         for first in line.orders[position : position + 1]:
-            if not any(job < order[:3] and order < first for order in front):
+            if not any(job < order.job and order < first for order in front):
                 self._admit(state, line, first)
 
     def _admit(self, state: ClusterState, line: _Line, order: Order) -> bool:
         """Give the scheduler a parked task. Return whether it now holds up the line."""
-        task = line.parked[order[-1]]
+        task = line.parked[order.task_id]
         self._leave_line(task.id)
         state.upsert_task(task)
         line.front[task.id] = order
@@ -203,7 +239,7 @@ def _kind_of_group(state: ClusterState, group: TaskGroup) -> Kind | None:
     if group.policy.is_gang:
         return None
     job = group.key[:2] if group.has_limits or group.shape.party or state.filters else None
-    return group.shape.needs, group.policy.priority, job
+    return Kind(group.shape.needs, group.policy.priority, job)
 
 
 def _kind_of(state: ClusterState, task: Task) -> Kind | None:
@@ -222,4 +258,4 @@ def _may_park(state: ClusterState, task: Task) -> bool:
 
 
 def _order(task: Task) -> Order:
-    return task.created_at, task.service_name, group_key(task), task.slot, task.id
+    return Order((task.created_at, task.service_name, group_key(task)), task.slot, task.id)

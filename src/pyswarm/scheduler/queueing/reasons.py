@@ -22,6 +22,7 @@ from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
+MESSAGE_BACKOFF = "waiting after repeated preemptions"
 
 
 class Reasons:
@@ -108,6 +109,8 @@ class Reasons:
 
     def text_for(self, group: TaskGroup, verdicts: Verdicts) -> Steps[str]:
         state = self._state
+        if self._agenda.is_postponed(group):
+            return MESSAGE_BACKOFF
         own = self.without_own_room(group)
         if state.filters or group.policy.max_replicas_per:
             group.counts = state.counts_of(group.service_id)

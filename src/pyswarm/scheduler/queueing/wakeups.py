@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
-from pyswarm.scheduler.base.steps import Steps
-from pyswarm.scheduler.matching.group import TaskGroup, Turn
+from pyswarm.scheduler.base.steps import Steps, batches
+from pyswarm.scheduler.matching.group import TaskGroup, Turn, group_key
 from pyswarm.scheduler.matching.neighbours import mentions
 from pyswarm.scheduler.matching.node import NodeInfo, queued_on, without
 from pyswarm.scheduler.matching.reservation import is_queued
@@ -19,7 +19,7 @@ from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.tracking.agenda import PendingShape
-from pyswarm.scheduler.tracking.state import ClusterState
+from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 
 class Wakeups:
@@ -82,10 +82,16 @@ class Wakeups:
                 agenda.add_preassigned(neighbours)
         return True
 
-    def wake_held_back(self) -> None:
-        """Queue the tasks that wait for a budget, since any change may have freed it."""
+    def begin_call(self) -> Steps[None]:
+        """Queue the tasks that are due whatever has changed."""
         state, agenda = self._state, self._agenda
-        for task_id in agenda.take_held_back():
+        if agenda.must_retry_all:
+            agenda.begin_retry()
+            agenda.add_preassigned(state.preassigned)
+            for groups in batches(state.groups.values()):
+                agenda.add_all(groups)
+                yield len(groups)
+        for task_id in agenda.begin_call(state.now):
             if task_id in state.preassigned:
                 agenda.add_preassigned([task_id])
             elif (group := state.waiting.get(task_id)) is not None and group.key not in agenda.due:
@@ -206,6 +212,7 @@ class Wakeups:
         return not any(
             self._contention.may_preempt(group)
             or self._is_successor_helped(group, freed)
+            or (reservations.tentative and state._has_run(group))
             or (key[0] in jobs and (group.has_limits or group.policy.is_gang))
             or (group.policy.is_gang and len(state._groups_of(key[0])) > 1)
             for key, group in state.groups.items()
@@ -220,6 +227,8 @@ class Wakeups:
         state, agenda = self._state, self._agenda
         freed = [state.node_at(index) for index in state.freed.since(self.seen) or ()]
         affected = [*agenda.due.values(), *(g for info in freed for g in self._may_start(info))]
+        heirs = (one.owner for info in freed for one in queued_on(info) if one.donors)
+        affected += filter(None, (state.waiting.get(task.id) for task in heirs))
         if not affected:
             self.seen = state.freed.end
             state.fewer_tasks.clear()
@@ -294,7 +303,11 @@ class Wakeups:
         """Queue the other groups of each due gang. The gang is served at the turn of its first
         group, and its reservations must be lifted before that."""
         agenda = self._agenda
-        gangs = {group.service_id: None for group in agenda.fresh if group.policy.is_gang}
+        gangs = {
+            group.service_id: None
+            for group in agenda.fresh
+            if group.policy.is_gang and agenda.due.get(group.key) is group
+        }
         for key, group in self._state.groups.items() if gangs else ():
             if key[0] in gangs and key not in agenda.due:
                 agenda.add(group)
@@ -307,20 +320,26 @@ class Wakeups:
             if any(one.placed for one in decisions):
                 agenda.repeat_pass()
             self._contention.lowest_placed = None
-        if state.on_neighbours and state.policies and self._may_help_gang(decisions):
+        if state.on_neighbours and self._may_help_neighbour(decisions):
             agenda.repeat_pass()
+        if state.reservations.tentative:  # they do not hold back a service that has now run
+            started = {d.new.service_id: None for d in decisions if d.placed and not is_job(d.new)}
+            keys = (*state.groups, *map(group_key, state.preassigned.values())) if started else ()
+            if any(service_id in started for service_id, *_ in keys):
+                agenda.renew_reservations()
+                agenda.repeat_pass()
         if not agenda.needs_pass:
             state.ended_jobs.clear()
             # Tentative placements and renewals free no room overall.
             self.seen = state.freed.end
         return agenda.needs_pass
 
-    def _may_help_gang(self, decisions: list[Decision]) -> bool:
-        """Return whether a task was placed that a pending gang may need as its neighbour."""
+    def _may_help_neighbour(self, decisions: list[Decision]) -> bool:
+        """Return whether a task was placed that a pending group may need as its neighbour."""
         names = {d.new.service_name or d.new.service_id: None for d in decisions if d.placed}
         constraints = {
             shape.needs.constraints: None
-            for shape, pending in (self._agenda.pending.items() if names else ())
-            if shape.party and any(group.policy.is_gang for group in pending.groups.values())
+            for shape in (self._agenda.pending if names else ())
+            if shape.party
         }
         return any(any(mentions(texts, name)) for texts in constraints for name in names)

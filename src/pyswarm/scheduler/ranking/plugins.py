@@ -61,9 +61,12 @@ class Scope(IntEnum):
 
 _OF_NODE = {"node", "id", "name", "labels", "offer", "address", "index", "ready"}
 _OF_SERVICE = {
-    *("service_id", "service_name", "service_labels", "shape", "levels", "max_replicas"),
-    *("task.service_id", "task.service_name", "task.service_labels", "task.spec"),
-    "task.spec_version",
+    name: attrgetter(name)
+    for name in (
+        *("service_id", "service_name", "service_labels", "shape", "levels", "max_replicas"),
+        *("task.service_id", "task.service_name", "task.service_labels", "task.spec"),
+        "task.spec_version",
+    )
 }
 _OF_LOAD = {"count_on", "policy", "has_limits"}
 """Any attribute of a group that is not listed may differ between tasks or depend on other nodes."""
@@ -76,12 +79,12 @@ class Reads:
         self.scope: Scope = Scope.NODE
         self.sees_tasks: bool = False  # whether they have read a node's task objects
         self.sees_cluster: bool = False  # whether they may have read any task, node or service
-        self.service_parts: dict[str, Callable[[TaskGroup], Hashable]] = {}
+        self.service_parts: dict[str, None] = {}
 
     def key(self, group: TaskGroup) -> Hashable:
         """Return a value that is equal for groups that agree in everything the plug-ins have
         read."""
-        return tuple([part(group) for part in self.service_parts.values()])
+        return tuple([_OF_SERVICE[name](group) for name in self.service_parts])
 
     def node(self, info: NodeInfo) -> NodeInfo:
         """Return ``info``, behind a proxy if reading it could still add to the record."""
@@ -105,7 +108,7 @@ class Reads:
             self.scope = max(self.scope, Scope.LOAD if name in _OF_LOAD else Scope.TASK)
             self.sees_cluster |= name == "cluster"
         elif name not in self.service_parts:
-            self.service_parts[name] = attrgetter(name)
+            self.service_parts[name] = None
         return value
 
 
@@ -137,7 +140,7 @@ class GuardedFilter:
 
     def check(self, node: NodeInfo, group: TaskGroup) -> bool:
         try:
-            return self._answer(node, group)
+            return self._refused_version(node, group) is None
         except Exception as error:
             self._keep(error)
             return False
@@ -145,14 +148,30 @@ class GuardedFilter:
     def _keep(self, error: Exception) -> None:
         self._errors.setdefault(("filter", self.name, type(error)), error)
 
+    def _refused_version(self, node: NodeInfo, group: TaskGroup) -> NodeInfo | None:
+        """Return the node as the filter has rejected it, or None if the filter accepts it.
+
+        A task that only has a reservation may keep others away, but must not attract them. So a
+        filter that reads tasks must accept the node both without and with such tasks.
+        """
+        if not self._answer(node, group):
+            return node
+        reads, cluster = self._reads, group.cluster
+        sees_owners = node._reservations and (reads.sees_tasks or reads.sees_cluster)
+        if not (sees_owners or (reads.sees_cluster and cluster._reserved)):
+            return None
+        node, cluster._shows_owners = with_owners(node), True
+        try:
+            return None if self._answer(node, group) else node
+        finally:
+            cluster._shows_owners = False
+
     def _answer(self, node: NodeInfo, group: TaskGroup) -> bool:
         # A search for victims asks about a copy of the node without them. The cluster must show
         # that copy too, or a task would preempt the very task that its filter requires.
         actual = group.cluster._substitute(node)
         try:
-            answer: object = self._plugin.check(
-                self._reads.node(with_owners(node)), self._reads.group(group)
-            )
+            answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
         finally:
             if actual is not node:
                 group.cluster._substitute(actual)
@@ -171,8 +190,7 @@ class GuardedFilter:
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         try:
-            self._answer(node, group)
-            return str(self._plugin.missing(node, group))
+            return str(self._plugin.missing(self._refused_version(node, group) or node, group))
         except Exception as error:
             return _failure(f"filter {self.name}", node, error)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from math import inf
 
 import attrs
 
@@ -45,6 +46,10 @@ class Agenda:
     pending: dict[Shape, PendingShape] = attrs.Factory(dict)
     held_back: dict[str, str] = attrs.Factory(dict)
     """The tasks that could preempt only beyond a budget, each with that budget's service."""
+    postponed: dict[str, float] = attrs.Factory(dict)
+    """The tasks that back off after repeated preemptions, each with the end of its delay."""
+    renew_at: float = inf
+    must_retry_all: bool = False
     must_renew: bool = False
     must_restart: bool = False
     must_repeat: bool = False
@@ -52,7 +57,12 @@ class Agenda:
     @property
     def has_work(self) -> bool:
         has_tasks = bool(self.due or self.preassigned_due or self.to_shut_down)
-        return has_tasks or self.needs_pass or self.must_renew
+        return has_tasks or self.needs_pass or self.must_renew or self.must_retry_all
+
+    @property
+    def deadline(self) -> float:
+        """The time at which work becomes due without any change; infinite if there is none."""
+        return min([self.renew_at, *self.postponed.values()])
 
     # Groups
 
@@ -109,9 +119,25 @@ class Agenda:
     def hold_back(self, budgets: Mapping[str, str]) -> None:
         self.held_back.update(budgets)
 
-    def take_held_back(self) -> Iterable[str]:
+    def postpone(self, task_id: str, until: float) -> None:
+        self.postponed[task_id] = until
+
+    def resume(self, task_id: str) -> None:
+        self.postponed.pop(task_id, None)
+
+    def is_postponed(self, group: TaskGroup) -> bool:
+        return not self.postponed.keys().isdisjoint(group.tasks.keys())
+
+    def begin_call(self, now: float) -> list[str]:
+        """Return the tasks that are tried again whatever has changed: those whose time has come,
+        and those that wait for a budget, since any change may have freed it."""
+        if self.renew_at <= now:
+            self.must_renew, self.renew_at = True, inf
+        resumed = [id for id, until in self.postponed.items() if until <= now]
+        for id in resumed:
+            del self.postponed[id]
         held_back, self.held_back = self.held_back, {}
-        return held_back
+        return [*held_back, *resumed]
 
     # Passes
 
@@ -142,6 +168,17 @@ class Agenda:
         """Have the next pass search for all reservations again."""
         self.must_renew = True
 
+    def renew_reservations_at(self, time: float) -> None:
+        self.renew_at = time
+
+    def retry_all(self) -> None:
+        """Have the next call serve every known task, as a new scheduler would. A call that is under
+        way ends after this turn."""
+        self.must_retry_all = self.must_renew = self.must_restart = True
+
+    def begin_retry(self) -> None:
+        self.must_retry_all = False
+
     def begin_renewal(self) -> None:
         self.must_renew = False
 
@@ -152,7 +189,9 @@ class Agenda:
         if self.fresh:
             due = self.due
             self.queue += [  # `TaskGroup.turn`, inlined
-                (-g.policy.priority, g.age, g._name, g.key) for g in self.fresh if g.key in due
+                (-g.policy.priority, g.age, g._name, g.key)
+                for g in self.fresh
+                if due.get(g.key) is g
             ]
             self.fresh.clear()
             self.queue.sort(reverse=True)  # cheap: it is made of sorted runs

@@ -15,6 +15,7 @@ rankings see only what is left.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 import attrs
 
@@ -23,6 +24,7 @@ from pyswarm.model.states import PublishMode, TaskState
 from pyswarm.scheduler.matching.node import NodeInfo, host_ports, queued_on
 from pyswarm.scheduler.matching.reservation import KEPT, RESERVED, Holder, Reservation, resources_of
 from pyswarm.scheduler.tracking.agenda import Agenda
+from pyswarm.scheduler.tracking.inheritance import less_inherited
 
 
 def holds_room(task: Holder) -> bool:
@@ -55,12 +57,14 @@ class Reservations:
     """The tasks that have room set aside, and their reservations on the nodes.
 
     ``touch(node, is_freed)`` is called for every node on which that room changes.
+    ``may_end(owner, task)`` says whether a reservation's owner may be waiting for a task.
     """
 
     _nodes: Mapping[str, NodeInfo]
     _placed: Mapping[str, Task]
     _agenda: Agenda
     _touch: Callable[[NodeInfo, bool], None]
+    _may_end: Callable[[Task, Task], bool]
     owners: dict[str, Task] = attrs.Factory(dict)
     """All tasks that keep room or have a reservation, by id."""
     kept: dict[str, KeptRoom] = attrs.Factory(dict)  # by the id of the owner
@@ -68,6 +72,8 @@ class Reservations:
     _successors: dict[str, str] = attrs.Factory(dict)  # owners, by the task whose room they keep
     in_force: dict[str, Reservation] = attrs.Factory(dict)  # on their nodes, by their own ids
     lifted: dict[str, Reservation] = attrs.Factory(dict)  # by the id of the owner
+    tentative: dict[str, Reservation] = attrs.Factory(dict)  # a part of `in_force`
+    dependent: dict[str, Reservation] = attrs.Factory(dict)  # the part that needs neighbours
 
     # Changes of tasks and nodes
 
@@ -199,7 +205,20 @@ class Reservations:
 
     def _put(self, reservation: Reservation) -> None:
         info = self._nodes[reservation.node_id]
+        if not reservation.is_kept and (reservation.assigned_generic or reservation.endpoint):
+            may_end = partial(self._may_end, reservation.owner)
+            reservation = less_inherited(reservation, info, may_end)
+        self.install(reservation)
+
+    def install(self, reservation: Reservation) -> None:
+        """Put a reservation on its node as it is."""
+        info = self._nodes[reservation.node_id]
         self.in_force[reservation.id] = reservation
+        if reservation.is_tentative:
+            self.tentative[reservation.id] = reservation
+        for node_id in reservation.neighbours.values():
+            self.dependent[reservation.id] = reservation
+            self._touch_id(node_id, False)
         info._put(reservation)
         self._touch(info, False)
 
@@ -208,6 +227,10 @@ class Reservations:
         if reservation is not None:
             info = self._nodes[reservation.node_id]
             info._take(reservation)
+            self.tentative.pop(reservation_id, None)
+            for node_id in reservation.neighbours.values():
+                self.dependent.pop(reservation_id, None)
+                self._touch_id(node_id, True)
             self._touch(info, True)
         return reservation
 

@@ -31,6 +31,7 @@ from pyswarm.scheduler.matching.group import (
     Turn,
     group_key,
     queue_time,
+    queued_at,
     single_key,
 )
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
@@ -52,6 +53,7 @@ from pyswarm.scheduler.ranking.plugins import Plugins, Scope
 from pyswarm.scheduler.ranking.strategy import Score, Spread, Strategy, affinity, strategy_of
 from pyswarm.scheduler.ranking.tree import Tree
 from pyswarm.scheduler.tracking.agenda import Agenda
+from pyswarm.scheduler.tracking.backoff import Backoff
 from pyswarm.scheduler.tracking.reservations import Reservations
 from pyswarm.scheduler.tracking.slots import SlotIndex
 
@@ -119,6 +121,7 @@ class ClusterState:
         self._work = 0
         """Counts the work so far, in units of about one node's check (a few microseconds)."""
         self.failures: Failures = Failures()
+        self._backoff = Backoff()
         self.freed: ChangeLog = ChangeLog()
         self.altered: ChangeLog = ChangeLog()
         self._logs_load = not self.spreads
@@ -139,8 +142,10 @@ class ClusterState:
         self.global_jobs: dict[str, None] = {}
         self.by_task: bool = False  # whether every task is a group of its own
         self.reservations: Reservations = Reservations(
-            self.by_id, self.tasks, self._agenda, self._touch_reserved
+            self.by_id, self.tasks, self._agenda, self._touch_reserved, self._may_end
         )
+        self.cluster._reserved = self.reservations.in_force
+        self._have_run: dict[str, None] = {}  # reported services of which a task has stopped
         self.stopping: dict[str, None] = {}  # the placed tasks that are being shut down
         self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
         self.ended_jobs: list[str] = []
@@ -171,6 +176,7 @@ class ClusterState:
         self._unreported.pop(service_id, None)
         self.global_jobs.pop(service_id, None)
         self._slots.pop(service_id, None)
+        self._have_run.pop(service_id, None)
         if service_id in self.policies:
             self.set_policy(service_id, NO_POLICY, ())
 
@@ -248,6 +254,24 @@ class ClusterState:
         if task.job_iteration is None:
             return task.slot > 0
         return task.service_id not in self.global_jobs  # the slots of a job count from 0
+
+    def _may_end(self, owner: Task, task: Task) -> bool:
+        """Return whether a waiting task may ever count on the room of a placed one."""
+        if is_job(task) or task.desired_state > COMPLETE or queued_at(task) > owner.created_at:
+            return True
+        return self.policy(task.service_id).priority < self.policy(owner.service_id).priority
+
+    def _has_run(self, group: TaskGroup) -> bool:
+        """Return whether a group belongs to a service, and not a job, that has had a node."""
+        if is_job(group.task):
+            return False
+        if self.counts_of(group.service_id) or group.service_id in self._have_run:
+            return True
+        return any(task.queued_at for task in group.tasks.values())
+
+    def _note_run(self, task: Task) -> None:
+        if task.node_id and task.service_id in self.service_labels and not is_job(task):
+            self._have_run[task.service_id] = None
 
     def active_tasks_of(self, service_id: str) -> list[Task]:
         """Return the tasks of a service that are on a node and should run, by slot."""
@@ -382,6 +406,7 @@ class ClusterState:
         self.reservations.leave_node(info)
         del self.by_id[node_id]
         for task in list(info.tasks.values()):
+            self._note_run(task)
             self._uncount(info, task)
             self.orphans.setdefault(node_id, {})[task.id] = task
         self._unindex_names(info)
@@ -492,6 +517,12 @@ class ClusterState:
         state = task.state
         if self.infers_policies and task.service_id not in self.service_labels:
             self._note_unreported(task)
+        if (
+            state > RUNNING
+            or (task.desired_state > COMPLETE and state >= ASSIGNED)
+            or (old and state <= PENDING)
+        ):
+            self._note_run(old or task)
         if task.failures and task.id not in self.failures.by_task:
             self.failures.record(task)
         if old is not None:
@@ -532,6 +563,7 @@ class ClusterState:
         check_type("task_id", task_id, str, "the id of a task")
         old = self.tasks.get(task_id)
         if old is not None:
+            self._note_run(old)
             self.untrack(old)
         if task_id in self.reservations.owners:
             self.reservations.forget(task_id)
@@ -564,6 +596,7 @@ class ClusterState:
         info = self.by_id.get(task.node_id)
         self.tasks[task.id] = task
         if info is None:
+            self._note_run(task)
             self.orphans.setdefault(task.node_id, {})[task.id] = task
         else:
             self.count(info, task)
@@ -696,13 +729,29 @@ class ClusterState:
                 return
             self._leave_group(task.id)
         key = self.key_of(task) if self.policies or self.by_task else group_key(task)
+        if (task.preemptions or self._backoff.recent) and self._backoff.latest(task).delay:
+            key = key if self.policy(task.service_id).is_gang else single_key(task)
+            if (until := self._backoff.resumes_at(task)) > self.now:
+                self._agenda.postpone(task.id, until)
         group = self.groups.get(key)
+        if group is not None and self.infers_policies and not self._is_alike(group.task, task):
+            group = self.groups.get(key := single_key(task))
         if group is None:
             group = self.groups[key] = self.new_group(key, task)
         else:
             group.put(task)
         self.waiting[task.id] = group
         self._agenda.add(group)
+
+    def _is_alike(self, one: Task, other: Task) -> bool:
+        """Return whether two tasks of one spec version can be placed as a group. Outside a swarm,
+        equal version numbers do not prove equal specs."""
+        if one.spec is other.spec or one.spec == other.spec:
+            if one.endpoint == other.endpoint and one.networks == other.networks:
+                return True
+        elif self._plugins.are_custom or one.spec.placement != other.spec.placement:
+            return False
+        return needs_of(one, self.drivers) == needs_of(other, self.drivers)
 
     def key_of(self, task: Task) -> GroupKey:
         """Return the key of the group that a task belongs to."""
@@ -773,6 +822,7 @@ class ClusterState:
         return (
             old.spec_version == new.spec_version
             and (old.origin, old.replaces) == (new.origin, new.replaces)  # these decide its turn
+            and queue_time(old) == queue_time(new)
             and old.kept_room == new.kept_room
             and (old.spec is new.spec or old.spec == new.spec)
             and (old.endpoint is new.endpoint or old.endpoint == new.endpoint)
@@ -824,9 +874,15 @@ class ClusterState:
     def _leave_group(self, task_id: str) -> None:
         group = self.waiting.pop(task_id, None)
         if group is not None:
+            self._agenda.resume(task_id)
+            age, reserved = group.age, self.reservations.reserved
             group.drop(task_id)
             if not group.tasks:
                 self.close(group)
+            if task_id in reserved or (
+                group.age != age and not reserved.keys().isdisjoint(group.tasks)
+            ):
+                self._agenda.renew_reservations()  # an owner's place in the queue may have changed
 
     def close(self, group: TaskGroup) -> None:
         """Delete a group that has no waiting tasks left."""
@@ -851,6 +907,9 @@ class ClusterState:
             self._note_neighbours(task)
         if self.on_neighbours:
             needs = self._with_neighbour_rules(task, needs)
+        return self._shape_for(needs)
+
+    def _shape_for(self, needs: Needs) -> Shape:
         if needs is NO_NEEDS:
             return self.plain
         shape = self.shapes.get(needs)
@@ -863,9 +922,8 @@ class ClusterState:
         """Return whether :meth:`shape` still returns this object for its needs."""
         return shape is self.plain or self.shapes.get(shape.needs) is shape
 
-    def trim_shapes(self, kilobytes_max: int) -> bool:
-        """Forget the constraints on neighbours that no task has any more, and the shapes that no
-        waiting task has, once enough have accumulated. Return whether shapes were forgotten."""
+    def _trim_neighbours(self) -> None:
+        """Forget the constraints on neighbours that no task has, once enough have accumulated."""
         if len(self.on_neighbours) > 2 * self._neighbours_kept + NEIGHBOURS_SLACK:
             tasks = [*self.tasks.values(), *self.preassigned.values()]
             tasks += [group.task for group in self.groups.values()]
@@ -874,6 +932,10 @@ class ClusterState:
                 constraints: None for constraints in self.on_neighbours if constraints in used
             }
             self._neighbours_kept = len(self.on_neighbours)
+
+    def trim_shapes(self, kilobytes_max: int) -> bool:
+        """Forget the shapes that no waiting task has, once enough have accumulated. Return whether
+        shapes were forgotten."""
         if self._shapes_size <= kilobytes_max:
             return False
         self.shapes = {group.shape.needs: group.shape for group in self.groups.values()}

@@ -31,7 +31,7 @@ class Queue:
 
     def write(self, *objects, gone=()):
         self.now += 1
-        while objects or gone or self.reconcilers.wake_at() is not None:
+        while objects or gone or self.reconcilers.wake_at() == 0.0:
             tx = self.store.begin(self.store.version + 1, self.now)
             tx.is_sliced = self.is_leader
             for obj in objects:

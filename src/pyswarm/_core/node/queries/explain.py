@@ -59,10 +59,11 @@ def _placement_explainer(
         if task.volume_node and task.volume_node == task.node_id:
             volumes = ["it stays on the node of its volumes, whatever that node's rank"]
         current_problem = current_problem or _port_problem(view, task)
-        note = "; ".join(filter(None, (current_problem, history, waits.get(task.id), *volumes)))
+        explanation = explainer.explain(task)
+        notes = (current_problem, explanation.note, history, waits.get(task.id), *volumes)
         return attrs.evolve(
-            explainer.explain(task),
-            note=note,
+            explanation,
+            note="; ".join(filter(None, notes)),
             lacks=_attachment_problem(view, task),
             task_name=task.name,
         )
