@@ -59,3 +59,28 @@ async def test_the_plan_the_service_and_the_log_name_a_volume_that_stays_behind(
         await db.wait_converged(timeout=60)
         assert warning in str(await db.explain())
         assert caplog.text.count(warning) == 1
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+async def test_a_slot_remembers_its_volume_after_scaling_to_zero_and_between_runs(
+    mode, is_drained, caplog
+):
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        db = await cluster.services.create("db", image="db", mode=mode, mounts=["rows:/data"])
+        await swarm.advance(5)
+        home = (await db.tasks())[0].node_id
+        await cluster.services.create("b", image="b", replicas=3, constraints=[f"node.id=={home}"])
+        if mode == "replicated":
+            await db.scale(0)
+        if is_drained:
+            await (await cluster.nodes.get(home)).update(availability="drain")
+        await swarm.advance(5)
+        await db.scale(1)
+        await swarm.advance(5)
+        if is_drained:
+            assert "volume rows stays on" in caplog.text
+        else:
+            assert {task.node_id for task in await db.tasks()} == {home}

@@ -1,0 +1,303 @@
+"""Rollbacks, rotations and jobs, when something else happens during a release."""
+
+import pytest
+import trio
+
+from pyswarm import FailedPrecondition, NotConverged
+from pyswarm._api.control.permissions import redacted
+from pyswarm._api.sdk.workloads import mistakes
+from pyswarm._runtime import bootstrap
+from pyswarm.testing import LocalSwarm
+from support.calling_styles import caller as caller, done
+from update_table.cases import run_case
+from update_table.stacks import shop
+from update_table.world import open_world
+
+
+@pytest.fixture(autouse=True)
+def forget_logged_warnings():
+    mistakes._log_once.cache_clear()
+
+
+async def create(world, release="v1", **options):
+    monitor = {} if "mode" in options else {"update_monitor": 8}
+    options = {"image": "app", "replicas": 4, **monitor, **options}
+    service = await world.cluster.services.create("web", env={"V": release}, **options)
+    await trio.sleep(10)
+    return service
+
+
+async def release(service, *names, seconds=5):
+    for name in names:
+        await service.update(env={"V": name})
+        await trio.sleep(seconds)
+
+
+async def deploy(world, name, seconds, **more):
+    stack = await world.cluster.stacks.deploy("shop", shop(name, **more), ordered=True)
+    await trio.sleep(seconds)
+    return stack
+
+
+@pytest.mark.parametrize(
+    ("case", "outcome"),
+    [
+        ("doomed up label", "6v1"),
+        ("doomed broken broken", "5v1"),
+        ("monitoring zero up", "6v1"),
+        ("approved up same", "6v2"),
+        ("stack-bad-deferred broken same", "5v1"),
+    ],
+)
+async def test_a_release_ends_on_a_working_spec_despite_other_actions(case, outcome):
+    assert await run_case(case.split()) == (outcome, [])
+
+
+@pytest.mark.parametrize(("second", "outcome"), [("v2", "5v2"), ("bad2", "5v1")])
+async def test_a_release_that_has_only_just_started_is_restored_if_it_works(second, outcome):
+    async with open_world(1) as world:
+        web = await create(world, update_failure_action="rollback", update_parallelism=0)
+        await release(web, second, "bad3", seconds=1)
+        await web.scale(5)
+        await trio.sleep(30)
+        assert world.outcome() == outcome
+
+
+async def test_an_automatic_rollback_skips_a_spec_that_found_no_node():
+    async with open_world(1) as world:
+        web = await create(world, update_failure_action="rollback")
+        await web.update(env={"V": "v2"}, constraints=["node.labels.gpu==yes"])
+        await trio.sleep(5)
+        await web.update(env={"V": "bad"}, constraints=[])
+        await trio.sleep(20)
+        assert world.outcome() == "4v1"
+
+
+async def test_a_rollback_to_a_failed_spec_warns_and_pauses_and_last_good_recovers(caplog):
+    async with open_world(1) as world:
+        web = await create(world)
+        await release(web, "bad1", "bad2")
+        assert "last good" in str(await world.cluster.health())
+        await web.rollback()
+        assert "has failed before" in caplog.text and "last_good=True" in web.warnings[0]
+        assert web.value.spec_history.older and redacted(web.value).spec_history is None
+        await trio.sleep(20)
+        assert world.working == {"v1": 3}
+        for _ in range(2):
+            await web.rollback(last_good=True).wait_converged(monitored=True, check=True)
+            assert world.working == {"v1": 4} and not web.warnings
+
+
+async def test_last_good_is_refused_if_no_spec_has_worked():
+    async with open_world(1) as world:
+        web = await create(world, "bad1", restart_delay=60)
+        await release(web, "bad2")
+        with pytest.raises(FailedPrecondition, match="is known to have worked"):
+            await web.rollback(last_good=True)
+
+
+async def test_the_last_good_spec_outlives_its_tasks_and_the_leader():
+    async with open_world(1, has_election=True) as world:
+        web = await create(world, replicas=1, update_monitor=4, restart_delay=1)
+        await release(web, "bad1", "bad2", "bad3", seconds=8)
+        await world.swarm.crash(world.cluster)
+        web = await (await world.swarm.leader()).services.get("web")
+        await web.rollback(last_good=True).wait_converged(check=True)
+        assert world.working == {"v1": 1}
+
+
+async def test_before_the_new_format_a_rollback_without_a_target_becomes_a_pause(monkeypatch):
+    monkeypatch.setattr(bootstrap, "FORMAT", 9)
+    async with open_world(1) as world:
+        web = await create(world, update_failure_action="rollback")
+        await release(web, "bad", seconds=1)
+        await web.scale(5)
+        assert "no earlier spec is known" in (await web.wait_converged()).reason
+        assert world.working == {"v1": 3}
+        assert world.cluster._store_backend.store.swarm.format == 9
+
+
+async def test_a_canary_can_be_widened_and_its_approval_outlasts_a_failure():
+    async with open_world(1) as world:
+        web = await create(world, replicas=8, pause_after=1, update_delay=3)
+        await release(web, "v2", seconds=15)
+        await web.update(pause_after=3)
+        await trio.sleep(30)
+        assert world.outcome() == "5v1+3v2"
+        world.is_down = True
+        await web.resume()
+        await trio.sleep(4)
+        assert "due to failure" in (await web.refresh()).update_status.message
+        world.is_down = False
+        await web.scale(9)
+        await trio.sleep(30)
+        assert world.outcome() == "9v2"
+
+
+async def test_an_update_without_room_becomes_unhealthy():
+    async with open_world(1) as world:
+        web = await create(world, replicas=3, max_replicas_per_node=1, update_order="start-first")
+        await web.update(constraints=["node.labels.gpu==yes"])
+        await trio.sleep(130)
+        assert "has not started within" in str(await world.cluster.health())
+
+
+@pytest.mark.parametrize("counts", [[1] * 30, range(30)])
+async def test_concurrent_scale_calls_succeed(counts):
+    async with open_world(1) as world:
+        web = await create(world, replicas=0)
+        async with trio.open_nursery() as nursery:
+            for count in counts:
+                nursery.start_soon(web.scale, count)
+        assert (await web.refresh()).spec.mode.replicas in counts
+
+
+def test_a_check_refers_to_the_handles_own_change_in_every_calling_style(caller):
+    async def scenario(cluster):
+        web = await done(cluster.services.create("web", image="greeter"))
+        other = await done(cluster.services.get("web"))
+        await done(web.update(env={"V": "2"}))
+        await done(other.rollback())
+        await done(other.scale(0))
+        await done(web.refresh())
+        with pytest.raises(NotConverged, match="was undone"):
+            await done(web.wait_converged(timeout=60, check=True))
+        await done(web.update(env={"V": "3"}))
+        await done(other.update(env={"V": "4"}))
+        await done(web.wait_converged(timeout=60, check=True))
+        assert "was replaced" in web.warnings[-1]
+
+    caller.run(scenario)
+
+
+@pytest.mark.parametrize("later", ["nothing deployed", "deployment", "rollback", "update"])
+async def test_only_the_last_change_of_a_stack_can_undo_itself(later):
+    async with open_world(1) as world:
+        other, own = await deploy(world, "v1", 16), await deploy(world, "v2", 12)
+        if later == "nothing deployed":
+            own = await deploy(world, "v2", 0)
+        elif later == "deployment":
+            await deploy(world, "v3", 0)
+        elif later == "rollback":
+            await other.rollback()
+        else:
+            await release(app := await world.cluster.services.get("shop_app"), "v3")
+            await app.scale(2)
+        with pytest.raises(FailedPrecondition, match="not the last change"):
+            await own.rollback(only_own=True)
+
+
+async def test_the_leader_refuses_an_undo_that_a_deployment_has_overtaken(monkeypatch):
+    async with open_world(1) as world:
+        await deploy(world, "v1", 16)
+        own, backend = await deploy(world, "v2", 12), world.cluster._store_backend
+
+        async def request_late(self, body):
+            monkeypatch.undo()
+            await deploy(world, "v2", 0, mailer={})
+            return await self.request(body)
+
+        monkeypatch.setattr(type(backend), "request", request_late)
+        with pytest.raises(FailedPrecondition, match="not the last change"):
+            await own.rollback(only_own=True)
+
+
+async def test_a_check_fails_if_a_rollback_has_removed_the_added_service():
+    async with open_world(1) as world:
+        first, own = await deploy(world, "v1", 8), await deploy(world, "v1", 1, mailer={})
+        await first.rollback()
+        with pytest.raises(NotConverged, match="shop_mailer failed"):
+            await own.wait_converged(check=True)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"update_config": {"delay": "30s"}},
+        {"update_config": {"order": "start-first"}},
+        {"labels": {"pyswarm.update.pause-after": "1"}},
+    ],
+)
+async def test_a_new_service_never_starts_with_a_release_that_was_corrected(settings):
+    async with open_world(1) as world:
+        for name in ("sql1", "v2"):
+            await deploy(world, name, 10, mailer={"replicas": 3, **settings})
+        assert [name for _, name in world.starts] == ["v2"] * 8
+
+
+@pytest.mark.parametrize("is_scaled", [False, True])
+async def test_a_stacks_rollback_undoes_a_rotation_in_all_services(is_scaled):
+    async with open_world(1) as world:
+        stack = await deploy(world, "v1", 8, mailer={})
+        await world.cluster.secrets.rotate("key", "new", remove_old=False)
+        if is_scaled:
+            await (await world.cluster.services.get("shop_mailer")).scale(2)
+        await stack.rollback()
+        await stack.wait_converged(check=True)
+        tasks = [task for task in await stack.tasks() if task.is_running]
+        assert {task.spec.container.secrets[0].secret_name for task in tasks} == {"key"}
+
+
+async def test_a_run_waits_for_the_other_slots_of_the_earlier_run():
+    async with open_world(1) as world:
+        options = {"image": "migrate", "mode": "replicated-job", "max_concurrent": 1}
+        job = await create(world, replicas=2, **options)
+        await release(job, "v2", "v3", seconds=0.1)
+        await job.wait_converged(check=True)
+        assert not world.violations and "v3" in world.migrated
+
+
+@pytest.mark.parametrize("rerun_jobs", [None, True, False])
+async def test_a_rotation_repeats_jobs_unless_told_not_to_but_never_a_run(rerun_jobs, caplog):
+    seen = []
+
+    async def work(task):
+        seen.append(f"{task.command[0]} {task.secrets['key'].decode()}")
+        await trio.sleep(5)
+
+    async def run():
+        assert (await cluster.run(["run"], image="work", secrets=["key"])).exit_code == 0
+
+    async with LocalSwarm(1, 0, images={"work": work}, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        await cluster.secrets.create("key", "old")
+        job = await cluster.services.create(
+            "restore", image="work", command="job", mode="replicated-job", secrets=["key"]
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run)
+            await trio.sleep(1)
+            await cluster.secrets.rotate("key", "new", rerun_jobs=rerun_jobs)
+        await job.wait_converged(check=True)
+        assert sorted(seen) == ["job new"] * (rerun_jobs is not False) + ["job old", "run old"]
+        assert ("jobs again: restore;" in caplog.text) == (rerun_jobs is None)
+        assert [secret.name for secret in await cluster.secrets.list()] == ["key_v2"]
+        await job.force_update().wait_converged(check=True)
+        assert seen[-1] == "job new"
+
+
+async def test_undoing_a_rotation_that_spared_a_job_spares_it_too():
+    async with open_world(1) as world:
+        job = await create(world, mode="replicated-job", replicas=1, secrets=["key"])
+        await world.cluster.secrets.rotate("key", "new", rerun_jobs=False, remove_old=False)
+        await job.rollback()
+        await trio.sleep(5)
+        assert len(world.starts) == len(world.running) == 1
+
+
+async def test_a_queued_job_keeps_the_old_version_of_its_secret():
+    async with open_world(1) as world:
+        await create(
+            world, mode="replicated-job", secrets=["key"], constraints=["node.labels.a==b"]
+        )
+        new = await world.cluster.secrets.rotate("key", "new", rerun_jobs=False, timeout=60)
+        assert new.warnings == ("secret key was kept for a job that has not started: web",)
+        await (await world.cluster.nodes.get("node-2")).update(labels={"a": "b"})
+        await trio.sleep(5)
+        assert world.working
+
+
+async def test_a_failed_job_is_explained():
+    async with open_world(1) as world:
+        job = await create(world, "bad", mode="replicated-job", restart_condition="none")
+        assert "no such setting" in str(await job.explain())
