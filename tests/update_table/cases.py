@@ -16,7 +16,9 @@ async def run_case(case, seed=RECORDED_SEED):
     """Return the outcome of a case, and the rules that it violates."""
     state, *actions = case
     table = services if state in services.STATES else stacks
-    async with open_world(seed, has_election="elect" in actions) as world:
+    async with open_world(
+        seed, has_election="elect" in actions, workers=int("drain" in actions)
+    ) as world:
         outcome = await table.run(world, state, actions)
     return outcome, world.violations
 

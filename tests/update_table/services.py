@@ -59,7 +59,7 @@ async def run(world, state, actions):
             else:
                 await world.act(action, "web")
         await trio.sleep(0.6)
-    await trio.sleep(50)
+    await world.settle()
     outcome = world.outcome()
     judge(world, state, set(actions), release)
     if own.startswith("bad") and world.working:
@@ -68,10 +68,11 @@ async def run(world, state, actions):
             await web.wait_converged(timeout=1, check=True)
             is_told = world.is_crashing or "replaced" in str(web.warnings)
             world.require(is_told, "the check passes for a release that is gone")
-    if "last_good" in inspect.signature(web.rollback).parameters:
+    needs_way_out = world.is_crashing or len(world.working) != 1
+    if needs_way_out and "last_good" in inspect.signature(web.rollback).parameters:
         await web.scale(REPLICAS)
         await web.rollback(last_good=True)
-        await trio.sleep(25)
+        await web.wait_converged(timeout=60)
         world.require([*world.working.values()] == [REPLICAS], "last_good is no way out")
     return outcome
 

@@ -72,7 +72,7 @@ async def run(world, state, actions):
             else:
                 await world.act(action, "shop_app")
         await trio.sleep(0.6)
-    await trio.sleep(70)
+    await world.settle()
     judge(world, set(actions), release)
     return world.outcome()
 

@@ -83,6 +83,14 @@ class World:
         working = "+".join(f"{count}{name}" for name, count in sorted(self.working.items()))
         return (working or "0") + "!" * self.is_crashing
 
+    async def settle(self):
+        """Wait until the pipelines have ended, and the outcome has stopped changing."""
+        last, quiet_s = None, 0
+        with trio.fail_after(300):
+            while quiet_s < 12 or self.nursery.child_tasks:
+                await trio.sleep(2)
+                last, quiet_s = self.outcome(), quiet_s + 2 if self.outcome() == last else 0
+
     async def rotate(self):
         with suppress(FailedPrecondition):
             await self.cluster.secrets.rotate("key", "new")
@@ -109,10 +117,10 @@ class World:
 
 
 @asynccontextmanager
-async def open_world(seed, *, has_election=False):
+async def open_world(seed, *, has_election=False, workers=2):
     world = World()
     images = {"app": world.app, "migrate": world.migrate}
-    nodes = (3, 0) if has_election else (1, 2)
+    nodes = (3, 0) if has_election else (1, workers)
     options = {"virtual_time": True, "seed": seed, "heartbeat_period": 5}
     async with LocalSwarm(*nodes, images=images, **options) as swarm:
         world.swarm, world.cluster = swarm, await swarm.leader()

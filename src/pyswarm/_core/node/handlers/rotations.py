@@ -194,6 +194,17 @@ def with_current_versions(
     return attrs.evolve(spec, task=with_references(spec.task, change))
 
 
+def with_surviving_versions(view: Reader, spec: ServiceSpec) -> ServiceSpec:
+    """Return an earlier spec with the current versions of what rotations have removed since."""
+
+    def change(reference: Reference) -> Any:
+        kind, id, name, _ = reference_parts(reference)
+        later = [] if view.get(kind, id) else rotated_versions(view, kind, name)
+        return _referring_to(reference, current_version(view, kind, later))
+
+    return attrs.evolve(spec, task=with_references(spec.task, change))
+
+
 def with_current_removals(
     view: Reader, changes: Mapping[str, Any], current: ServiceSpec
 ) -> Mapping[str, Any]:

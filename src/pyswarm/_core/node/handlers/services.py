@@ -22,7 +22,10 @@ from pyswarm._core.node.handlers.deployment_order import (
     with_order,
 )
 from pyswarm._core.node.handlers.lookup import find
-from pyswarm._core.node.handlers.rotations import without_reverted_rotations
+from pyswarm._core.node.handlers.rotations import (
+    with_surviving_versions,
+    without_reverted_rotations,
+)
 from pyswarm._core.node.handlers.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.handlers.update_order import check_rollback_order, check_update_order
 from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
@@ -363,7 +366,9 @@ def _roll_back(
     if previous is None:
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
     restore_versions(tx, previous.task)
-    previous = _with_current_names(tx, previous, previous)
+    wanted = with_surviving_versions(tx, previous) if request.last_good else previous
+    is_rotated = wanted != previous
+    previous = _with_current_names(tx, wanted, wanted)
     check_references(previous.task, tx.get)  # secrets and configs may have been removed
     with_networks(previous, partial(_network_id, tx))  # and so may networks
     spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
@@ -378,7 +383,9 @@ def _roll_back(
         service = advance(service, Event.ROLL_BACK, tx.now, message)
         service = replace(service, rolled_back=rollback_record(tx, service, message))
     reason = Reason("roll-back-service", (service.spec.name,))
-    spec_version = service.previous_spec_version if spec == previous else tx.version
+    spec_version = (
+        service.previous_spec_version if spec == previous and not is_rotated else tx.version
+    )
     changed = _with_spec(tx, service, spec, context, is_rollback=True)
     if service.job_status is not None and spec_version == service.spec_version != tx.version:
         changed = replace(changed, job_status=service.job_status)  # as in the change that it undoes

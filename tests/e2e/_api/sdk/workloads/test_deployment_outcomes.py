@@ -474,19 +474,18 @@ async def test_events_do_not_carry_the_payload_of_a_removed_version():
                     break
 
 
-async def test_only_an_ordered_deployment_moves_a_swarm_from_format_8(monkeypatch):
-    monkeypatch.setattr(bootstrap, "FORMAT", 8)
+async def test_only_a_new_option_moves_a_swarm_from_format_9(monkeypatch):
+    monkeypatch.setattr(bootstrap, "FORMAT", 9)
     async with running() as (_, cluster, _):
         store = cluster._store_backend.store
         payloads, _ = await with_pair(cluster)
         await payloads.rotate_together({"key": "2", "crt": "2"})
-        assert not list(store.all("resource"))
-        for version in "12":
-            await deploy(cluster, version, version, ordered=False)
-        assert store.swarm.format == 8
-        assert all(fits(one, 8) for one in (*store.services(), *store.tasks()))
-        await deploy(cluster, "3", "3")
-        assert store.swarm.format > 8
+        await converge(cluster, "1", "1")
+        await (await deploy(cluster, "2", "2")).rollback(only_own=True)
+        assert store.swarm.format == 9
+        assert all(fits(one, 9) for one in (*store.services(), *store.tasks()))
+        await (await cluster.services.get("shop_app")).rollback(last_good=True)
+        assert store.swarm.format > 9
 
 
 async def test_the_latest_old_version_stays_the_target_of_a_rollback():

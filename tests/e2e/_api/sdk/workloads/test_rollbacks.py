@@ -45,6 +45,7 @@ async def deploy(world, name, seconds, **more):
         ("doomed up label", "6v1"),
         ("doomed broken broken", "5v1"),
         ("monitoring zero up", "6v1"),
+        ("doomed rotate zero", "0"),
         ("approved up same", "6v2"),
         ("stack-bad-deferred broken same", "5v1"),
     ],
