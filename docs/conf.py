@@ -178,7 +178,7 @@ def skip_repetition(app: Any, what: str, name: str, *_: object) -> bool | None:
 # The members that a program uses. The others serve only the scheduler's own modules.
 SCHEDULER_MEMBERS = {
     "Scheduler": "upsert_node remove_node upsert_service remove_service upsert_task remove_task "
-    "upsert_network remove_network schedule reschedule is_due dump load",
+    "upsert_network remove_network schedule reschedule is_due due_at dump load",
     "NodeInfo": "node id name labels address ready tasks active_tasks nano_cpus memory_bytes "
     "generic units ports free free_shares",
     "TaskGroup": "service_id service_name service_labels slot task tasks shape policy cluster "

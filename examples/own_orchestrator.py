@@ -50,11 +50,12 @@ class State:
         self.secrets = SecretStore(sealer)
         self.tasks: dict[str, Task] = {}
         self.addresses: dict[str, str] = {}
+        self.now = 0.0  # the time of the current command
 
     def apply(self, command: bytes) -> None:
-        method, now, *arguments = json.loads(command)
+        method, self.now, *arguments = json.loads(command)
         getattr(self, method)(*arguments)
-        for decision in self.scheduler.schedule(now):
+        for decision in self.scheduler.schedule(self.now):
             self.tasks[decision.new.id] = decision.new
 
     def add_node(self, name: str, cpus: int) -> None:
@@ -74,7 +75,7 @@ class State:
 
     def add_task(self, service: str, slot: int) -> None:
         spec = service_spec(service, image="host", reserve_cpu=1)
-        task = pending_task(spec, slot, id=f"{service}.{slot}")
+        task = pending_task(spec, slot, id=f"{service}.{slot}", now=self.now)
         if task.id not in self.addresses:  # a replacement keeps the address of its slot
             self.addresses[task.id] = self.subnet.allocate()
         self.scheduler.upsert_task(self.tasks.setdefault(task.id, task))

@@ -38,7 +38,7 @@ AREAS = {
         "scheduler",
         """
         unit/scheduler unit/_core/orchestrator/test_job_lines.py
-        unit/testing/test_plugin_mistakes.py
+        unit/testing/test_plugin_mistakes.py judge
         """,
     ),
     "orchestrator": _area(

@@ -10,6 +10,7 @@ from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.base import changelog
 from pyswarm.scheduler.placing import answers, placement, rankings
 from pyswarm.scheduler.ranking import pools, strategy, tree
+from support.replicated_scheduler import ReplicatedScheduler
 from support.scheduler_harness import SchedulerHarness, is_live, is_on_node
 from support.scheduler_reference import Reference
 
@@ -243,3 +244,33 @@ def test_a_reason_counts_the_replicas_that_were_placed_after_the_task_was_tried(
 )
 def test_a_custom_filter_is_asked_again_when_its_answer_may_differ(seed, custom):
     History(seed, NEEDS, filters=[custom]).play(f"{CHANGES} pin")
+
+
+class ReplicatedHistory(History):
+    """Dumps also fall between a change and its decisions, and between the calls of a backlog."""
+
+    def __init__(self, seed):
+        rng = random.Random(seed)
+        filters = [
+            lambda node, group: len(node.tasks) < 3,
+            lambda node, group: node.labels["rack"] == "x" or group.service_name < "s2",
+            lambda node, group: node.labels["rack"] == "x" or group.slot % 2 == 0,
+        ]
+        super().__init__(
+            seed,
+            NEEDS + POLICIES * 2 + [*NEIGHBOURS, {"gang": True}] * rng.choice([0, 3]),
+            strategy=rng.choice(["spread", *STRATEGIES]),
+            filters=rng.sample(filters, rng.choice([0, 0, 1])),
+            limit=rng.choice([1, 3, 1000, 1000]),
+        )
+        self.scheduler = ReplicatedScheduler(rng.randint(15, 45), **self.options)
+
+    def decide(self):
+        self.tasks = self.settle(self.scheduler)
+        self.now += 1
+
+
+@pytest.mark.seeds("first", range(0, 100, 10))
+def test_a_loaded_scheduler_decides_exactly_as_the_original(first):
+    for number in range(first, first + 10):
+        ReplicatedHistory(number).play(f"{CHANGES} submit pin resize resize start_first fail wait")

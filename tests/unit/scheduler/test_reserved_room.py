@@ -5,6 +5,7 @@ import pytest
 from pyswarm.model import Network, NetworkSpec, Service, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.states import TaskOrigin
+from pyswarm.scheduler.tracking.reservations import room_of
 from support.scheduler_harness import SchedulerHarness
 
 NODE = {"cpus": 4, "memory": "4g", "generic": {"gpu": 4}}
@@ -213,6 +214,17 @@ def test_a_reservation_ends_when_a_task_of_a_newer_spec_reaches_the_nodes_replic
     assert swarm.where("web") == "(a)"
     swarm.add("web", 0, max_replicas_per_node=1)
     assert swarm.where("web") == "-a"
+
+
+def test_a_successor_gives_up_its_reservation_once_it_keeps_its_predecessors_room():
+    swarm = SchedulerHarness(a=1, b=1)
+    swarm.add("web", 1, on="a")
+    swarm.add("other", 1, on="b")
+    swarm.stop("other.1")
+    swarm.succeed("web.1")
+    assert swarm.tasks["web.1+"].reserved_on == "b"
+    swarm.write("web.1+", kept_room=room_of(swarm.tasks["web.1"]))  # it is now later in the queue
+    assert swarm.tasks["web.1+"].reserved_on == ""
 
 
 # Reservations

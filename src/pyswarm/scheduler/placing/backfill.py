@@ -207,7 +207,7 @@ def next_lapse(state: ClusterState) -> float:
     """Return when a tentative reservation may next lapse, or ``NEVER``."""
     earliest, since = NEVER, state.now - SHORT_LIVED_S
     for reservation in state.reservations.tentative.values():
-        tasks = map(task_of, holders(state.by_id[reservation.node_id]))
+        tasks = (task_of(h) for h in holders(state.by_id[reservation.node_id]) if not is_queued(h))
         arrivals = (queued_at(task) for task in tasks if not is_job(task))
         earliest = min([earliest, *(at for at in arrivals if at > since)])
     return nextafter(earliest + SHORT_LIVED_S, NEVER)  # the sum may have been rounded down

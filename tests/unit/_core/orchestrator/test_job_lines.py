@@ -12,6 +12,7 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
+from pyswarm._core.invariants.state import check_rebuilt_reconcilers
 from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store
@@ -19,6 +20,7 @@ from pyswarm.model import Service, Task, TaskState
 from pyswarm.scheduler import Scheduler, scheduler
 from pyswarm.scheduler.base import steps
 from pyswarm.scheduler.queueing import job_lines
+from pyswarm.scheduler.queueing.wakeups import Wakeups
 from pyswarm.testing.placement import node, service
 
 
@@ -341,3 +343,30 @@ def test_the_longest_step_of_one_search_grows_less_than_threefold(search, monkey
         return max(calls)
 
     assert longest_step(300) < 3 * longest_step(30)
+
+
+def test_jobs_of_many_sizes_share_one_front_and_start_as_without_parking(monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 8)
+    leader, plain = Queue(), Queue(False)
+    jobs = [obj for n in range(48) for obj in job(f"j{n:02}", cpus=1 + n % 8 / 4)]
+    for queue in leader, plain:
+        queue.write(node("a", cpus=6), *jobs)
+    (placer,) = leader.reconcilers
+    assert len(placer.scheduler.waiting) < 24
+    while leader.places():
+        assert leader.running() and leader.places() == plain.places()
+        for queue in leader, plain:
+            queue.write(gone=queue.running()[:2])
+
+
+def test_the_simulator_reports_a_task_that_only_a_sweep_has_started(monkeypatch):
+    queue = Queue()
+    queue.write(*job("late"))
+    monkeypatch.setattr(Wakeups, "_freed_nodes", lambda self: ())
+    queue.write(node("a", cpus=1))
+    queue.now += place.SWEEP_S
+    assert not queue.running()
+    queue.write(node("too-small"))
+    assert queue.running() == ["late.0"]
+    (found,) = check_rebuilt_reconcilers(queue.store, queue.now, queue.reconcilers, Rng(1))
+    assert "only a sweep has started or stopped late" in str(found)

@@ -1,0 +1,121 @@
+"""A scheduler that is driven only through the members that the manual lists."""
+
+import pytest
+
+from pyswarm import InvalidArgument, service_spec
+from pyswarm.scheduler import Scheduler, explain, pending_task, ready_node
+from support.replicated_scheduler import ReplicatedScheduler
+
+
+def with_node(cpus):
+    scheduler = ReplicatedScheduler(load_every=3)
+    scheduler.upsert_node(ready_node("a", cpus=cpus))
+    return scheduler
+
+
+def submit(scheduler, name, cpus, now=0, slots=(1,), **keys):
+    spec = service_spec(name, image="work", reserve_cpu=cpus, **keys)
+    scheduler.upsert_service(spec)
+    for slot in slots:
+        scheduler.upsert_task(pending_task(spec, slot, now=now))
+
+
+def placed(scheduler, now):
+    return [one.new.id for one in scheduler.schedule(now) if one.placed]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "count"),
+    [
+        ({"cpus": 1}, {"cpus": 3}, 1),
+        ({"cpus": 16}, {"cpus": 1}, 2),
+        ({"cpus": 1}, {"cpus": 1, "constraints": ["node.id!=a"]}, 0),
+        ({"cpus": 1}, {"cpus": 1, "max_replicas_per_node": 1}, 1),
+        ({"cpus": 1}, {"cpus": 1, "ports": ["80:80@host"]}, 1),
+    ],
+    ids=str,
+)
+def test_a_changed_task_is_placed_by_its_own_spec(before, after, count):
+    scheduler = with_node(4)
+    submit(scheduler, "web", slots=(1, 2), **before)
+    submit(scheduler, "web", slots=(1, 2), **after)
+    assert len(placed(scheduler, 1)) == count
+
+
+def test_a_new_limit_applies_although_the_service_has_a_cached_ranking():
+    scheduler = with_node(8)
+    submit(scheduler, "web", 1, slots=(1, 2))
+    placed(scheduler, 1)
+    submit(scheduler, "web", 1, slots=(3, 4), max_replicas_per_node=3)
+    assert placed(scheduler, 2) == ["web.3"]
+
+
+def test_tasks_are_served_by_their_latest_age_and_not_by_name():
+    scheduler = with_node(1)
+    submit(scheduler, "alpha", 1, now=1)
+    submit(scheduler, "zulu", 1, now=2)
+    submit(scheduler, "alpha", 1, now=3)
+    assert placed(scheduler, 3) == ["zulu.1"]
+
+
+@pytest.mark.parametrize("now", ["today", None, float("nan"), float("inf")])
+def test_a_tasks_time_must_be_a_finite_number(now):
+    with pytest.raises(InvalidArgument, match="now"):
+        pending_task(service_spec("web", image="web"), now=now)
+
+
+def test_one_call_places_a_task_beside_a_neighbour_that_came_later():
+    scheduler = with_node(2)
+    submit(scheduler, "web", 1, now=1, constraints=["services==db"])
+    submit(scheduler, "db", 1, now=2)
+    assert (placed(scheduler, 2), scheduler.due_at) == (["db.1", "web.1"], None)
+
+
+def test_nobody_preempts_for_room_that_a_victims_successor_will_take():
+    scheduler, job = with_node(4), {"mode": "replicated-job"}
+    submit(scheduler, "train", 3, now=1, **job)
+    submit(scheduler, "low", 1, now=2, priority=-1)
+    scheduler.schedule(2)
+    submit(scheduler, "queued", 2, now=3, **job)
+    submit(scheduler, "urgent", 2, now=4, priority=2, **job)
+    assert [one.new.id for one in scheduler.schedule(4) if one.evicted] == ["train.1"]
+    assert scheduler.due_at == 4
+    submit(scheduler, "train", 3, now=1, slots=[2], **job)
+    assert not any(one.evicted for one in scheduler.schedule(4))
+
+
+def preempt_and_return(scheduler, now, **keys):
+    """Let ``low`` be preempted by a task that ends at once. Return how long it then waits."""
+    submit(scheduler, "high", 1, now, priority=1)
+    (victim,) = [one.new for one in scheduler.schedule(now) if one.evicted]
+    assert "preempted by high" in explain(scheduler.original, victim).note
+    scheduler.remove_task("high.1")
+    scheduler.remove_task(victim.id)
+    submit(scheduler, "low", 1, **keys)
+    (decision,) = scheduler.schedule(now)
+    if decision.placed:
+        return 0
+    assert decision.new.err == "waiting after repeated preemptions"
+    due_at = scheduler.due_at
+    assert (placed(scheduler, due_at - 0.1), placed(scheduler, due_at)) == ([], ["low.1"])
+    return due_at - now
+
+
+@pytest.mark.parametrize("gang", [False, True])
+def test_repeated_preemption_of_a_slot_backs_off_until_a_quiet_minute(gang):
+    scheduler, now, delays = with_node(1), 0, []
+    submit(scheduler, "low", 1, gang=gang)
+    scheduler.schedule(now)
+    for pause in [*[1] * 10, 59, 60]:
+        delays.append(preempt_and_return(scheduler, now + pause, gang=gang))
+        now += pause + delays[-1]
+    assert delays == [0, 0, 0, 1, 2, 4, 8, 16, 32, 60, 60, 0]
+
+
+def test_a_dump_without_the_agenda_loads_as_a_rebuilt_scheduler():
+    scheduler = Scheduler()
+    scheduler.upsert_node(ready_node("a", cpus=1))
+    submit(scheduler, "web", 1)
+    earlier = scheduler.dump().partition(b', "progress"')[0] + b"}"
+    later = scheduler.dump().replace(b'"layout": ', b'"layout": 9')
+    assert placed(Scheduler.load(earlier), 1) == placed(Scheduler.load(later), 1) == ["web.1"]
