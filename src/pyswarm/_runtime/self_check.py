@@ -18,14 +18,19 @@ from pyswarm._core.node.leadership import superseded_error
 from pyswarm._core.node.manager import Manager
 from pyswarm._runtime.disk_check import DiskCheck
 from pyswarm._runtime.host_check import HostCheck
+from pyswarm._runtime.network_check import NetworkCheck
 from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.port_check import PortCheck
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.faults import (
     BACKUP_DIFFERS,
     CLONED,
+    LINK,
     OUTAGE_CODE,
+    PORT,
     REJOINING,
+    SUBNET_OVERLAP,
     TASK_STUCK,
     fault_labels,
     reported_faults,
@@ -38,6 +43,8 @@ REPORT_AFTER_S = 20.0
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
 
 NOTICED_LATE = ("disk", "no-session")  # these follow a timeout, so they wait only half as long
+
+NETWORK_CODES = ("network", LINK, PORT, SUBNET_OVERLAP)
 
 ROLLOUT_S = 600.0
 """A disagreement about the backup that lasts longer than a rolling change becomes an error."""
@@ -53,6 +60,9 @@ class SelfCheck:
         self.host: HostCheck = HostCheck(node, executor)
         self.disks: DiskCheck = DiskCheck(node, executor)
         self._faults_of_tasks = getattr(executor, "_task_faults", tuple)
+        self.ports: PortCheck = PortCheck(node, executor)
+        self._network = NetworkCheck(node)
+        self._logged: list[Fault] = []
         self._executor = executor if isinstance(executor, ReportsOutages) else None
         self._since: dict[Fault, float] = {}  # when each current problem was first seen
         self._logged_since: float | None = None
@@ -61,7 +71,7 @@ class SelfCheck:
         """Return the engine labels that describe the node's faults; an empty mapping if it is
         healthy."""
         self._check_disk()
-        self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
+        self._since = {fault: self._since.get(fault, now) for fault in self._problems(now)}
         self._log_wrong_clock(now)
         self._node.certificate_check.poll(self._node.machine)
         # A rolling upgrade waits for health after each manager, and has the leader last.
@@ -72,6 +82,8 @@ class SelfCheck:
             for (code, message), since in self._since.items()
             if now - since >= delays.get(code, REPORT_AFTER_S)
         ]
+        lasting += self.ports.faults()
+        self._log_network_faults(lasting)
         lasting += self._node.certificate_check.node_faults()
         lasting += self.host.faults
         lasting += self.disks.faults.values()
@@ -79,7 +91,9 @@ class SelfCheck:
         if isinstance(endpoint := self._node.endpoint, TlsEndpoint):
             lasting += [(CLONED, problem) for problem in endpoint.clones.problems()]
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
-        return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)})
+        return (
+            fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)}) | self.ports.labels()
+        )
 
     def _task_faults(self) -> Iterator[Fault]:
         yield from self._faults_of_tasks()
@@ -105,6 +119,13 @@ class SelfCheck:
         except Exception as error:
             return f"the executor's `outage` raised {type(error).__name__}"
 
+    def _log_network_faults(self, faults: Iterable[Fault]) -> None:
+        """Log each once. A label has room for only a few, and an incident shows only the first."""
+        current = [(code, message) for code, message in faults if code in NETWORK_CODES]
+        for _, message in sorted(set(current).difference(self._logged)):
+            self._node.observe("network.problem", "warning", {"problem": message})
+        self._logged = current
+
     def _log_wrong_clock(self, now: float) -> None:
         """A clock that is far off makes certificates seem invalid, so the node may be unable to
         report its fault to the leader."""
@@ -113,10 +134,9 @@ class SelfCheck:
                 self._logged_since = since
                 self._node.observe("clock.wrong", "warning", {"reason": message})
 
-    def _problems(self) -> Iterator[Fault]:
+    def _problems(self, now: float) -> Iterator[Fault]:
         node = self._node
-        for problem in (*node.mesh.problems(), *node.overlay.problems()):
-            yield "network", problem
+        yield from self._network.faults(now)
         yield from _certain_problems(node)
         if (manager := node.machine.manager) is not None:
             fault = node.backup.location_fault if node.backup else missing_location(manager)

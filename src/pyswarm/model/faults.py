@@ -28,8 +28,14 @@ CLONE_ADVICE = "stop the copy, delete its state directory, and let it join as a 
 NODE_SICK = "node-sick"
 TASK_STUCK = "task-stuck"
 EXECUTOR_PLUGIN = "the executor"  # its name in the messages with the code "plugin"
+LINK = "link"
+PORT = "port"
+SUBNET_OVERLAP = "subnet-overlap"
 WARNINGS = frozenset(
     {
+        LINK,
+        PORT,
+        SUBNET_OVERLAP,
         DISK_FILLING,
         OUTPUT_DROPPED,
         NODE_SICK,

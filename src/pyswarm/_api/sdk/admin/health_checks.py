@@ -36,7 +36,14 @@ from pyswarm._core.orchestrator.diagnosis import (
 )
 from pyswarm._core.orchestrator.schedules import blocks_schedule
 from pyswarm.model import Node, NodeState, Role, Service, Task
-from pyswarm.model.faults import CLONE_ADVICE, OUTAGE_CODE, REJOINING, WARNINGS, reported_faults
+from pyswarm.model.faults import (
+    CLONE_ADVICE,
+    LINK,
+    OUTAGE_CODE,
+    REJOINING,
+    WARNINGS,
+    reported_faults,
+)
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
 
@@ -57,7 +64,6 @@ ADVICE: Mapping[str, str] = {
     "node-down": NODE_ADVICE,
     "node": "see that node's log",
     "executor": "repair or restart the engine that runs its tasks",
-    "network": "check that host's ports and firewall",
     "plugin": "check the system behind the plug-in, and see that node's log",
     "stalled": "check the managers' disks and links, since a majority must store each write",
     "disk": "free some space, or repair its disk or storage and restart it",
@@ -254,6 +260,8 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
     elif "disk" in status.faults:
         advice = "a manager cannot vote or lead while its disk or storage fails"
         yield _problem("no-leader", text, status.faults["disk"], advice=advice)
+    elif LINK in status.faults:
+        yield _problem("no-leader", text, advice=status.faults[LINK])
     else:
         yield _problem("no-leader", text)
 

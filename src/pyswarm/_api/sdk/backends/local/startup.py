@@ -140,6 +140,7 @@ async def run_prepared(prepared: PreparedNode) -> AsyncIterator[Member]:
             check = SelfCheck(node, prepared.executor)
             nursery.start_soon(refresh_description, node, describe, check)
             nursery.start_soon(check.host.run)
+            nursery.start_soon(check.ports.run)
             nursery.start_soon(check.disks.run)
             if prepared.disk.is_persistent:
                 nursery.start_soon(save_commit_hints, node)

@@ -1,0 +1,136 @@
+"""Finds the running tasks whose published ports do not work, and says why.
+
+A task without a health check counts as running, whatever it listens on. When it keeps refusing the
+mesh's clients, it gets a TCP probe, whose failure has the diagnosis. Other tasks are never probed,
+because a program need not expect connections that no client has made.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+
+import trio
+
+from pyswarm._core.agent.abilities import ReachesTasks
+from pyswarm._runtime.node import RunningNode
+from pyswarm.errors import SwarmError, exception_text
+from pyswarm.executors.probes import NetworkProbes
+from pyswarm.model import Healthcheck, Task, TaskState
+from pyswarm.model.faults import PORT
+from pyswarm.model.label_settings import PROXY_LABEL
+from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
+
+CHECK_EVERY_S = 4.0
+REFUSING_S = 5.0  # how long a task must refuse clients; a single client keeps trying for longer
+LOOKUP_S = 5.0  # how long the executor may take for one task
+TASKS_MAX = 20  # the tasks that a node reports, each in a label of its own
+
+
+class PortCheck:
+    """The check of one node's tasks. Runs in the node's loop."""
+
+    def __init__(self, node: RunningNode, executor: object) -> None:
+        self._node, self._executor = node, executor
+        self._probes = NetworkProbes(executor, node.overlay.open_socket)
+        self._first_refusals: dict[tuple[str, int], float] = {}  # by task and target port
+        self._suspects: dict[tuple[str, int], None] = {}
+        self._problems: dict[str, tuple[str, str]] = {}  # task → its service's name, and why
+        node.mesh.on_refused = self._on_refused
+
+    def faults(self) -> Iterator[tuple[str, str]]:
+        """Yield a code and a message for each affected service."""
+        for service, problem in dict(self._problems.values()).items():
+            yield PORT, f"service {service}: {problem}"
+
+    def labels(self) -> dict[str, str]:
+        """Return the engine labels from which ``explain`` takes each task's problem."""
+        return {PORT_LABEL_PREFIX + id: problem for id, (_, problem) in self._problems.items()}
+
+    @trio.lowlevel.enable_ki_protection
+    async def run(self) -> None:
+        """Check the tasks until cancelled."""
+        while self._node.mesh.is_on:
+            await trio.sleep(CHECK_EVERY_S)
+            try:
+                problems = await self._missing_headers() | await self._refusals()
+            except Exception as error:  # a failing executor must not stop the node
+                self._node.observe("health.failed", "error", {"error": exception_text(error)})
+            else:
+                self._problems = dict(islice(problems.items(), TASKS_MAX))
+
+    def _on_refused(self, task_id: str, port: int) -> None:
+        task = self._running(task_id)
+        ports = task.endpoint.ports if task is not None and task.endpoint is not None else ()
+        if any(published.target_port == port for published in ports):
+            now = trio.current_time()
+            if now - self._first_refusals.setdefault((task_id, port), now) >= REFUSING_S:
+                self._suspects[task_id, port] = None
+
+    def _running(self, task_id: str) -> Task | None:
+        agent = self._node.machine.agent
+        task, status = agent.task(task_id), agent.status(task_id)
+        if task is None or status is None or status.state is not TaskState.RUNNING:
+            return None
+        return task if task.desired_state <= TaskState.COMPLETE else None
+
+    async def _refusals(self) -> dict[str, tuple[str, str]]:
+        problems: dict[str, tuple[str, str]] = {}
+        for key in list(self._first_refusals):
+            task_id, port = key
+            task = self._running(task_id)
+            if task is not None and (key not in self._suspects or len(problems) >= TASKS_MAX):
+                continue
+            if task is not None and (reason := await self._probe(task_id, port)):
+                advice = f"listen on all addresses, at the port in PYSWARM_PORT_{port}_TCP"
+                problems[task_id] = task.service_name, f"clients are refused: {reason}; {advice}"
+            else:
+                del self._first_refusals[key]
+                self._suspects.pop(key, None)
+        return problems
+
+    async def _probe(self, task_id: str, port: int) -> str:
+        try:
+            with trio.move_on_after(LOOKUP_S):
+                return await self._probes.probe(task_id, Healthcheck(("TCP", str(port))))
+            return f"the connection to port {port} timed out"
+        except SwarmError:
+            return ""  # the task has ended, or the executor reports an outage
+        finally:
+            self._probes.forget(task_id)
+
+    async def _missing_headers(self) -> dict[str, tuple[str, str]]:
+        """Return the tasks that expect the PROXY protocol at a port that bypasses this node."""
+        mesh, problems = self._node.mesh, {}
+        labelled = {id for id, frontend in mesh.view.frontends.items() if frontend.proxy_protocol}
+        for task_id, _ in list(self._node.machine.agent.tasks()) if labelled else ():
+            task = self._running(task_id)
+            if task is None or task.service_id not in labelled or self._node.overlay.has(task_id):
+                continue
+            with suppress(SwarmError), trio.move_on_after(LOOKUP_S):
+                if port := await self._bypassing_port(task):
+                    problems[task_id] = (
+                        task.service_name,
+                        (
+                            f"the label {PROXY_LABEL} has no effect on port {port}, which the "
+                            "task or its engine has opened; remove the label, or publish the "
+                            "port under another number in the routing mesh"
+                        ),
+                    )
+        return problems
+
+    async def _bypassing_port(self, task: Task) -> int:
+        mesh = self._node.mesh
+        for port in task.endpoint.ports if task.endpoint is not None else ():
+            target, protocol = port.target_port, str(port.protocol)
+            if not mesh.wants_header(task, target, protocol):
+                continue
+            if not isinstance(self._executor, ReachesTasks):
+                return target
+            reached = None
+            if port.published_port == target:
+                reached = await self._executor.reach(task.id, target, protocol)
+            if not mesh.forwards(task, port, reached):
+                return target
+        return 0
