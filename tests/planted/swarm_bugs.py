@@ -476,3 +476,16 @@ def repeats_objects_after_a_gap(patch: Patch) -> None:
         return changes
 
     patch.setattr(ObjectMirror, "apply", careless)
+
+
+@scenario("mixed", workers=1)
+def a_node_reports_a_full_disk(swarm: Swarm) -> None:
+    swarm.history._set_sick(next(iter(swarm.world.up())), True, reports=True)
+    swarm.world.run(2)
+    swarm.create("web", replicas=8)
+
+
+@planted(a_node_reports_a_full_disk, finds="sick nodes")
+def prefers_the_empty_sick_node(patch: Patch) -> None:
+    """The scheduler ranks a sick node like any other."""
+    patch.setattr(Shape, "on_healthy_nodes", lambda self: self)

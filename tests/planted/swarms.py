@@ -41,6 +41,7 @@ class Swarm:
     """The user of a simulated swarm, whose nodes have four CPUs each and are numbered from 1."""
 
     def __init__(self, history: Simulation) -> None:
+        self.history = history
         self.world = history.world
         self.workload = history.workload
         self._options: dict[str, dict[str, Any]] = {}

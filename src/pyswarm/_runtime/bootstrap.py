@@ -102,6 +102,7 @@ from pyswarm.model.defaults import DATA_PATH_PORT
 from pyswarm.model.faults import BACKUP_LABEL
 from pyswarm.model.formats import FORMAT, introduced
 from pyswarm.model.node_addresses import PUBLISH_LABEL, SITES_LABEL, sites_around
+from pyswarm.model.pulls import PULLS_LABEL
 from pyswarm.model.replicas import REPLICA_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
 from pyswarm.model.strings import trimmed
@@ -351,6 +352,8 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
         builtin_labels[PUBLISH_LABEL] = settings.publish_host
     if settings.backup is not None:
         builtin_labels[BACKUP_LABEL] = "1"
+    if hasattr(executor, "_pull"):
+        builtin_labels[PULLS_LABEL] = "1"
     if settings.plugins:
         builtin_labels[PLUGINS_LABEL] = ",".join(settings.plugins)
     return attrs.evolve(

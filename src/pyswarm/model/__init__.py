@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 from pyswarm._base.exports import export_classes, on_first_use
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
+    FailedStart,
     JobStatus, JudgedSpec, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
     Demotion, NodeDescription, Plugin, Predecessors, RolledBackSpec,
     RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
@@ -79,6 +80,7 @@ __all__ = [
     "BindOptions", "CAConfig", "CSINode", "Certificate", "Config", "ConfigReference", "ConfigSpec",
     "ContainerSpec", "CredentialSpec", "DNSConfig", "Driver", "Endpoint", "EndpointMode",
     "EndpointSpec", "Extension", "ExtensionSpec", "ExternalCA", "Failure", "FailureAction",
+    "FailedStart",
     "FrozenDict", "GenericResource", "GenericSpec", "Global", "GlobalJob", "Grants", "HandleOf",
     "Healthcheck", "IPAMConfig", "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json",
     "KeptRoom", "Labels", "Limits", "Lock", "LogDriver", "Predecessors", "RolledBackSpec",

@@ -426,6 +426,9 @@ class Task(Serializable):
     """The cluster time of that preemption."""
     preemptions: int = attrs.field(default=0, metadata=since(10))
     """How many tasks of the slot were preempted in quick succession, up to that preemption."""
+    pull_node: str = attrs.field(default="", metadata=since(10))
+    """The node of the task that it ``replaces``, for as long as that task keeps running because
+    this one may lack its image. That node pulls the image while this task has no node."""
 
     @property
     def name(self) -> str:
@@ -535,6 +538,22 @@ class ManagerStatus:
 
 
 @value
+class FailedStart:
+    """The latest task of a service that a node could not start."""
+
+    service: str
+    """The name of the service."""
+    program: str
+    """Identifies the tasks that are alike: those of one spec, or equally configured runs."""
+    error: str
+    """The task's error."""
+    at: float
+    """The cluster time of the failure."""
+    starts_elsewhere: bool = False
+    """Whether another node has started such a task, so that this node is to blame."""
+
+
+@value
 class Node(Serializable):
     """A member of the swarm."""
 
@@ -569,6 +588,8 @@ class Node(Serializable):
     left_seat: bool = False
     """Whether this manager has left the swarm and given up its Raft membership (its "seat"). As in
     Docker, it is listed as an unreachable manager until it is demoted."""
+    failed_starts: tuple[FailedStart, ...] = attrs.field(default=(), metadata=since(10))
+    """The recent failures since it last started a task, which can show that it is sick."""
 
     @property
     def hostname(self) -> str:

@@ -67,6 +67,8 @@ class Candidate:
     place: int = 0
     affinity: int = attrs.field(default=0, metadata=since(3))
     """The sum of the weights of the affinities that the node meets. It ranks after ``branches``."""
+    sickness: str = attrs.field(default="", metadata=since(10))
+    """Why the node is sick, if it is. It then ranks behind all healthy nodes."""
 
     def __str__(self) -> str:
         return f"{'*' if self.chosen else ' '} {self.place}. {self.node}: {self._counts()}"
@@ -78,7 +80,8 @@ class Candidate:
         failed = f"{self.failures} recent failures, " if self.failures else ""
         spread += f"affinity {self.affinity}, " if self.affinity else ""
         tasks = f"{quantity(self.service_tasks, 'task')} of the service, {self.tasks} in all"
-        return f"{spread}{failed}{tasks}"
+        sick = f"; it ranks last, because it is sick: {self.sickness}" if self.sickness else ""
+        return f"{spread}{failed}{tasks}{sick}"
 
 
 @attrs.frozen
@@ -308,6 +311,7 @@ class GroupView:
             self.group.count_on(info) - (info is own),
             info.active_tasks - (info is own),
             affinity=affinity(info, self.group),
+            sickness=self.scheduler._sick.get(info.index, ""),
         )
 
     def rank(
@@ -320,7 +324,7 @@ class GroupView:
         score = self.scheduler.score(info, group)
         if self.scheduler.spreads:  # its last two numbers count tasks
             score = (*score[:-2], score[-2] - is_own, score[-1] - is_own)
-        return (*branches, *score)
+        return (info.index in self.scheduler._sick, *branches, *score)
 
     @cached_property
     def errors(self) -> tuple[str, ...]:
@@ -353,6 +357,14 @@ class GroupView:
             shown = self.candidate(info, vacated, levels)
             at = place + 1 if info is own else number
             rows.append(attrs.evolve(shown, chosen=info is own, place=at))
+        if sick := self.scheduler._sick:  # these come last, but are worth seeing
+            ranked = enumerate((index for _, index in order), 1)
+            for at, index in [pair for pair in ranked if pair[1] in sick][:SHOWN_MAX]:
+                if (
+                    index not in best[:RANKED]
+                    and (last := self.scheduler.node_at(index)) is not own
+                ):
+                    rows.append(attrs.evolve(self.candidate(last, vacated, levels), place=at))
         return tuple(rows)
 
 

@@ -20,6 +20,7 @@ from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.resources import UNIT
+from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.specs import MODE_WORDS
 
 Row = dict[str, Any]
@@ -170,7 +171,7 @@ def node_row(node: Node) -> Row:
         "role": str(node.role),
         "state": str(node.state),
         "availability": str(node.spec.availability),
-        "message": node.message,
+        "message": node.message or observed_sickness(node),
         "address": (node.manager.addr if node.manager is not None else "") or node.addr,
         "platform": "/".join(filter(None, platform)),
         "labels": {**engine_labels, **node.spec.labels},

@@ -39,6 +39,7 @@ from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
 from pyswarm.model.assignment_parts import PORT_BYTES, estimated_bytes
 from pyswarm.model.formats import FORMAT, format_of, within
 from pyswarm.model.limits import storable
+from pyswarm.model.pulls import PULLS_LABEL, pull_task_for
 from pyswarm.model.session import (
     DIGESTS_FORMAT,
     Dependency,
@@ -227,7 +228,7 @@ class Dispatcher:
         opened = SessionOpened(session.id, period, node, self._managers, trust, networks, FORMAT)
         self._send(session, opened)
         tables = self._tables.updates(node, session.tables, session.format, is_first=True)
-        session.queue(session.full(view.tasks_of_node(node.id), view, *tables))
+        session.queue(session.full(_tasks_for(node, view), view, *tables))
         if old is not None:
             session.inherit_calls(old)
         self._send_assignments(session)
@@ -343,7 +344,10 @@ class Dispatcher:
                 self._trust.advance(trust)
                 self._notify(self._sessions.values())
             elif change.kind == "task":
-                self._task_changed(change)
+                before, after = change.old, change.new
+                self._task_changed(before, after)
+                if (before and before.pull_node) or (after and after.pull_node):
+                    self._task_changed(pull_task_for(before), pull_task_for(after))
             elif change.kind == "node":
                 self._node_changed(change, view, now)
             elif change.kind == "network" and (change.new or change.old).is_node_local:
@@ -455,9 +459,7 @@ class Dispatcher:
             session.queue(difference)
             self._send_assignments(session)
 
-    def _task_changed(self, change: Change) -> None:
-        old: Task | None = change.old
-        new: Task | None = change.new
+    def _task_changed(self, old: Task | None, new: Task | None) -> None:
         if old is not None and (new is None or new.node_id != old.node_id):
             session = self._sessions.get(old.node_id)
             if session is not None:
@@ -553,6 +555,16 @@ class Dispatcher:
     def _set_deadline(self, node_id: str, deadline: float) -> None:
         self._deadline_of[node_id] = deadline, self._overslept_s
         self._deadlines.set(node_id, deadline)
+
+
+def _tasks_for(node: Node, view: Reader) -> Iterator[Task]:
+    """Yield a node's tasks, and the pull tasks for their successors."""
+    pulls = node.description is not None and PULLS_LABEL in node.description.engine_labels
+    for task in view.tasks_of_node(node.id):
+        yield task
+        if pulls and task.state is TaskState.RUNNING and task.service_id:
+            slot = view.tasks_of_slot(task.service_id, task.slot, node.id)
+            yield from (t for t in map(pull_task_for, slot) if t and t.node_id == node.id)
 
 
 def _node_local(view: Reader) -> tuple[Network, ...]:

@@ -20,6 +20,7 @@ from pyswarm.model import Config, Secret, Task, TaskState, TaskStatus
 from pyswarm.model.assignment_parts import PARTS_FORMAT, split
 from pyswarm.model.auth import sealed_auth
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.pulls import PULL_SUFFIX
 from pyswarm.model.references import reference_parts, references
 from pyswarm.model.replace import replace
 from pyswarm.model.session import Assignments, Dependency, Driven, NetworkNews, OpenSession, Traffic
@@ -42,7 +43,7 @@ def dependencies_of(task: Task) -> Iterator[DependencyKey]:
 
 def _credentials(reader: Reader, task_id: str) -> Iterator[Dependency]:
     """Yield the credentials for the registry of the task's image."""
-    task = reader.task(task_id)
+    task = reader.task(task_id.removesuffix(PULL_SUFFIX))
     container = task.spec.container if task is not None else None
     sealed = sealed_auth(container.registry_auth) if container is not None else None
     if sealed is not None:

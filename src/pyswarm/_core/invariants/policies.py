@@ -8,6 +8,7 @@ from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
 from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.sickness import sickness
 from pyswarm.scheduler.matching.constraint import Constraint
 
 
@@ -95,7 +96,11 @@ def check_affinities(view: Reader, commit: Commit) -> Iterator[Violation]:
             node.id: sum(w for text, w in policy.affinities if Constraint.parse(text).matches(node))
             for node in view.nodes()
             if node.id == task.node_id
-            or (takes_tasks(node) and not untolerated(node.spec.labels, policy.tolerations))
+            or (
+                not sickness(node)
+                and takes_tasks(node)
+                and not untolerated(node.spec.labels, policy.tolerations)
+            )
         }
         if weights.get(task.node_id, 0) < max(weights.values(), default=0):
             yield Violation("affinities", f"{task.name} passed over a node that it prefers")

@@ -7,6 +7,7 @@ from typing import Any
 
 from pyswarm._core.agent import Perform
 from pyswarm._core.invariants.disks import AcknowledgedStateIsDurable, FullDisksDoNotLead
+from pyswarm._core.invariants.sickness import SickNodesComeLast
 from pyswarm._core.invariants.state import Checker, ForwardOnly, OneLeaderPerTerm, SameCommits
 from pyswarm._core.invariants.tasks import (
     SecretsReachOnlyTheirNodes,
@@ -28,7 +29,7 @@ def checkers_by_effect(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Che
     commits = SameCommits(), ForwardOnly(), UpdatesRespectSettings(), FullDisksDoNotLead()
     return {
         Observed: (OneLeaderPerTerm(),),
-        Published: (*commits, can_read),
+        Published: (*commits, SickNodesComeLast(), can_read),
         Perform: (TasksStartOnce(),),
         AppendReply: (promises,),
         VoteReply: (promises,),

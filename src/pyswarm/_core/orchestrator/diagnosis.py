@@ -46,6 +46,7 @@ from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
+from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.spec_history import needs_last_good
 from pyswarm.model.specs import total_completions
 from pyswarm.model.states import TaskOrigin
@@ -242,7 +243,8 @@ def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") ->
         return f"node {name} is {node.state}: it has not reported to the new leader"
     if node.state is not NodeState.READY:
         return ": ".join(filter(None, (f"node {name} is {node.state}", node.message)))
-    return f"node {name}: {node.message}" if node.message else ""
+    message = node.message or observed_sickness(node)
+    return f"node {name}: {message}" if message else ""
 
 
 def _is_serving(task: Task) -> bool:

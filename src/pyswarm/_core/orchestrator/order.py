@@ -14,6 +14,7 @@ from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.certificates import Certificates
 from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.enforce import Enforcer
+from pyswarm._core.orchestrator.failed_starts import FailedStarts
 from pyswarm._core.orchestrator.global_ import GlobalServices
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.key_manager import KeyManager
@@ -52,6 +53,7 @@ class Reconciler(Protocol):
 
 
 RECONCILERS: tuple[type[Reconciler], ...] = (
+    FailedStarts,
     Replicated,
     GlobalServices,
     Jobs,

@@ -78,6 +78,7 @@ class Placer(LoadsInSteps):
         self.scheduler: Scheduler = make_scheduler()
         self.parks_jobs: bool = in_steps  # all but a leader ask the scheduler about waiting tasks
         self._sticky: dict[str, None] = {}  # services whose slots may have new nodes
+        self._outgoing: dict[str, None] = {}  # tasks that run only until an image is pulled
         self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
         self._doomed: list[Task] = []  # tasks of removed services, which are yet to be reported
         self._sweep_at: float | None = None
@@ -89,6 +90,8 @@ class Placer(LoadsInSteps):
     def _load(self, view: Reader, now: float) -> Iterator[None]:
         yield from _load_all_but_tasks(self.scheduler, view)
         for task in view.tasks():
+            if task.pull_node:
+                self._report_predecessor(view, task)
             self._report_task(view, task)
             yield
         self.scheduler.now = now
@@ -179,7 +182,25 @@ class Placer(LoadsInSteps):
             if (task := view.task(task_id)) is not None:
                 self.scheduler.upsert_task(task)
 
+    def _report_predecessor(self, view: Reader, task: Task) -> None:
+        """Present a task as stopping while its successor's image is pulled, so that the successor
+        gets the same node as without the wait. A gang's members count until they do stop."""
+        was_outgoing = task.replaces in self._outgoing
+        self._outgoing.pop(task.replaces, None)
+        if (old := view.task(task.replaces)) is None:
+            return
+        tasks = view.tasks_of_slot(old.service_id, old.slot, old.node_id)
+        is_awaited = any(t.pull_node and is_wanted(t) and t.replaces == old.id for t in tasks)
+        if is_awaited and not self.scheduler.policy(old.service_id).is_gang:
+            self._outgoing[old.id] = None
+        elif was_outgoing and is_wanted(old):  # others may have reserved its room
+            self.scheduler._agenda.renew_reservations()
+        if was_outgoing != (old.id in self._outgoing):
+            self._report_task(view, old)
+
     def _report_task(self, view: Reader, task: Task) -> None:
+        if task.id in self._outgoing:
+            task = replace(task, desired_state=TaskState.SHUTDOWN)
         is_unknown = task.service_id not in self.scheduler.service_labels
         if is_unknown and task.state is TaskState.PENDING and _has_lost_policy(view, task):
             task = replace(task, desired_state=TaskState.REMOVE)
@@ -191,6 +212,10 @@ class Placer(LoadsInSteps):
         kind, new = change.kind, change.new
         scheduler = self.scheduler
         if kind == "task":
+            if change.old is not None and change.old.pull_node:
+                self._report_predecessor(view, change.old)
+            if new is not None and new.pull_node:
+                self._report_predecessor(view, new)
             if new is not None:
                 self._report_task(view, new)
             else:
@@ -203,6 +228,7 @@ class Placer(LoadsInSteps):
                 scheduler.filters  # they may read any field of a node
                 or may_change_fit(change.old, new)
                 or change.old.message != new.message
+                or change.old.failed_starts != new.failed_starts
             ):
                 scheduler.upsert_node(new)
         elif kind == "network":

@@ -37,7 +37,9 @@ CODES: dict[str, str] = {
     "update-behind": "{0} replicas keep an earlier spec, because their new tasks failed",
     "update-rolled-back": "task {0} failed or ended early",
     "update-completed": "all replicas are done, and the last monitor period is over",
+    "image-pulled": "the old task's node has pulled its image",
     # restarts
+    "failed-starts": "the list of services that cannot start there has changed",
     "task-ended": "the task ended: {0}",
     "node-lost": "its node ({0}) is down, drained or gone",
     "restart": "it replaces a task that ended",

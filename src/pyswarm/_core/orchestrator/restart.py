@@ -56,6 +56,7 @@ from pyswarm._core.orchestrator.task import (
     is_wanted,
     new_task,
     predecessor,
+    pulling_node,
     resources_to_keep,
     should_restart,
     successor_origin,
@@ -264,7 +265,7 @@ def _hand_over(tx: Transaction, old: Task, new: Task) -> None:
     if new.replaces == old.id and has_stopped(old, tx) and not is_stop_first_update:
         # The incumbent was lost, and not stopped for this task, so a gang must not run without it.
         new = replace(new, replaces="")
-    tx.update(new, why_stopped(tx, old))
+    tx.update(replace(new, pull_node=""), why_stopped(tx, old))
 
 
 def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) -> None:
@@ -290,6 +291,9 @@ def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) 
         successor = replace(successor, origin=TaskOrigin.CREATED, takes_over=old.id)
     if slot.reserves_first:
         successor = replace(successor, replaces=old.id)
+        if task.pull_node and (pull_node := pulling_node(tx, old, successor.spec)):
+            room = resources_to_keep(tx, [old])
+            successor = replace(successor, pull_node=pull_node, kept_room=room)
     change_slot(tx, reason, create=successor)
 
 

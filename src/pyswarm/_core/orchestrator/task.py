@@ -25,6 +25,7 @@ from pyswarm._core.store.reader import free_id
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.objects import Endpoint, KeptRoom, Service, Task
+from pyswarm.model.pulls import PULLS_FORMAT, PULLS_LABEL
 from pyswarm.model.references import names_in, reference_parts, references, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec
@@ -319,6 +320,18 @@ def predecessor(slot_tasks: Iterable[Task], reader: Reader) -> str:
     """
     unstopped = [task for task in slot_tasks if not has_stopped(task, reader)]
     return max(reversed(unstopped), key=lambda task: task.state).id if unstopped else ""
+
+
+def pulling_node(tx: Transaction, old: Task | None, spec: TaskSpec) -> str:
+    """Return the ``pull_node`` of a successor with this spec; "" if ``old`` can stop at once."""
+    if old is None or not old.takes_traffic or not (old.spec.container and spec.container):
+        return ""
+    image, node = spec.container.image, tx.node(old.node_id)
+    may_have_moved = "@" not in image and spec.force_update != old.spec.force_update
+    if node is None or node.description is None or tx.format < PULLS_FORMAT:
+        return ""
+    must_pull = may_have_moved or image != old.spec.container.image
+    return node.id if must_pull and PULLS_LABEL in node.description.engine_labels else ""
 
 
 def has_stopped(task: Task | None, reader: Reader) -> bool:

@@ -11,7 +11,8 @@ runs. A candidate that a later change has made outdated or unnecessary is withdr
 that already has a task of the new spec keeps that task.
 
 A gang must stay complete, so its old task is shut down only when the new task has a node or a
-reservation. If the new spec fits nowhere, all old tasks keep running.
+reservation. If the new spec fits nowhere, all old tasks keep running. An old container
+likewise runs until the new image has been pulled (:mod:`pyswarm.model.pulls`).
 
 A paused update stays paused until it is resumed or the service is updated again; slots that it has
 already started are finished. ``approval`` has the rules for updates that pause for approval. A new
@@ -51,6 +52,7 @@ from pyswarm._core.orchestrator.task import (
     missing_file,
     new_task,
     predecessor,
+    pulling_node,
     resources_to_keep,
     slot_key,
     with_volume_nodes,
@@ -62,6 +64,7 @@ from pyswarm.model.budgets import Budget
 from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
+from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replace import replace
 from pyswarm.model.spec_history import (
     AUTOMATIC_ROLLBACK,
@@ -96,6 +99,7 @@ class Updates:
         """Create the reconciler with every service other than a job queued, so that all its tasks
         are read."""
         self._admit = admit
+        self.pulls_first: bool = True  # a preview has no nodes that could pull
         self._rollouts: dict[str, Rollout] = {}  # by service, while an update is in progress
         self._unread: dict[str, None] = {}  # services whose tasks must all be read again
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
@@ -217,7 +221,7 @@ class Updates:
             if tx.room <= 0:
                 return False
             taken[key] = None
-            _update_slot(tx, rollout, key, now, rng)
+            _update_slot(tx, rollout, key, now, rng, self.pulls_first)
             rollout.refresh(key, tx)
         for key in rollout.unplaced_slots():
             if tx.room <= 0:
@@ -407,6 +411,8 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
             new = tx.change(new, because("update-slot", new.slot or new.node_id), replaces=replaces)
     if new.replaces != old.id:
         return False
+    if new.pull_node and (has_ended(new) or (awaits_image(new) and is_running(old, tx))):
+        return False
     if (is_start_first or _stops_only_with_room(tx, service)) and not has_room(new, tx):
         return False
     budget = service_budget(service, tx.tasks_of_service(service.id), tx.node)
@@ -415,14 +421,16 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
     if not is_start_first:  # the time limit for the stop begins now
         slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
         new = replace(new, start_after=max(tx.now, new.start_after), replaces=slowest or old.id)
-        tx.update(new, because("update-slot", new.slot))
+        tx.update(replace(new, pull_node=""), because("update-slot", new.slot))
     elif new.kept_room is None:  # a reservation alone would not keep out older waiting tasks
         kept_room = resources_to_keep(tx, [old])
         tx.change(new, because("update-slot", new.slot or new.node_id), kept_room=kept_room)
     return True
 
 
-def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: Rng) -> None:
+def _update_slot(
+    tx: Transaction, rollout: Rollout, key: Key, now: float, rng: Rng, pulls_first: bool
+) -> None:
     """Start to bring one slot to the new spec."""
     service = rollout.service
     tasks = tx.tasks_of_slot(service.id, *key)
@@ -432,6 +440,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         _keep_task(tx, rollout, key, wanted, up_to_date, now)
         return
     start_first = rollout.settings.order is UpdateOrder.START_FIRST and not service.after
+    pull_node = ""
     if start_first:
         # Tasks that are unplaced or have ended would only compete with the new task for resources.
         replaced, waits_for = [t for t in wanted if is_unplaced(t) or has_ended(t)], ""
@@ -439,7 +448,9 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     else:
         replaced, waits_for = wanted, predecessor(tasks, tx)
         kept_room = resources_to_keep(tx, wanted)
-        if _stops_only_with_room(tx, service):
+        if pulls_first:
+            pull_node = pulling_node(tx, tx.task(predecessor(wanted, tx)), service.spec.task)
+        if pull_node or _stops_only_with_room(tx, service):
             # The slot's live task may not have started yet, because an older one is still stopping.
             waits_for = predecessor(wanted, tx) or waits_for
             replaced = [task for task in wanted if task.id != waits_for]
@@ -456,6 +467,8 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         succeeds=wanted,
         kept_room=kept_room,
     )
+    if pull_node:
+        new = replace(new, pull_node=pull_node)
     if not wanted:  # an ended task that is not restarted holds the slot
         new = replace(new, incumbent=live[0].id)
     _replace(tx, replaced, new, rollout.budget(tx))
@@ -511,6 +524,7 @@ def _keep_task(
     waits = keep.desired_state is TaskState.READY
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
     needs_room = is_unplaced(keep) and _stops_only_with_room(tx, rollout.service)
+    needs_room |= awaits_image(keep)
     follows = (waits or needs_room) and not start_first
     kept = replace(
         keep,

@@ -24,6 +24,7 @@ from pyswarm._core.agent import (
 from pyswarm.errors import SwarmError
 
 BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
+SICK = "cannot create the task's files: Read-only file system"
 SLOW_S = 20.0  # the time to prepare the slow image
 CRASHES_AFTER_S = 0.3
 
@@ -50,6 +51,7 @@ class SimulatedExecutor:
 
     def __init__(self, faults: ExecutorFaults, rng: Rng) -> None:
         self.faults = faults
+        self.is_sick: bool = False  # whether it rejects every task
         self._rng = rng
         self._running: dict[str, float | None] = {}  # when each task crashes, if it does
         self._latest: dict[str, OperationDone] = {}  # the answer to each task's last operation
@@ -96,6 +98,8 @@ class SimulatedExecutor:
             case Operation.PREPARE:
                 delay = faults.prepare_max_s * rng.random()
                 image = _image(effect)
+                if self.is_sick:
+                    return delay, None, TaskRejected(SICK)
                 if image == MISSING or (faults.rejects and rng.chance(faults.rejects)):
                     return delay, None, TaskRejected(f"No such image: {image}")
                 return SLOW_S if image == SLOW else delay, None, None

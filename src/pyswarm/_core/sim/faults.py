@@ -57,6 +57,10 @@ class Faults:
     the default."""
     kill_every_s: float = 0.0
     """The mean time between two events in which a running task is killed from outside."""
+    sick_every_s: float = 0.0
+    """The mean time between two events in which a node begins to reject every task."""
+    sick_max_s: float = 40.0
+    """The longest time until such a node is repaired."""
     clock_skew_max_s: float = 2.0
     """The maximum offset of a host's wall clock, in either direction."""
     clock_jump_every_s: float = 0.0
@@ -82,6 +86,7 @@ class Faults:
 
         connections = rng.child("connections")
         return cls(
+            sick_every_s=rng.child("sickness").choice((0.0, 10.0, 30.0)),
             killed=connections.choice((0.0, 0.5, 1.0)),
             reset_every_s=connections.choice((0.0, 5.0, 20.0)),
             silence_every_s=connections.choice((0.0, 0.0, 20.0)),

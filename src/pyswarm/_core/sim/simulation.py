@@ -18,7 +18,7 @@ import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
-from pyswarm._core.agent import NetworksChanged, TrafficChanged
+from pyswarm._core.agent import DescriptionChanged, NetworksChanged, TrafficChanged
 from pyswarm._core.invariants.network_rules import ForwardingRuleChecker
 from pyswarm._core.invariants.state import (
     Violation,
@@ -30,9 +30,10 @@ from pyswarm._core.invariants.state import (
 from pyswarm._core.invariants.tasks import check_lifecycles
 from pyswarm._core.invariants.waits import check_waits
 from pyswarm._core.invariants.watch import checkers_by_effect
-from pyswarm._core.node import Observed, Published, SendTo
+from pyswarm._core.node import FromExecutor, Observed, Published, SendTo
 from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._core.node.members.membership import node_of_member
+from pyswarm._core.sim.executor import SICK
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.capacity import CapacityWorkload
 from pyswarm._core.sim.workloads.certificates import CertificateWorkload, RotationWorkload
@@ -55,6 +56,7 @@ from pyswarm._core.sim.workloads.timers import TimersWorkload
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import Role
+from pyswarm.model.faults import DISK_FULL, fault_labels
 from pyswarm.model.formats import FORMAT
 
 FORM_MAX_S = 30.0
@@ -163,6 +165,8 @@ class Simulation:
         kind = ProductionWorkload if isinstance(workload, Production) else WORKLOADS[workload]
         self.setting: Setting = kind.setting(rng.child("setting"))
         self.faults: Faults = faults or self.setting.faults or Faults.drawn(rng.child("faults"))
+        if isinstance(workload, Production) and faults is None:  # a user's test keeps its faults
+            self.faults = attrs.evolve(self.faults, sick_every_s=0.0)
         if only is not None:
             self.faults = self.faults.only(only)
         self.world: World = World(
@@ -263,6 +267,7 @@ class Simulation:
         self._repeat_fault(faults.silence_every_s, "silence", self._silence_connections)
         self._repeat_fault(faults.kill_every_s, "kill", self._kill_one)
         self._repeat_fault(faults.disk_full_every_s, "full-disk", self._fill_disks)
+        self._repeat_fault(faults.sick_every_s, "sickness", self._sicken_one)
         self._repeat_fault(faults.clock_jump_every_s, "clock-jump", self._set_clock)
         if faults.old:
             self._repeat_fault(faults.upgrade_every_s, "upgrade", self._upgrade_one)
@@ -285,6 +290,7 @@ class Simulation:
             host.disk.is_full = False
             if host.executor is not None:
                 host.executor.faults = world.executor_faults
+                self._set_sick(host, False)
             if host.format < FORMAT and host.is_up:
                 self._upgrade(host)
             host.format = FORMAT
@@ -543,6 +549,24 @@ class Simulation:
         self._trace_event(f"full {host.name}")
         host.disk.is_full = True
         self.world.at(self.faults.disk_full_max_s * self._rng.random(), make_room)
+
+    def _sicken_one(self) -> None:
+        """Let a node reject every task. It reports its disk in half of the events."""
+        if hosts := list(self.world.up()):
+            host = self._rng.choice(hosts)
+            self._note_fault("sick nodes", host.name)
+            self._set_sick(host, True, reports=self._rng.chance(0.5))
+            lasts_s = self.faults.sick_max_s * self.world.pace * self._rng.random()
+            self.world.at(lasts_s, lambda: self._set_sick(host, False))
+
+    def _set_sick(self, host: SimulatedHost, is_sick: bool, *, reports: bool = False) -> None:
+        if host.executor is None or host.machine is None or host.executor.is_sick == is_sick:
+            return
+        host.executor.is_sick = is_sick
+        description, fault = host.machine.agent.description, fault_labels({DISK_FULL: SICK})
+        labels = {key: text for key, text in description.engine_labels.items() if key not in fault}
+        description = attrs.evolve(description, engine_labels=labels | fault if reports else labels)
+        self.world.send_input(host, FromExecutor(DescriptionChanged(description)))
 
     def _set_clock(self) -> None:
         if hosts := list(self.world.hosts.values()):

@@ -80,6 +80,7 @@ from pyswarm.model import (
 from pyswarm.model.formats import FORMAT, FORMAT_LABEL
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import RootCAState
+from pyswarm.model.pulls import PULLS_FORMAT, PULLS_LABEL
 from pyswarm.model.session import OVERLAY_LABEL, ManagerAddress
 from pyswarm.raft import force_new_cluster, new_epoch
 
@@ -476,7 +477,9 @@ class World:
             resources=NODE_RESOURCES,
             engine_version="simulated",
             engine_labels=FrozenDict(
-                {FORMAT_LABEL: str(host.format), OVERLAY_LABEL: "simulated", **host.labels}
+                {FORMAT_LABEL: str(host.format), OVERLAY_LABEL: "simulated"}
+                | ({PULLS_LABEL: "1"} if host.format >= PULLS_FORMAT else {})
+                | dict(host.labels)
             ),
             tls=self.certified(host),
         )

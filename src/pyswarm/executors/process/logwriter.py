@@ -16,6 +16,7 @@ import time
 MAGIC = b"pyswarm log 1\n"
 RECORD = struct.Struct(">dBI")
 OFFSET = struct.Struct(">Q")
+DROPPING_S = 60.0
 INDEX_STEP_BYTES = 8192  # the bytes of log between two entries of the index
 
 LINE_BYTES_MAX = 1024 * 1024
@@ -57,7 +58,7 @@ class Log:
         self.generation: int = 0
         self.size: int = 0
         self.has_lost_lines: bool = False
-        self.is_dropping: bool = False  # whether the latest lines were lost
+        self._lost_at = 0.0
         self._fd = -1
         self._indexed = 0  # the last offset in the index
         self._rest = {1: bytearray(), 2: bytearray()}
@@ -174,8 +175,13 @@ class Log:
             # A full disk loses lines, never the task. The next write begins a new file, since this
             # one may end with an incomplete record.
             self.size = self.size_max
-        self.is_dropping = bool(data)
-        self.has_lost_lines |= self.is_dropping
+        if data:
+            self.has_lost_lines, self._lost_at = True, time.monotonic()
+
+    @property
+    def is_dropping(self) -> bool:
+        """Whether lines were lost recently. Rotation frees some space, so losses come in bursts."""
+        return self.has_lost_lines and time.monotonic() - self._lost_at < DROPPING_S
 
     def finish(self) -> None:
         """Write the last line, which may lack its newline."""

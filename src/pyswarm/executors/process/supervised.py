@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import re
 import signal
@@ -18,6 +19,7 @@ from itertools import count
 import attrs
 import trio
 
+from pyswarm._base.backoff import backoffs
 from pyswarm._core.agent.executor import Exited, TaskContext
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.process_table import kill_rest
@@ -38,6 +40,8 @@ from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.engine import Command
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.stored_texts import OUTPUT_LOST
+
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 KILLED = Exited(KILLED_CODE)
 DID_NOT_START = 128  # Docker's code when a step before the program's start failed
@@ -368,9 +372,14 @@ class SupervisedTask:
             await self._launcher.thread.run(self._zygote.kill, self.supervisor_pid)
         if was_killed or sys.platform != "linux":
             token = self._launch.env.get(TASK_TOKEN_VARIABLE)
-            await run_in_own_thread(
-                kill_rest, self.supervisor_pid, f"{TASK_TOKEN_VARIABLE}={token}"
-            )
+            mark = f"{TASK_TOKEN_VARIABLE}={token}"
+            for pause in backoffs(0.1, 5.0):
+                try:  # this can take for ever, so it must not use the thread that starts tasks
+                    await run_in_own_thread(kill_rest, self.supervisor_pid, mark)
+                    break
+                except (OSError, RuntimeError) as error:  # no descriptor or thread is left
+                    logger.warning("the processes of a task cannot be killed yet: %s", error)
+                    await trio.sleep(pause)
         if self._zygote is not None:
             await self._launcher.thread.run(self._zygote.reap, self.supervisor_pid)
 

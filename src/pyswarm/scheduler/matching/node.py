@@ -19,6 +19,7 @@ from copy import copy
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
 from pyswarm.model.session import TUNNEL_LABEL
+from pyswarm.model.sickness import sickness
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
 from pyswarm.model.stored_texts import RECONNECTING as RECONNECTING
 from pyswarm.scheduler.matching.constraint import IPAddress, parse_ip
@@ -67,7 +68,7 @@ def class_key(node: Node) -> ClassKey:
     """Return the properties that a node may share with others; see the module's docstring."""
     description = node.description
     if description is None:
-        return (node.role, tuple(sorted(node.spec.labels.items())))
+        return (node.role, tuple(sorted(node.spec.labels.items())), bool(sickness(node)))
     labels = dict(description.engine_labels)
     if TUNNEL_LABEL in labels:
         labels[TUNNEL_LABEL] = ""  # each node has its own key
@@ -78,6 +79,7 @@ def class_key(node: Node) -> ClassKey:
         description.platform,
         description.plugins,
         bool(description.engine_version),
+        bool(sickness(node)),
     )
 
 

@@ -22,6 +22,7 @@ from pyswarm.model.platforms import can_run
 from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
+from pyswarm.model.sickness import sickness
 from pyswarm.model.specs import Preference, TaskSpec
 from pyswarm.model.states import MountType
 from pyswarm.model.value import INT_MAX, since
@@ -233,6 +234,7 @@ class Shape:
     """The needs that tasks share, with cached results."""
 
     __slots__ = (
+        "_healthy",
         "classes",
         "constraints",
         "discrete",
@@ -246,6 +248,7 @@ class Shape:
 
     def __init__(self, needs: Needs, excluded: Collection[int] = ()) -> None:
         self.needs: Needs = needs
+        self._healthy: Shape | None = None
         self.excluded: Collection[int] = excluded
         """The indexes of the nodes that custom filters reject, which the scheduler keeps
         current."""
@@ -268,6 +271,12 @@ class Shape:
         self.classes: dict[int, int] = {}  # the cached results of `class_fit`, by class id
         self.tests: tuple[tuple[int, NodeTest], ...] | None = None
         """The tests of the built-in filters that concern this shape; see ``first_rejection``."""
+
+    def on_healthy_nodes(self) -> Shape:
+        """Return this shape for the nodes that are not sick. It has rankings of its own."""
+        if self._healthy is None:
+            self._healthy = _HealthyShape(self.needs, self.excluded)
+        return self._healthy
 
     def class_fit(self, info: NodeInfo) -> int:
         """Return the verdict on the node's class: FITS, or the bits of what it lacks."""
@@ -389,3 +398,10 @@ def direct_key(constraint: Constraint) -> tuple[str, str] | None:
     if constraint.folded_key in NODE_KEYS:
         return (constraint.folded_key, constraint.folded_value)
     return None
+
+
+class _HealthyShape(Shape):
+    __slots__ = ()
+
+    def _judge(self, node: Node) -> int:
+        return super()._judge(node) | (NO_TOLERATION if sickness(node) else FITS)

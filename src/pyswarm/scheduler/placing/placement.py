@@ -9,11 +9,14 @@ gets a pool of its own.
 Affinities and the other strategies use a tree of scores. Plug-ins whose answers cannot be cached
 need a score for every node instead. A task with a ``volume_node`` goes to that node whatever its
 rank, if it passes the filters.
+
+While any node is sick, tasks are first placed on the healthy nodes alone. The rest go to sick
+nodes, unless room on a healthy node is about to become free for them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from heapq import heappop, heappush
 from typing import Any, NamedTuple, cast
 
@@ -31,7 +34,7 @@ from pyswarm.scheduler.ranking.failures import NO_PENALTIES
 from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
 from pyswarm.scheduler.ranking.strategy import LeastFragmentation, Score, ScoredPool, best_nodes
 from pyswarm.scheduler.ranking.tree import Scorer, Tree
-from pyswarm.scheduler.tracking.state import ClusterState
+from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
@@ -81,6 +84,8 @@ class GroupPlacement:
         if penalties and key[:2] in penalties:
             return False
         ranked = self._rankings.unsized(shape) if shape.dynamic else shape
+        if state._sick:
+            ranked = shape.on_healthy_nodes()
         info = self._rankings.quick_top(ranked)
         if ranked is not shape and info is not None and not shape.fits(info):
             info = self._rankings.quick_top(shape)
@@ -128,6 +133,8 @@ class GroupPlacement:
             group.replaced = state.replaced_by(tasks)
         for index in group.replaced:
             state.node_at(index).replaced += 1
+        if tasks and state._sick:
+            tasks = yield from self._place_on_healthy_nodes(group, tasks, decisions)
         if tasks:
             yield from self._place_on_best_nodes(group, tasks, decisions)
         for index in group.replaced:
@@ -141,6 +148,45 @@ class GroupPlacement:
             state.close(group)
         elif len(decisions) < wanted:
             state._keep_pending(group)
+
+    def _place_on_healthy_nodes(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> Steps[Sequence[Task]]:
+        """Place tasks on nodes that are not sick. Return the tasks that may go to sick nodes."""
+        state, shape = self._state, group.shape
+        group.shape = shape.on_healthy_nodes()
+        placed = yield from self._place_on_best_nodes(group, tasks, decisions)
+        group.shape, rest = shape, tasks[placed:]
+        if not rest or all(state.rejected_by(state.node_at(i), group) for i in state._sick):
+            return ()
+        # A sick node fails tasks at once, so it would use up a whole queue of jobs.
+        for info in state.by_id.values() if is_job(rest[0]) else ():
+            yield 1 + len(info.tasks)
+            ending = {id: None for id, task in info.tasks.items() if is_job(task)}
+            if info.index not in state._sick and self._fits_without(group, info, ending):
+                return ()
+        return [task for task in rest if not self._awaits_healthy_room(group, task)]
+
+    def _awaits_healthy_room(self, group: TaskGroup, task: Task) -> bool:
+        """Return whether a task fits on a healthy node as soon as its predecessor has stopped."""
+        state = self._state
+        old = state.tasks.get(task.replaces)
+        info = state.by_id.get(old.node_id) if old is not None else None
+        if info is None or info.index in state._sick:
+            return False
+        return self._fits_without(group, info, [task.replaces])
+
+    def _fits_without(self, group: TaskGroup, info: NodeInfo, leaving: Collection[str]) -> bool:
+        """Return whether a node can take a task once some of its tasks have ended."""
+        if not leaving:
+            return False
+        state, service_id = self._state, group.service_id
+        own = [id for id in leaving if info.tasks[id].service_id == service_id]
+        counts, group.counts = group.counts, state.counts_without(service_id, own)
+        vacated = without(info, lambda other: other.id in leaving or is_queued(other))
+        will_fit = state.rejected_by(vacated, group) is None
+        group.counts = counts
+        return will_fit
 
     def _note_refused_room(self, shape: Shape, excluded: Iterable[int]) -> Steps[None]:
         for batch in batches(filter(None, map(self._state.nodes.__getitem__, excluded))):
@@ -169,13 +215,7 @@ class GroupPlacement:
         leaving = {
             id: None for id in (task.replaces, room.task_id if room else "") if id in info.tasks
         }
-        if not leaving:
-            return False
-        counts, group.counts = group.counts, state.counts_without(task.service_id, leaving)
-        vacated = without(info, lambda other: other.id in leaving or is_queued(other))
-        will_fit = state.rejected_by(vacated, group) is None
-        group.counts = counts
-        return will_fit
+        return self._fits_without(group, info, leaving)
 
     def _place_on_best_nodes(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
@@ -251,7 +291,7 @@ class GroupPlacement:
         state = self._state
 
         def accepts(info: NodeInfo) -> bool:
-            return state.rejected_by(info, group) is None
+            return group.shape.admits(info) and state.rejected_by(info, group) is None
 
         placed = 0
         while True:  # all nodes are scored again when the demand has changed

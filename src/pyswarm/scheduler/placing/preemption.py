@@ -82,6 +82,7 @@ class Room(NamedTuple):
 class Offer(NamedTuple):
     """An entry in a heap of rooms. It is valid while ``room`` is the node's latest."""
 
+    is_sick: bool
     priority: int
     rank: tuple[float, ...]
     node_index: int
@@ -205,11 +206,19 @@ class Preemption:
                 score = state._plugins.strategy.score(info, group)
                 rank = (*state.preference(info, group), *room.loss, *score)
                 heap = heaps.setdefault(paths_of(group, info) if group.levels else (), [])
-                heappush(heap, Offer(room.priority, rank, index, offers, room))
+                heappush(
+                    heap, Offer(index in state._sick, room.priority, rank, index, offers, room)
+                )
 
         def rank_of(branch: Branch) -> tuple[object, ...]:
             top = heaps[branch][0]
-            return top.priority, [levels.get(path, 0) for path in branch], top.rank, top.node_index
+            return (
+                top.is_sick,
+                top.priority,
+                [levels.get(path, 0) for path in branch],
+                top.rank,
+                top.node_index,
+            )
 
         candidates = yield from self._rooms(group, tasks[0].node_id, len(tasks))
         for index, room in candidates.items():
@@ -259,7 +268,7 @@ class Preemption:
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
         )
         rooms: dict[int, Room | None] = {}
-        if has_preferences or group.full or not (state.spreads or self._packs):
+        if has_preferences or state._sick or group.full or not (state.spreads or self._packs):
             rooms |= cached
         else:  # `Room.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)

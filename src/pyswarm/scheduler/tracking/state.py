@@ -20,6 +20,7 @@ from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels, parse_policy, policy_of
+from pyswarm.model.sickness import sickness
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import NodeState, TaskState
 from pyswarm.scheduler.base.changelog import ChangeLog
@@ -120,6 +121,7 @@ class ClusterState:
         self.preassigned_by_node: dict[str, dict[str, None]] = {}
         self._work = 0
         """Counts the work so far, in units of about one node's check (a few microseconds)."""
+        self._sick: dict[int, str] = {}  # the cause for each sick node, by index
         self.failures: Failures = Failures()
         self._backoff = Backoff()
         self.freed: ChangeLog = ChangeLog()
@@ -395,6 +397,16 @@ class ClusterState:
         self.touch_freed(info)
         self.touch_altered(info)
         self._nodes_changed.record(info.index, len(self.by_id))
+        self._note_sickness(info, sickness(node))
+
+    def _note_sickness(self, info: NodeInfo, cause: str) -> None:
+        """Note a node's change. No filter's verdict wakes the tasks that have passed over a sick
+        node, so all are tried again."""
+        for group in self.groups.values() if self._sick else ():
+            self._agenda.add(group)
+        self._sick.pop(info.index, None)
+        if cause:
+            self._sick[info.index] = cause
 
     def remove_node(self, node_id: str) -> None:
         """Remove a node. Its tasks stay until they are removed themselves."""
@@ -414,6 +426,7 @@ class ClusterState:
         self.touch_freed(info)
         self.touch_altered(info)
         self.nodes[info.index] = None
+        self._note_sickness(info, "")
         self.layout += 1
         self._regroup_sticky()
         kept = self.reservations.kept

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm.executors.container.pulls import PullProgress
+import pytest
+import trio
+
+from pyswarm.executors.container.pulls import PullProgress, Pulls
+from pyswarm.model.images import ImageReference
+from support.fake_engine import FakeEngine
 
 
 def line(status: str, layer: str, current: int = 0, total: int = 0) -> dict[str, Any]:
@@ -31,3 +36,40 @@ def test_layers_and_bytes_are_counted_once() -> None:
     progress.note(line("Pull complete", "b"))
     progress.note({"status": "Status: Downloaded newer image for big:1"})
     assert str(progress) == "pulling big:1: 1 of 2 layers, 72 MB"
+
+
+SIZE = 10**8
+SLOW = [(20, line("Downloading", "a", part, SIZE)) for part in range(20)]
+QUEUED = [(1, line("Waiting", "a")), (380, line("Pull complete", "a"))]
+DOWNLOADED = [(1, line("Downloading", "a", SIZE, SIZE)), (1, line("Download complete", "a"))]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("messages", "beside", "succeeds"),
+    [
+        pytest.param(SLOW, [], True, id="slow"),
+        pytest.param([*DOWNLOADED, (250, {})], [], True, id="unpacks silently"),
+        pytest.param([*DOWNLOADED, (500, {})], [], False, id="never unpacks"),
+        pytest.param(QUEUED, SLOW, True, id="waits behind another"),
+        pytest.param(QUEUED, [], False, id="waits for nothing"),
+        pytest.param([SLOW[1], (100, {})], SLOW, False, id="falls silent"),
+        pytest.param([SLOW[1]] * 9, [], False, id="repeats its position"),
+        pytest.param([(20, line("Retrying in 5 seconds", "a"))] * 9, [], False, id="retries"),
+    ],
+)
+async def test_a_pull_is_given_up_only_without_progress(messages, beside, succeeds) -> None:
+    async def stream(name):
+        for pause, message in messages if name == "app:1" else beside:
+            await trio.sleep(pause)
+            yield message
+
+    async def pull(name):
+        return await pulls.pull(ImageReference.parse(name), "", lambda _: None, is_present=False)
+
+    engine = FakeEngine("node")
+    engine.pull, pulls = stream, Pulls(engine.executor.client)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pull, "other:1")
+        problem = await pull("app:1")
+    assert problem == "" if succeeds else "no progress" in problem

@@ -30,21 +30,25 @@ from pyswarm._core.orchestrator.diagnosis import (
     ServiceSummary,
     describe_activity,
     distinct_names,
+    latest_task,
     node_problem,
     service_state,
     summarize,
 )
+from pyswarm._core.orchestrator.event_messages import EXIT, short_task_name
 from pyswarm._core.orchestrator.schedules import blocks_schedule
-from pyswarm.model import Node, NodeState, Role, Service, Task
+from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
 from pyswarm.model.faults import (
     CLONE_ADVICE,
     LINK,
+    NODE_SICK,
     OUTAGE_CODE,
     REJOINING,
     WARNINGS,
     reported_faults,
 )
 from pyswarm.model.replicas import has_stopped, replica_policy
+from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.work import WORK_FORMAT
 
 if TYPE_CHECKING:
@@ -276,6 +280,8 @@ def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
         faults = reported_faults(node.description)
         policy = replica_policy(node.description)
         advice = REPLACEMENT_ADVICE if policy is not None and policy.is_elastic else ""
+        if node.state is NodeState.READY and (cause := observed_sickness(node)):
+            yield _problem(NODE_SICK, f"node {names[node.id]}", cause)
         if node.id in unreachable:
             yield _problem("manager-unreachable", text, advice=advice)
         elif node.state is not NodeState.READY:
@@ -284,7 +290,8 @@ def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
                 yield _problem("node-down", text, advice=advice)
             elif node.id != status.node_id:
                 yield _problem(OUTAGE_CODE, text)
-        elif node.id != status.node_id or not status.problem:  # its own status is more recent
+        elif node.message and (node.id != status.node_id or not status.problem):
+            # Its own status is more recent than the store.
             yield from _fault_problems(node.hostname or node.id, faults or {"node": node.message})
 
 
@@ -302,10 +309,22 @@ def problems_of_service(report: ServiceReport, nodes: Mapping[str, Node]) -> Ite
         shows_count = summary.wanted and (summary.running < summary.wanted or not summary.problem)
         count = f"{summary.running} of {summary.wanted} tasks run" if shows_count else ""
         activity = describe_activity(tasks, nodes) if state == "incomplete" else ""
-        yield _problem("service", service.spec.name, count, summary.problem, activity)
+        problem = summary.problem and summary.problem + _failing_node(tasks, summary, nodes)
+        yield _problem("service", service.spec.name, count, problem, activity)
     if report.blocks_schedule:
         text = "scheduled runs are being skipped, because an earlier run has not ended"
         yield attrs.evolve(_problem("job-overrun", service.spec.name, text), severity="warning")
+
+
+def _failing_node(tasks: Sequence[Task], summary: ServiceSummary, nodes: Mapping[str, Node]) -> str:
+    """Name the task and its node if a service's problem is that the node cannot start it."""
+    task = latest_task(task for task in tasks if task.err and task.err == summary.error)
+    if task is None or task.running_at or (node := nodes.get(task.node_id)) is None:
+        return ""
+    if EXIT.match(task.err) or task.state <= TaskState.PENDING:
+        return ""
+    name = node.hostname or node.id
+    return f" ({short_task_name(task, {node.id: name})} on node {name})"
 
 
 def _quota_problems(status: Status) -> Iterator[Problem]:

@@ -57,6 +57,7 @@ from pyswarm.model.commands import program_words
 from pyswarm.model.functions import RUNNER, function_name
 from pyswarm.model.limits import KEEP_OUTPUT, KIB, Limit
 from pyswarm.model.parse import parse_bytes
+from pyswarm.model.policies import AFFINITIES, POLICIES_FORMAT, affinities_label
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import (
     AcquireLock,
@@ -66,7 +67,8 @@ from pyswarm.model.requests import (
     Step,
     Together,
 )
-from pyswarm.model.stored_texts import OUTPUT_LOST
+from pyswarm.model.sickness import SERVICES_MIN, program_of_run
+from pyswarm.model.stored_texts import NODE_UNFIT, OUTPUT_LOST, START_HUNG
 from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, MARK, extract_reply
 from pyswarm.runner.packing import unpack
 
@@ -90,6 +92,9 @@ ARGUMENT_BYTES = Limit(
 RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
 """Upper bounds for a JSON log file: the overhead of one line, and the size of one escaped byte of
 output."""
+
+AVOIDANCE_WEIGHT = 1_000_000  # it outweighs the caller's own affinities
+AVOIDED_MAX = 16  # keeps the label short
 
 ERROR_CHARACTERS = 2000  # how much of the end of stderr an error quotes if there was no reply
 ERROR_LINES = 200  # how many lines are fetched for that
@@ -141,6 +146,10 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
                 return await attempt.run()
             except TaskLost:
                 continue
+            except FailedPrecondition as error:
+                if not (node_id := error.details.get("rejected_by")):
+                    raise
+                attempt.avoided.append(str(node_id))
         return await attempt.run()
 
     def timeout_error() -> DeadlineExceeded:
@@ -175,6 +184,7 @@ class _Attempt:
     cluster: Cluster
     job: Job
     obstacle: str = ""
+    avoided: list[str] = attrs.Factory(list)  # the nodes that could not start earlier attempts
 
     async def run(self) -> CompletedRun:
         backend, job = self.cluster._backend, self.job
@@ -186,6 +196,8 @@ class _Attempt:
             options["labels"] = {**labels, KEEP_OUTPUT: ""}
         options = await self._upload_code(options)
         spec = spec_from_arguments(name, "", options)
+        if backend.peer_format >= POLICIES_FORMAT:
+            spec = _avoiding(spec, self.avoided)
         if backend.peer_format < ONE_COMMIT_FORMAT or not (started := await self._start(spec)):
             return await self._run_stepwise(spec)
         lease, version = started
@@ -266,6 +278,27 @@ def _may_have_run() -> Iterator[None]:
         raise
 
 
+def _avoiding(spec: ServiceSpec, node_ids: Sequence[str]) -> ServiceSpec:
+    """Return a spec whose task prefers any other node to these."""
+    if not node_ids:
+        return spec
+    weights = {f"node.id!={id}": AVOIDANCE_WEIGHT for id in node_ids[-AVOIDED_MAX:]}
+    label = "; ".join(filter(None, (spec.labels.get(AFFINITIES), affinities_label(weights))))
+    return attrs.evolve(spec, labels={**spec.labels, AFFINITIES: label})
+
+
+def _failing_nodes(store: Store, spec: ServiceSpec) -> list[str]:
+    """Return the nodes that could not start several such jobs. Without retries, only a later job
+    can show that they start elsewhere."""
+    nodes = [node for node in store.nodes() if node.failed_starts]
+    program = program_of_run(spec.task) if nodes else ""
+    return [
+        node.id
+        for node in nodes
+        if sum(record.program == program for record in node.failed_starts) >= SERVICES_MIN
+    ]
+
+
 def _with_files(
     spec: ServiceSpec, files: Mapping[str, bytes]
 ) -> tuple[ServiceSpec, dict[str, bytes]]:
@@ -293,7 +326,7 @@ class JobRequests(ApiObject, target="jobs"):
         if not backend.store.has_swarm or backend.store.swarm.format < ONE_COMMIT_FORMAT:
             return None
         spec, _ = await pin_image(backend, await resolve_references(backend, spec))
-        spec, secrets = _with_files(spec, files)
+        spec, secrets = _with_files(_avoiding(spec, _failing_nodes(backend.store, spec)), files)
         steps: list[Step] = [
             CreateSecret(SecretSpec(name=name), await backend.seal(data))
             for name, data in secrets.items()
@@ -350,7 +383,11 @@ async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
     if task.state not in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED):
         raise _task_lost_error(node, "the node is down, or the swarm stopped the task")
     if task.state is not TaskState.COMPLETE and not task.exit_code:
-        raise FailedPrecondition(f"node {node} could not run the job: {task.err}")
+        # Any other task without an exit code may have run.
+        never_ran = task.state is TaskState.REJECTED and task.err != NODE_UNFIT
+        never_ran |= task.err.startswith(START_HUNG)
+        details = {"rejected_by": task.node_id} if never_ran else None
+        raise FailedPrecondition(f"node {node} could not run the job: {task.err}", details=details)
     streams = {"stdout": _Tail(), "stderr": _Tail()}
     try:
         async with task.logs(stderr=not job.discards_stderr) as lines:

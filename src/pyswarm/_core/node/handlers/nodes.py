@@ -38,6 +38,7 @@ from pyswarm.model.draining import check_drain_order, with_checked_pace
 from pyswarm.model.formats import format_of
 from pyswarm.model.objects import NODE_LEFT, OUTAGE_LABEL, PROBLEM_LABEL, RevokedCertificate
 from pyswarm.model.policies import policy_of
+from pyswarm.model.pulls import PULL_SUFFIX, pull_task_for
 from pyswarm.model.replicas import has_stopped
 from pyswarm.model.requests import (
     JoinNode,
@@ -266,6 +267,19 @@ def record_statuses(tx: Transaction, request: RecordStatuses, context: Context) 
     for task_id, status in request.statuses:
         if (task := tx.task(task_id)) is not None:
             record_status(tx, task, status, request.applied_by)
+        elif (task := tx.task(task_id.removesuffix(PULL_SUFFIX))) is not None:  # noqa: SIM102
+            if pull_task_for(task) is not None and task.pull_node == request.node_id:
+                record_pull(tx, task, status)
+
+
+def record_pull(tx: Transaction, task: Task, status: TaskStatus) -> None:
+    """Write the outcome of a pull task to the task that waits for it."""
+    if status.state is TaskState.READY:
+        tx.update(replace(task, pull_node=""), Reason("image-pulled"))
+    elif status.state is TaskState.REJECTED:
+        rejected = replace(task, state=status.state, err=status.err, status_at=tx.now)
+        rejected = replace(rejected, node_id=task.pull_node, kept_room=None, reserved_on="")
+        tx.update(rejected, STATUS_REASONS[status.state])
 
 
 def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: str) -> None:

@@ -22,6 +22,7 @@ from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
 from pyswarm.model.local_volumes import left_volume_warnings
 from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
+from pyswarm.model.pulls import awaits_image
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
@@ -53,6 +54,8 @@ def _placement_explainer(
 
     def explain(task: Task) -> Explanation:
         current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
+        if awaits_image(task):
+            current_problem = "the old task keeps running until the new image has been pulled"
         earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
         history = failed_before(retry_note(task, now or None), earlier_failure)
         volumes = left_volume_warnings([task], view.node)

@@ -17,7 +17,7 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.base.context import Context
-from pyswarm._core.node.handlers.nodes import record_status
+from pyswarm._core.node.handlers.nodes import record_pull, record_status
 from pyswarm._core.node.handlers.services import admit_automatic_rollback
 from pyswarm._core.node.turns.reconcilers import Reconcilers
 from pyswarm._core.orchestrator.allocate import Allocator
@@ -37,6 +37,7 @@ from pyswarm._core.store import Change, Commit, Reader, Store, Transaction
 from pyswarm.errors import Internal
 from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
 from pyswarm.model.objects import KINDS, Node
+from pyswarm.model.pulls import awaits_image
 from pyswarm.model.specs import ReplicatedJob
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler import Scheduler
@@ -87,6 +88,7 @@ class Preview:
         admission = attrs.evolve(admission, is_dry_run=True)
         self._context = Context(rng, rebuilt[Allocator].leases, admission=admission)
         self._updates: Updates = rebuilt[Updates]
+        self._updates.pulls_first = False
         self._restarts: Restarts = rebuilt[Restarts]
         self.scheduler: Scheduler = rebuilt[Placer].scheduler
         self._unreported = {task.id: None for task in store.tasks() if _next_state(task)}
@@ -207,7 +209,9 @@ class Preview:
     def _report(self, tx: Transaction) -> None:
         unreported, self._unreported = self._unreported, {}
         for task in filter(None, map(tx.task, unreported)):
-            if (state := _next_state(task)) and is_node_up(tx, task):
+            if awaits_image(task):
+                record_pull(tx, task, TaskStatus(TaskState.READY))
+            elif (state := _next_state(task)) and is_node_up(tx, task):
                 record_status(tx, task, TaskStatus(state), "")
 
     def _record(self, tx: Transaction, change: Change) -> None:
@@ -223,7 +227,7 @@ class Preview:
         self.decisions[key] = change
         if change.new is None:
             return
-        if change.kind == "task" and _next_state(change.new):
+        if change.kind == "task" and (_next_state(change.new) or awaits_image(change.new)):
             self._unreported[change.id] = None
         # The node may have come back, with tasks that it still has to stop.
         elif change.kind == "node":

@@ -1,0 +1,59 @@
+"""Checks that new work avoids sick nodes, and that only a node's own failures make it sick."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from pyswarm._base.machine import Effect
+from pyswarm._core.invariants.policies import takes_tasks
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node import Published
+from pyswarm._core.orchestrator.fit import meets_constraints
+from pyswarm._core.store import Reader
+from pyswarm.model import Task, TaskState
+from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.sickness import sickness
+from pyswarm.model.stored_texts import NO_IMAGE
+from pyswarm.scheduler.matching.neighbours import on_neighbours
+from pyswarm.scheduler.matching.shape import Needs, needs_of
+
+
+class SickNodesComeLast:
+    """A task that needs no room goes to a sick node only if no healthy node admits it."""
+
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
+        if not isinstance(effect, Published) or (commit := effect.commit) is None:
+            return
+        machine = host.machine
+        if machine is None or not machine.is_leader or machine.store.version != commit.version:
+            return
+        nodes = [change for change in commit.changes if change.kind == "node" and change.new]
+        for failure in (failure for change in nodes for failure in change.new.failed_starts):
+            if failure.error.startswith((NO_IMAGE, "task: non-zero exit")):
+                yield Violation("sick nodes", f"a node is blamed for: {failure.error}")
+        if any(change.because.code == "failed-starts" for change in nodes):
+            return  # the change may have come after the decision
+        for kind, old, new, _ in commit.changes:
+            is_placed = kind == "task" and new is not None and new.state is TaskState.ASSIGNED
+            if is_placed and (old is None or old.state < TaskState.ASSIGNED):
+                yield from _check_placement(machine.store, new)
+
+
+def _check_placement(view: Reader, task: Task) -> Iterator[Violation]:
+    node, service = view.node(task.node_id), view.service(task.service_id)
+    if node is None or service is None or not task.slot or not sickness(node):
+        return
+    policy, placement = policy_of(service.spec), task.spec.placement
+    if task.volume_node or task.takes_over or policy.is_sticky:
+        return  # its node may have been decided before
+    has_limits = placement.max_replicas or policy.max_replicas_per
+    if has_limits or needs_of(task, {}) != Needs(placement.constraints):
+        return
+    if any(on_neighbours(other.spec.placement.constraints) for other in view.tasks()):
+        return
+    for other in filter(takes_tasks, view.nodes()):
+        is_avoided = sickness(other) or untolerated(other.spec.labels, policy.tolerations)
+        if not is_avoided and meets_constraints(other, placement.constraints):
+            text = f"{task.name} went to the sick {node.hostname}, and not to {other.hostname}"
+            yield Violation("sick nodes", text)

@@ -1,0 +1,141 @@
+"""Records on each node the tasks that it could not start, for :mod:`pyswarm.model.sickness`.
+
+The tasks themselves cannot show that, because those of ``run`` and ``call`` are deleted at once.
+A failure counts against its node only when another node starts such a task. A node's records end
+when it starts any task, when it returns or recovers from a fault, or after five minutes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from pyswarm._base.deadlines import Deadlines
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.store import Changes, Reader, Transaction
+from pyswarm.model.backoff import DRIVER_ERROR, ended_by_itself
+from pyswarm.model.limits import KEEP_OUTPUT, truncated
+from pyswarm.model.objects import FailedStart, Node, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.sickness import SICKNESS_FORMAT, program_of_run, reported_sickness
+from pyswarm.model.states import NodeState, TaskState
+from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
+from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
+
+RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
+RECENT_S = 60.0  # an older start elsewhere proves nothing, since a shared cause may be newer
+EXITED = "task: non-zero exit"
+NOT_THE_NODE = re.compile(f"{NO_IMAGE}|{PULL_FAILED}|{DRIVER_ERROR}")
+CANNOT_EXECUTE = (126, 127)
+RUNNING = TaskState.RUNNING
+
+
+class FailedStarts:
+    """Keeps ``Node.failed_starts`` up to date."""
+
+    watches: frozenset[str] = frozenset({"node", "task"})
+
+    def __init__(self, view: Reader, now: float) -> None:
+        self._expiries: Deadlines[str] = Deadlines()  # by node
+        self._unproven: dict[str, dict[str, None]] = {}  # by program: the nodes where it failed
+        for node in view.nodes():
+            self._index(node.id, (), node.failed_starts)
+
+    def wake_at(self) -> float | None:
+        return self._expiries.next()
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Process the tasks that have started or failed to, and the records that have expired."""
+        for kind, old, new, _ in changed:
+            if kind == "task":
+                if old is not None and new is not None and old.state < RUNNING <= new.state:
+                    self._on_outcome(tx, new)
+            elif kind == "node" and old is not None and old.failed_starts:
+                if new is None:
+                    self._index(old.id, old.failed_starts, ())
+                elif _may_be_repaired(old, new) and (node := tx.node(new.id)):
+                    self._write(tx, node, ())
+        for node in filter(None, map(tx.node, self._expiries.pop_due(now))):
+            self._write(tx, node, [f for f in node.failed_starts if f.at + FAILURE_SECONDS > now])
+
+    def _on_outcome(self, tx: Transaction, task: Task) -> None:
+        if _has_started(task):
+            if len(self._expiries) and task.spec.container is not None:
+                self._on_start(tx, task)
+        elif _may_blame_node(task) and (node := tx.node(task.node_id)):  # noqa: SIM102
+            if tx.has_swarm and tx.format >= SICKNESS_FORMAT:
+                self._on_failure(tx, node, task)
+
+    def _on_start(self, tx: Transaction, task: Task) -> None:
+        if (node := tx.node(task.node_id)) is not None:
+            self._write(tx, node, ())
+        program = _program_of(task)
+        for node in filter(None, map(tx.node, sorted(self._unproven.get(program, ())))):
+            records = [
+                replace(record, starts_elsewhere=True) if record.program == program else record
+                for record in node.failed_starts
+            ]
+            self._write(tx, node, records)
+
+    def _on_failure(self, tx: Transaction, node: Node, task: Task) -> None:
+        name, program, since = task.service_name, _program_of(task), tx.now - RECENT_S
+        alike = [record for record in node.failed_starts if record.program == program]
+        if any(record.service == name and record.at > since for record in alike):
+            return
+        is_proven = any(record.starts_elsewhere for record in alike) or (
+            program not in self._unproven and _starts_elsewhere(tx, task, since)
+        )
+        others = [record for record in node.failed_starts if record.service != name]
+        others.sort(key=lambda record: record.starts_elsewhere)  # the first are dropped
+        error = truncated(task.err, ERROR_CHARACTERS_MAX)
+        records = [*others, FailedStart(name, program, error, tx.now, is_proven)]
+        self._write(tx, node, records[-RECORDS_MAX:])
+
+    def _write(self, tx: Transaction, node: Node, records: Sequence[FailedStart]) -> None:
+        self._index(node.id, node.failed_starts, records)
+        if tuple(records) != node.failed_starts:
+            tx.update(replace(node, failed_starts=tuple(records)), because("failed-starts"))
+
+    def _index(self, node_id: str, old: Sequence[FailedStart], new: Sequence[FailedStart]) -> None:
+        for record in old:
+            self._unproven.get(record.program, {}).pop(node_id, None)
+            if not self._unproven.get(record.program):
+                self._unproven.pop(record.program, None)
+        for record in new:
+            if not record.starts_elsewhere:
+                self._unproven.setdefault(record.program, {})[node_id] = None
+        if new:
+            self._expiries.set(node_id, min(record.at for record in new) + FAILURE_SECONDS)
+        else:
+            self._expiries.discard(node_id)
+
+
+def _has_started(task: Task) -> bool:
+    """A brief task may end before anybody has seen it running."""
+    return bool(task.running_at) or task.state is TaskState.COMPLETE or task.err.startswith(EXITED)
+
+
+def _may_blame_node(task: Task) -> bool:
+    if not ended_by_itself(task) or task.is_timed_out or task.spec.container is None:
+        return False
+    return task.exit_code not in CANNOT_EXECUTE and not NOT_THE_NODE.match(task.err)
+
+
+def _starts_elsewhere(view: Reader, task: Task, since: float) -> bool:
+    return any(
+        _has_started(other) and (other.running_at or other.status_at) > since
+        for other in view.tasks_of_service(task.service_id)
+        if other.spec_version == task.spec_version and other.node_id != task.node_id
+    )
+
+
+def _program_of(task: Task) -> str:
+    is_run = KEEP_OUTPUT in task.service_labels
+    return program_of_run(task.spec) if is_run else f"{task.service_id} {task.spec_version}"
+
+
+def _may_be_repaired(old: Node, new: Node) -> bool:
+    if old.state in (NodeState.DOWN, NodeState.DISCONNECTED):
+        return new.state is NodeState.READY
+    return bool(reported_sickness(old.description)) and not reported_sickness(new.description)

@@ -1,0 +1,53 @@
+"""Decides whether a node is *sick*: it answers, but will probably fail to start a task.
+
+Such a node has the fewest tasks, so it would attract all new work. The scheduler ranks it last.
+"""
+
+from __future__ import annotations
+
+import re
+from zlib import crc32
+
+from pyswarm.model.faults import DISK_FULL, EXECUTOR_PLUGIN, TASK_STUCK, reported_faults
+from pyswarm.model.objects import PROBLEM_LABEL, Node, NodeDescription
+from pyswarm.model.specs import TaskSpec
+from pyswarm.model.strings import abridged
+
+SICKNESS_FORMAT = 10  # the format that stores failed starts
+SERVICES_MIN = 2  # the trouble of one service may be its own, such as a missing directory
+
+
+def sickness(node: Node) -> str:
+    """Return why a node is sick, or "" if it is not."""
+    return reported_sickness(node.description) or observed_sickness(node)
+
+
+def reported_sickness(description: NodeDescription | None) -> str:
+    """Return the fault of a disk or of the executor that a node reports itself, or ""."""
+    if description is None or PROBLEM_LABEL not in description.engine_labels:
+        return ""
+    faults = reported_faults(description)
+    if f"{EXECUTOR_PLUGIN} is failing" in faults.get("plugin", ""):
+        return faults["plugin"]
+    if len(set(re.findall(r"task ([\w-]+)\.", faults.get(TASK_STUCK, "")))) >= SERVICES_MIN:
+        return faults[TASK_STUCK]
+    return faults.get("disk") or faults.get(DISK_FULL, "")
+
+
+def observed_sickness(node: Node) -> str:
+    """Describe the failed starts that make a node sick, or return ""."""
+    if not node.failed_starts:
+        return ""
+    blamed = [failure for failure in node.failed_starts if failure.starts_elsewhere]
+    if len(blamed) < SERVICES_MIN:
+        return ""
+    names = abridged([failure.service for failure in blamed])
+    return f"tasks of {names} start on other nodes, but not on this one: {blamed[-1].error}"
+
+
+def program_of_run(spec: TaskSpec) -> str:
+    """Return the ``FailedStart.program`` of a ``run`` or ``call``. Each is a service of its own,
+    with its own arguments."""
+    container = spec.container
+    parts = container and (container.image, container.user, container.dir, container.mounts)
+    return f"run {crc32(repr((parts, spec.resources.limits)).encode()):x}"

@@ -1,0 +1,151 @@
+"""New work avoids a node that answers, but cannot start tasks."""
+
+from collections import Counter
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+import trio
+
+from pyswarm import CallableExecutor
+from pyswarm.errors import FailedPrecondition, TaskRejected
+from pyswarm.testing import LocalSwarm
+
+SICK, READ_ONLY = "node-1", "cannot create the task's files: Read-only file system"
+
+
+async def serve(task):
+    await trio.sleep_forever()
+
+
+async def work(task):
+    await trio.sleep(3)
+
+
+async def crash(task):
+    return 1
+
+
+class Trouble:
+    """Has the error with which each node rejects tasks, and counts the rejections."""
+
+    def __init__(self):
+        self.errors, self.rejections = {}, 0
+
+    def executor(self, name):
+        trouble = self
+
+        class Executor(CallableExecutor):
+            async def prepare(self, task):
+                if name in trouble.errors:
+                    trouble.rejections += 1
+                    raise TaskRejected(trouble.errors[name])
+                await super().prepare(task)
+
+        return Executor({"serve": serve, "work": work, "crash": crash}, own_thread=False, cpus=2)
+
+
+@asynccontextmanager
+async def swarm_of(nodes=3, **options):
+    trouble = Trouble()
+    async with LocalSwarm(
+        1, nodes - 1, executor=trouble.executor, virtual_time=True, heartbeat_period=5, **options
+    ) as swarm:
+        yield swarm[SICK], trouble
+
+
+async def sicken(cluster, trouble):
+    trouble.errors[SICK] = READ_ONLY
+    for _ in range(2):
+        await cluster.run(["x"], image="work", retries=1, affinities={f"node.hostname=={SICK}": 9})
+    assert await reports(cluster)
+
+
+async def reports(cluster):
+    return [one.message for one in (await cluster.health()).problems if one.code == "node-sick"]
+
+
+async def on_sick_node(cluster, service):
+    await service.wait_converged(timeout=60)
+    return sum(task.node_id == cluster.node_id for task in await service.running())
+
+
+@pytest.mark.parametrize("retries", [0, 3])
+async def test_two_runs_fail_and_the_node_is_named_until_it_returns(retries):
+    async with swarm_of() as (cluster, trouble):
+        trouble.errors[SICK], results = READ_ONLY, []
+        for number in range(8):
+            with suppress(FailedPrecondition):
+                results.append(await cluster.run([str(number)], image="work", retries=retries))
+        assert (len(results), trouble.rejections) == (8 if retries else 6, 2)
+        [report] = await reports(cluster)
+        assert SICK in report and READ_ONLY in report
+        web = await cluster.services.create("web", image="serve", replicas=4)
+        assert not await on_sick_node(cluster, web)
+        assert READ_ONLY in str(await web.explain())
+        trouble.errors.clear()
+        await trio.sleep(300)
+        assert not await reports(cluster)
+        assert (await cluster.run(["x"], image="work")).node == SICK
+
+
+@pytest.mark.parametrize("strategy", ["spread", "binpack", "least-fragmentation"])
+async def test_a_sick_node_ranks_last_before_preferences_and_affinities(strategy):
+    labels = {SICK: {"zone": "a"}, "node-2": {"zone": "b"}, "node-3": {"zone": "c"}}
+    async with swarm_of(strategy=strategy, labels=labels) as (cluster, trouble):
+        await sicken(cluster, trouble)
+        for number, options in enumerate(
+            [
+                {},
+                {"replicas": 3, "preferences": ["spread=node.labels.zone"]},
+                {"replicas": 2, "affinities": {"node.labels.zone==a": 5}},
+                {"replicas": 2, "max_replicas_per": {"zone": 1}},
+            ]
+        ):
+            service = await cluster.services.create(f"s{number}", image="serve", **options)
+            assert not await on_sick_node(cluster, service)
+        assert trouble.rejections == 2
+
+
+async def test_jobs_and_updates_wait_for_room_on_healthy_nodes():
+    async with swarm_of() as (cluster, trouble):
+        await sicken(cluster, trouble)
+        options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
+        job = await cluster.services.create("job", image="work", replicas=100, **options)
+        await job.wait_converged(timeout=200)
+        assert Counter(str(task.state) for task in await job.tasks()) == {"complete": 100}
+        web = await cluster.services.create("web", image="serve", replicas=2, reserve_cpu=2)
+        await web.wait_converged(timeout=60)
+        await web.update(env={"VERSION": "2"})
+        assert not await on_sick_node(cluster, web) and trouble.rejections == 2
+
+
+async def test_a_sick_node_keeps_its_tasks_and_takes_those_that_fit_nowhere_else():
+    async with swarm_of(2) as (cluster, trouble):
+        web = await cluster.services.create("web", image="serve", replicas=2)
+        await web.wait_converged(timeout=60)
+        await sicken(cluster, trouble)
+        assert not await cluster.rebalance() and await on_sick_node(cluster, web) == 1
+        trouble.errors.clear()
+        big = await cluster.services.create("big", image="serve", replicas=2, reserve_cpu=2)
+        assert await on_sick_node(cluster, big) == 1
+        assert not await reports(cluster)  # a start has shown that it works
+
+
+@pytest.mark.parametrize(
+    ("image", "errors", "is_sick"),
+    [
+        ("serve", {SICK: READ_ONLY}, True),
+        ("crash", {}, False),
+        ("missing", {}, False),
+        ("serve", {SICK: "No such image: serve (connection refused)"}, False),
+        ("serve", {SICK: "cannot pull image serve: toomanyrequests"}, False),
+        ("serve", dict.fromkeys([SICK, "node-2"], "unable to find user nobody"), False),
+    ],
+)
+async def test_only_several_services_that_start_elsewhere_make_a_node_sick(image, errors, is_sick):
+    async with swarm_of(2) as (cluster, trouble):
+        trouble.errors |= errors
+        for name, expected in ("one", False), ("two", is_sick):
+            await cluster.services.create(name, image=image, replicas=2)
+            await trio.sleep(10)
+            assert bool(await reports(cluster)) is expected

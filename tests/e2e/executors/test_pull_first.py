@@ -1,0 +1,97 @@
+"""A stop-first update pulls a container's new image before it stops the old task."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from pyswarm.testing import LocalSwarm
+from support.fake_engine import Engines
+
+HOST_PORT = ["published=18080,target=80,mode=host"]
+SERVICES = {
+    "plain": {},
+    "full nodes": {"replicas": 3, "reserve_cpu": 2},
+    "one per node": {"replicas": 2, "max_replicas_per_node": 1},
+    "one full node": {"reserve_cpu": 2},
+    "host port": {"replicas": 2, "ports": HOST_PORT},
+    "volume": {"mounts": ["data:/data"], "reserve_cpu": 2},
+    "global": {"mode": "global"},
+    "global with a host port": {"mode": "global", "ports": HOST_PORT},
+    "budget": {"replicas": 3, "max_unavailable": 1, "update_parallelism": 3},
+    "gang": {"replicas": 3, "gang": True, "reserve_cpu": 2},
+    "sticky": {"replicas": 2, "sticky": True, "reserve_cpu": 2},
+}
+every_service = pytest.mark.parametrize(
+    "kind",
+    [pytest.param(one, marks=[pytest.mark.long] * (at > 2)) for at, one in enumerate(SERVICES)],
+)
+
+
+@asynccontextmanager
+async def serving(kind, managers=1, **options):
+    engines = Engines()
+    async with LocalSwarm(
+        managers, 3 - managers, executor=engines.executor, virtual_time=True, heartbeat_period=5
+    ) as swarm:
+        services = swarm.managers[-1].services
+        web = await services.create("web", image="app:1", **SERVICES[kind], **options)
+        await web.wait_converged(timeout=60)
+        engines.history.clear()
+        yield swarm, web, engines
+
+
+def gaps(engines):
+    """Return the time from the end of each old container to the start of a new one."""
+    ends, starts = engines.times("end", "web"), engines.times("start", "web")
+    return [start - end for end, start in zip(ends, starts, strict=True)]
+
+
+@every_service
+async def test_a_slow_pull_causes_no_downtime_and_changes_no_placement(kind):
+    placements = []
+    for change in {"env": {"VERSION": "2"}}, {"image": "app:slow"}:
+        async with serving(kind) as (swarm, web, engines):
+            await web.update(**change)
+            await web.wait_converged(timeout=300)
+            assert 0 < min(gaps(engines)) <= max(gaps(engines)) < 2
+            placements.append({(t.slot, swarm.name_of(t.node_id)) for t in await web.running()})
+    assert placements[0] == placements[1]
+
+
+@every_service
+@pytest.mark.parametrize(
+    ("action", "state"),
+    [("pause", "paused"), ("rollback", "rollback_completed"), ("continue", "updating")],
+)
+async def test_a_failed_pull_stops_no_task(kind, action, state):
+    async with serving(kind, update_failure_action=action) as (_, web, engines):
+        await web.update(image="app:refused")
+        await trio.sleep(40)
+        await web.refresh()
+        assert str(web.value.update_status.state) == state and not engines.history
+        assert any("cannot pull image app:refused" in task.err for task in await web.tasks())
+        await web.update(image="app:2")
+        await web.wait_converged(timeout=100)
+
+
+@pytest.mark.parametrize("kind", ["plain", "full nodes"])
+@pytest.mark.parametrize("event", ["label", "new spec", "rollback", "election", "crash"])
+async def test_the_old_task_serves_through_other_events_during_the_pull(kind, event):
+    async with serving(kind, managers=3 if event == "election" else 1) as (swarm, web, engines):
+        await web.update(image="app:slow")
+        await trio.sleep(10)
+        match event:
+            case "label":
+                await web.update(labels={"a": "b"})
+            case "new spec":
+                await web.update(env={"VERSION": "3"})
+            case "rollback":
+                await web.rollback()
+            case "election":
+                await swarm.pause(await swarm.leader(), 4)
+            case "crash":
+                engines["node-1"].end(*engines["node-1"].running("web"))
+        await trio.sleep(30)
+        assert not engines.times("SIGTERM", "web")
+        await web.wait_converged(timeout=300)

@@ -1,0 +1,211 @@
+"""One task's trouble stays with that task: each call of an executor hangs or fails in turn.
+
+``src/pyswarm/executors/README.md`` lists the calls. Containers run in virtual time on an engine in
+memory. Processes are real, and have shorter limits.
+"""
+
+import errno
+import os
+import signal
+import threading
+from contextlib import asynccontextmanager
+from pkgutil import resolve_name
+
+import pytest
+import trio
+
+from pyswarm.executors import ProcessExecutor
+from pyswarm.testing import LocalSwarm
+from support.fake_engine import Engines
+
+HERE, THERE = "node-1", "node-2"
+PROCESS = "pyswarm.executors.process"
+
+CALLS = [
+    # The call, the step in which it is made, and whether the task can be replaced if it hangs.
+    ("GET /images/.*victim", "start", True),
+    ("POST /images/create.*victim", "start", True),
+    ("POST /volumes/create .*victim", "start", True),
+    ("POST /containers/create.*victim", "start", True),
+    ("POST /containers/victim.*/start", "start", True),
+    ("GET /containers/victim.*/json", "start", False),
+    ("GET /containers/victim.*/json", "crash", False),
+    ("GET /containers/victim.*/json", "stop", False),
+    ("POST /containers/victim.*/kill", "stop", False),
+    ("DELETE /containers/victim", "stop", False),
+    (f"{PROCESS}.preparation.find_user", "start", True),
+    ("pyswarm.executors.directories.Directories.make", "start", True),
+    ("pyswarm.executors.directories.Directories.write_files", "start", True),
+    (f"{PROCESS}.preparation.plan_sandbox", "start", True),
+    (f"{PROCESS}.cgroups.Cgroups.make", "start", True),
+    (f"{PROCESS}.preparation.Preparer.final_launch", "start", False),
+    (f"{PROCESS}.supervised.kill_rest", "kill", False),
+    (f"{PROCESS}.preparation.Preparer.remove", "stop", False),
+]
+QUICK = [CALLS[3], CALLS[4], CALLS[5], CALLS[13], CALLS[16]]
+
+
+class Containers:
+    def __init__(self):
+        self.engines = Engines()
+        self.swarm = LocalSwarm(
+            1, 1, executor=self.engines.executor, virtual_time=True, heartbeat_period=5
+        )
+        self.poll_s = 1
+
+    def options(self, name):
+        return {"image": f"{name}:1", "mounts": [f"source={name},target=/v,volume-label=a=b"]}
+
+    def inject(self, call, how):
+        self.engines[HERE].faults[call] = how
+
+    async def wait_reached(self):
+        await trio.sleep(1)
+
+    def crash(self, task):
+        self.engines[HERE].end(task.value.container_id)
+
+    def repair(self):
+        self.engines[HERE].faults.clear()
+
+
+class Processes:
+    def __init__(self, monkeypatch):
+        self.swarm = LocalSwarm(1, 1, executor=lambda name: ProcessExecutor(), heartbeat_period=5)
+        self.poll_s, self.patch = 0.05, monkeypatch.setattr
+        self.repaired, self.reached = threading.Event(), threading.Event()
+        self.patch("pyswarm.executors.guard.HANG_S", 0.2)
+        self.patch(f"{PROCESS}.executor.PATIENCE_S", 0.1)
+        self.patch("pyswarm._api.sdk.backends.local.startup.CHECK_EVERY_S", 0.2)
+
+    def options(self, name):
+        return {"command": ["sleep", "999"]}
+
+    def inject(self, call, how):
+        real = resolve_name(call)
+
+        def broken_once(*args, **kwargs):
+            if not self.reached.is_set():
+                self.patch("pyswarm.executors.guard.START_TIMEOUT_S", 90)
+                self.reached.set()
+                if how == "fails":
+                    raise OSError(errno.EIO, "input/output error")
+                self.repaired.wait()
+            return real(*args, **kwargs)
+
+        self.patch("pyswarm.executors.guard.START_TIMEOUT_S", 2)
+        self.patch(call, broken_once)
+
+    async def wait_reached(self):
+        assert await trio.to_thread.run_sync(self.reached.wait, 60)
+
+    def crash(self, task):
+        os.kill(task.value.pid, signal.SIGKILL)
+
+    def repair(self):
+        self.repaired.set()
+
+
+@asynccontextmanager
+async def running(backend):
+    async with backend.swarm as swarm:
+        try:
+            yield swarm[HERE]
+        finally:
+            backend.repair()
+
+
+@pytest.mark.parametrize(
+    ("call", "step", "is_replaced", "how"),
+    [
+        pytest.param(*row, how, marks=() if how == "hangs" and row in QUICK else pytest.mark.long)
+        for row in CALLS
+        for how in ("hangs", "fails")
+    ],
+)
+async def test_other_tasks_go_on_and_the_stuck_one_is_named(
+    monkeypatch, call, step, is_replaced, how
+):
+    backend = Processes(monkeypatch) if call.startswith("pyswarm") else Containers()
+
+    async def until(condition):
+        with trio.fail_at(deadline):
+            while not await condition():  # noqa: ASYNC110
+                await trio.sleep(backend.poll_s)
+
+    async def create(name, **options):
+        return await cluster.services.create(name, **backend.options(name), **options)
+
+    async def is_named():
+        problems = (await cluster.health()).problems
+        return any("victim.1" in p.message and f"node {HERE}" in p.message for p in problems)
+
+    async def is_restarted():
+        return [task for task in await other.running() if task.id != first.id]
+
+    async def has_stopped():
+        return not await other.tasks()
+
+    async with running(backend) as cluster:
+        deadline = trio.current_time() + 120
+        if step == "start":
+            backend.inject(call, how)
+        victim = await create("victim", affinities={f"node.hostname=={HERE}": 1}, restart_delay=0.1)
+        if step != "start":
+            await until(victim.running)
+            [task] = await victim.running()
+            backend.inject(call, how)
+            if step == "kill":  # the node itself must then find and kill the task's processes
+                os.kill(os.getsid(task.value.pid), signal.SIGKILL)
+                await backend.wait_reached()
+            if step == "crash":
+                backend.crash(task)
+            else:
+                await victim.remove()
+        await backend.wait_reached()
+
+        other = await create("other", constraints=[f"node.hostname=={HERE}"], restart_delay=0)
+        await until(other.running)
+        [first] = await other.running()
+        backend.crash(first)
+        await until(is_restarted)
+        await other.scale(0)
+        await until(has_stopped)
+
+        if how == "hangs" or step == "start" or isinstance(backend, Containers):
+            await until(is_named)  # the other faults pass with the next attempt
+        if is_replaced:
+            await until(victim.running)
+            [task] = await victim.running()
+            assert how == "fails" or task.node_id == backend.swarm[THERE].node_id
+        if isinstance(backend, Containers):
+            assert len(backend.engines.times("start", "victim")) == 1
+
+
+@pytest.mark.parametrize("how", ["away", "hangs"])
+async def test_a_stop_after_an_outage_has_its_signal_and_grace_period(how):
+    async with running(backend := Containers()) as cluster:
+        here, engine = [f"node.hostname=={HERE}"], backend.engines[HERE]
+        deaf = await cluster.services.create(
+            "deaf", image="app:1", constraints=here, stop_grace_period=3
+        )
+        await deaf.wait_converged()
+        engine.is_away, engine.faults = how == "away", {".": "hangs"}
+        await deaf.scale(0)
+        await trio.sleep(17)
+        engine.is_away, engine.faults = False, {}
+        await trio.sleep(70)
+        [asked], [killed] = (backend.engines.times(name, "deaf") for name in ("SIGTERM", "SIGKILL"))
+        assert killed - asked >= 3
+
+
+async def test_a_hanging_containerd_is_an_outage_until_it_answers(caplog):
+    async with running(backend := Containers()) as cluster:
+        backend.engines[HERE].executor.client.lacks = ("LiveRestoreEnabled",)
+        backend.inject("GET /(version|info)", "hangs")
+        await trio.sleep(70)
+        assert "containerd or runc hangs" in str((await cluster.health()).problems)
+        backend.repair()
+        await trio.sleep(40)
+        assert not (await cluster.health()).problems
+        assert "live-restore" not in caplog.text
