@@ -1050,8 +1050,8 @@ class Cluster(Block[Cluster]):
 
         The keywords are those of a service. The job is removed when this call ends or is cancelled,
         when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
-        and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
-        if the cluster is closed meanwhile, and ``DeadlineExceeded``.
+        and ``FailedPrecondition`` if its node rejects it, unless ``retries`` are left. Raises
+        ``LeaseLost`` if the cluster is closed meanwhile, and ``DeadlineExceeded``.
 
         The keywords in ``options`` are: image, registry_auth, command, function, args, env,
         workdir, dir, user, groups, hostname, labels, container_labels, mounts, secrets,

@@ -124,7 +124,7 @@ async def test_a_sick_node_keeps_its_tasks_and_takes_those_that_fit_nowhere_else
         web = await cluster.services.create("web", image="serve", replicas=2)
         await web.wait_converged(timeout=60)
         await sicken(cluster, trouble)
-        assert not await cluster.rebalance() and await on_sick_node(cluster, web) == 1
+        assert not (await cluster.rebalance()).moves and await on_sick_node(cluster, web) == 1
         trouble.errors.clear()
         big = await cluster.services.create("big", image="serve", replicas=2, reserve_cpu=2)
         assert await on_sick_node(cluster, big) == 1

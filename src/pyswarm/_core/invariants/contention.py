@@ -16,6 +16,7 @@ from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, TaskState
 from pyswarm.model.policies import NO_POLICY, Policy, policy_of
+from pyswarm.model.sickness import sickness
 
 RESERVATIONS_FORMAT = 4  # until all managers use this format, tasks store no kept or reserved room
 FAILURES_AVOIDED = 5  # a service avoids a node after this many recent failures there
@@ -193,7 +194,7 @@ class _Decisions:
             )
             if takes_tasks(node) and not (node.id in suspects or is_touched or is_set_aside):
                 has_room = _cpus([*self._tasks_on(node.id), task]) <= self._capacity(node.id)
-                if has_room and node.id not in self._changed:
+                if has_room and node.id not in self._changed and not sickness(node):
                     yield Violation("failing nodes", f"{task.name} returned to where it fails")
                     return
 

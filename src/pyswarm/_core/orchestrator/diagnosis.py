@@ -45,6 +45,7 @@ from pyswarm.model.backoff import FAILURE_WINDOW_MIN_S, STEADY_S, crash_counts_u
 from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.spec_history import needs_last_good
@@ -182,7 +183,8 @@ def _unplaced_in_update(service: Service, tasks: Iterable[Task]) -> list[Task]:
     """Return the new tasks for which an update finds no room, even if their old tasks still run."""
     if service.update_status is None or not service.update_status.state.is_under_way:
         return []
-    return [task for task in tasks if task.origin is TaskOrigin.UPDATED and is_unplaced(task)]
+    unplaced = (task for task in tasks if is_unplaced(task) and not awaits_image(task))
+    return [task for task in unplaced if task.origin is TaskOrigin.UPDATED]
 
 
 def runs_nowhere(service: Service, tasks: Iterable[Task]) -> bool:

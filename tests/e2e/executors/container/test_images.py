@@ -18,7 +18,7 @@ from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.executors.container import pulls
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.containers import swarm
-from support.engines import NAMES_AS_PARAMS, EngineProcess, busybox, engine
+from support.engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, busybox, engine
 from support.registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry
 from support.swarms import until
 
@@ -45,6 +45,12 @@ class BlockingRegistryProxy:
         """How often a manifest was."""
 
     async def serve(self, client: trio.SocketStream) -> None:
+        try:
+            await self._serve(client)
+        except* trio.BrokenResourceError:
+            pass  # the engine has given up its pull
+
+    async def _serve(self, client: trio.SocketStream) -> None:
         address, port = self.host.split(":")
         async with (
             client,
@@ -65,12 +71,14 @@ class BlockingRegistryProxy:
 
 
 @asynccontextmanager
-async def gated(directory: Path) -> AsyncIterator[tuple[BlockingRegistryProxy, str]]:
+async def gated(
+    directory: Path, content: str = "app"
+) -> AsyncIterator[tuple[BlockingRegistryProxy, str]]:
     """Yield a blocking proxy of a password-protected registry, and the name of an image in it."""
     (directory / "passwords").write_text(HTPASSWD)
     auth = f"auth: {{htpasswd: {{realm: here, path: {directory / 'passwords'}}}}}\n"
     async with registry(directory, auth) as host, trio.open_nursery() as nursery:
-        await push(host, "app", "1", "app", BASIC, layer=busybox())
+        await push(host, "app", "1", content, BASIC, layer=busybox())
         gate = BlockingRegistryProxy(host)
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, gate.serve, listeners)
@@ -136,3 +144,28 @@ async def test_a_daemon_resolves_tags_as_its_clients_ask(
             version, auth = {"version": shown["Version"]["Index"]}, {"X-Registry-Auth": AUTH}
             await client.ask("POST", f"{path}/update", version, shown["Spec"], headers=auth)
             assert (await cluster.services.get("shop_web")).spec.task.container.image == tag
+
+
+@pytest.mark.parametrize("reserve_cpu", [0, 1])  # with 1, the new task must wait for the room
+async def test_an_old_task_serves_through_a_stalled_pull_and_until_a_good_one_ends(
+    an_engine: EngineProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reserve_cpu: int
+) -> None:
+    executor = ContainerExecutor(an_engine.address, cpus=1)
+    options = {"command": ["sleep", "999"], "reserve_cpu": reserve_cpu, "stop_grace_period": 0}
+    async with (
+        gated(tmp_path, f"new{reserve_cpu}") as (gate, image),
+        Cluster.init(executor=executor) as cluster,
+    ):
+        web = await cluster.services.create("web", image=IMAGE, **options)
+        await web.wait_converged(timeout=120)
+        [old] = await web.running()
+        with monkeypatch.context() as patch:
+            patch.setattr(pulls, "STALL_S", 3)
+            await web.update(image=image, registry_auth=AUTH)
+            await web.wait_converged(timeout=120)
+        assert any("no progress" in task.err for task in await web.tasks())
+        assert [task.id for task in await web.running()] == [old.id]
+        gate.open.set()
+        await web.update(force=True)
+        await web.wait_converged(timeout=120, check=True)
+        assert [task.spec.container.image for task in await web.running()] == [image]

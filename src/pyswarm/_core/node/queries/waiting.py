@@ -28,6 +28,7 @@ from pyswarm._core.orchestrator.task import (
 from pyswarm._core.store import Reader
 from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
 from pyswarm.model.policies import policy_of
+from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replace import replace
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
@@ -81,7 +82,8 @@ def lasting_obstacles(
 
 def _has_stopping_task(view: Reader, service_id: str) -> bool:
     return any(
-        task.desired_state > TaskState.COMPLETE and not has_stopped(task, view)
+        awaits_image(task)
+        or (task.desired_state > TaskState.COMPLETE and not has_stopped(task, view))
         for task in view.tasks_of_service(service_id)
     )
 
