@@ -72,20 +72,22 @@ def test_permanently_failed_disk_gets_no_more_writes() -> None:
     assert line.retry_at is None and line.due(99.0) == [] and not line.take(write(2))
 
 
+def test_a_ready_without_any_write_bypasses_the_disk() -> None:
+    pipeline, ready = Pipeline(follower()), Ready(1)
+    assert pipeline.is_clear(ready)
+    assert not pipeline.take(ready)
+    assert pipeline.safe() == [ready]
+
+
 @pytest.mark.parametrize(
     "write",
-    [
-        {},
-        {"hard_state": HardState(1)},
-        {"entries": entries("1")},
-        {"snapshot": Snapshot(1, 1, THREE)},
-    ],
+    [{"hard_state": HardState(1)}, {"entries": entries("1")}, {"snapshot": Snapshot(1, 1, THREE)}],
 )
-def test_only_a_ready_without_any_write_bypasses_the_disk(write) -> None:
+def test_a_ready_with_any_write_waits_for_the_disk(write) -> None:
     pipeline, ready = Pipeline(follower()), Ready(1, **write)
-    assert pipeline.is_clear(ready) == (not write)
-    assert pipeline.take(ready) == bool(write)
-    assert pipeline.safe() == ([] if write else [ready])
+    assert not pipeline.is_clear(ready)
+    assert pipeline.take(ready)
+    assert pipeline.safe() == []
 
 
 def test_a_sync_releases_only_the_acknowledgements_that_it_covers() -> None:

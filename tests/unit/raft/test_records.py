@@ -247,18 +247,30 @@ def test_each_kind_of_file_has_its_own_formats(written, format, read, error) -> 
         assert decode_header(header.encode(), read, "f") == header
 
 
+TWO_RECORDS = [(1, b"a"), (1, b"b")]
+
+
+def with_wrong_byte(data: bytes, place: int) -> bytes:
+    return data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
+
+
 @pytest.mark.parametrize("sealed", [False, True])
-def test_a_wrong_byte_is_a_torn_write_in_the_last_group_and_damage_before_it(sealed) -> None:
-    made, group = codec(sealed), [(1, b"a"), (1, b"b")]
-    data, synced = file_of(made, group, group), len(file_of(made, group))
-    for place in range(HEADER_BYTES, len(data)):
-        bad = data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
-        if place < synced:
-            with pytest.raises(DamagedRecords):
-                made.scan(bad, "f")
-        else:
-            scan = made.scan(bad, "f")
-            assert scan.end == synced and scan.torn
+def test_a_wrong_byte_before_the_last_group_is_damage(sealed) -> None:
+    made = codec(sealed)
+    data, synced = file_of(made, TWO_RECORDS, TWO_RECORDS), len(file_of(made, TWO_RECORDS))
+    for place in range(HEADER_BYTES, synced):
+        with pytest.raises(DamagedRecords):
+            made.scan(with_wrong_byte(data, place), "f")
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+def test_a_wrong_byte_in_the_last_group_is_a_torn_write(sealed) -> None:
+    made = codec(sealed)
+    data, synced = file_of(made, TWO_RECORDS, TWO_RECORDS), len(file_of(made, TWO_RECORDS))
+    for place in range(synced, len(data)):
+        scan = made.scan(with_wrong_byte(data, place), "f")
+        assert scan.torn
+        assert scan.end == synced
 
 
 @pytest.mark.parametrize("length", [None, 20], ids=["whole record", "only its header"])

@@ -78,15 +78,34 @@ def test_the_configuration_of_a_snapshot_prevails_over_the_entries_that_it_cover
     assert started(log).configuration == latest_configuration(SNAPSHOT, log) == THREE
 
 
-def test_a_compacted_log_knows_its_entries_their_sizes_and_their_configurations():
-    member, four = follower(), group("1234")
+def compacted_up_to_3():
+    """Entries 2 and 6 change the members. Each entry between has as many bytes as its index."""
+    member = follower()
     commands = [Entry(index, TERM, EntryKind.NORMAL, bytes(index)) for index in (3, 4, 5)]
-    member.receive(append(1, 1, [membership(2, four), *commands, membership(6, FIVE)], commit=5))
+    log = [membership(2, group("1234")), *commands, membership(6, FIVE)]
+    member.receive(append(1, 1, log, commit=5))
     member.compact(member.snapshot_at(3, [b"s"]), 0)
-    assert [member.entry(index) for index in (3, 4, 7)] == [None, commands[1], None]
-    assert [member.log_size(*span) for span in [(0, 2), (0, 5), (4, 5)]] == [0, 4 + 5, 5]
+    return member
+
+
+def test_a_compacted_log_has_only_its_remaining_entries():
+    member = compacted_up_to_3()
+    assert member.entry(3) is None
+    assert member.entry(4) == Entry(4, TERM, EntryKind.NORMAL, bytes(4))
+    assert member.entry(7) is None
+
+
+def test_compacted_entries_do_not_count_in_the_size_of_the_log():
+    member = compacted_up_to_3()
+    assert member.log_size(0, 2) == 0
+    assert member.log_size(0, 5) == 4 + 5
+    assert member.log_size(4, 5) == 5
+
+
+def test_a_compacted_log_knows_the_configuration_at_each_index():
+    member = compacted_up_to_3()
     member.receive(by(2, Heartbeat, 6))
-    assert member.snapshot_at(5, []).configuration == four
+    assert member.snapshot_at(5, []).configuration == group("1234")
     assert member.committed_configuration == FIVE
 
 

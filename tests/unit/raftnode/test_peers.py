@@ -71,18 +71,41 @@ async def test_large_appends_keep_their_own_entries():
     assert peers._transport.flush.called and not peers.has_unsent
 
 
-async def test_a_replaced_disk_is_refused_and_logged_once(caplog):
+def with_a_replaced_disk():
     peers, sent = connected()
     for disk in (b"first", b"", b"second", b"second"):
         peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, disk))
-    assert peers.sender_of("b", Frame.MESSAGE, ()) is peers.sender_of(7, Frame.MESSAGE, ()) is None
+    return peers, sent
+
+
+async def test_a_replaced_disk_is_refused():
+    peers, sent = with_a_replaced_disk()
+    assert peers.sender_of("b", Frame.MESSAGE, ()) is None
     assert sent == [("b", "a", Frame.REFUSAL, b"second")] * 2
+
+
+async def test_a_refusal_is_logged_once_and_again_when_the_disk_is_reported_lost(caplog):
+    peers, _ = with_a_replaced_disk()
     assert caplog.text.count("peer.refused") == 1
     peers.on_lost_disks((2, 9))
-    assert (caplog.text.count("peer.refused"), list(peers.refused)) == (2, ["b"])
+    assert caplog.text.count("peer.refused") == 2
+    assert list(peers.refused) == ["b"]
+
+
+async def test_a_frame_with_a_malformed_address_is_ignored():
+    peers, sent = connected()
+    assert peers.sender_of(7, Frame.MESSAGE, ()) is None
+    assert not sent
+
+
+async def test_a_refusal_counts_only_for_the_members_own_disk():
+    peers, _ = connected()
     peers.sender_of("b", Frame.REFUSAL, b"another")
     with pytest.raises(DiskLost):
         peers.sender_of("b", Frame.REFUSAL, b"own")
+
+
+def test_a_disk_without_an_id_cannot_be_refused():
     assert not Handshakes(1, b"").is_ours(b"")
 
 

@@ -96,12 +96,26 @@ def test_an_invalid_key_is_refused_and_not_shown(keys):
     assert KEY.hex()[:10] not in str(caught.value)
 
 
-def test_a_payload_is_compared_under_its_own_key_until_that_is_forgotten():
+def test_a_payload_is_compared_under_its_own_key():
     sealer = Sealer()
     old = sealer.seal("x")
     sealer.rotate()
-    assert sealer.holds(old, "x") and not sealer.holds(attrs.evolve(old, length=2), "x")
-    assert sealer.digest("x") == sealer.seal("x").digest != old.digest
+    assert sealer.holds(old, "x")
+    assert not sealer.holds(attrs.evolve(old, length=2), "x")
+
+
+def test_a_digest_uses_the_current_key():
+    sealer = Sealer()
+    old = sealer.seal("x")
+    sealer.rotate()
+    assert sealer.digest("x") == sealer.seal("x").digest
+    assert sealer.digest("x") != old.digest
+
+
+def test_a_forgotten_key_is_unknown():
+    sealer = Sealer()
+    old = sealer.seal("x")
+    sealer.rotate()
     sealer.forget(1)
     with pytest.raises(UnknownSealingKey):
         sealer.holds(old, "x")

@@ -667,22 +667,29 @@ def test_a_check_of_a_head_that_was_replaced_meanwhile_reports_nothing(head):
     assert not leader.missing
 
 
-@pytest.mark.parametrize("is_complete", [False, True])
-@pytest.mark.parametrize("had_data", [False, True])
-def test_only_a_complete_record_describes_its_writer_and_an_emptied_swarm(
-    is_complete, had_data, monkeypatch
-):
+def emptied_since_a_former_writer(had_data, monkeypatch):
     leader, there = backed_up()
     there.forge(1, node_id="former", has_data=had_data)
     monkeypatch.setattr(writer, "has_data", lambda store: False)
     leader.write()
-    if not is_complete:
-        leader.log.clear()
+    return leader, there
+
+
+@pytest.mark.parametrize("had_data", [False, True])
+def test_a_complete_record_describes_its_own_writer(had_data, monkeypatch):
+    leader, there = emptied_since_a_former_writer(had_data, monkeypatch)
     leader.elect()
     leader.append()
-    assert (there.head.node_id, there.head.has_data) == (
-        ("n1", False) if is_complete else ("former", had_data)
-    )
+    assert (there.head.node_id, there.head.has_data) == ("n1", False)
+
+
+@pytest.mark.parametrize("had_data", [False, True])
+def test_an_incomplete_record_keeps_the_former_description(had_data, monkeypatch):
+    leader, there = emptied_since_a_former_writer(had_data, monkeypatch)
+    leader.log.clear()
+    leader.elect()
+    leader.append()
+    assert (there.head.node_id, there.head.has_data) == ("former", had_data)
 
 
 @pytest.mark.parametrize("keys_version", [0, 1])

@@ -18,7 +18,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.session import WAITS_FOR_DRIVER, Driven, Plain
 from pyswarm.model.specs import Driver
-from support.dispatcher_harness import MANAGERS, DispatcherHarness
+from support.dispatcher_harness import DispatcherHarness
 
 SECRET = Secret("s", SecretSpec("key", driver=Driver("vault", {"path": "shop"})))
 STORE = SimpleNamespace(get=lambda kind, id: SECRET)
@@ -94,15 +94,20 @@ def test_a_paused_task_that_turns_out_to_be_prepared_gets_its_desired_state():
     assert session.difference(STORE) is None
 
 
-def test_only_the_current_session_can_ask_and_an_unexpected_answer_goes_nowhere():
+def test_only_the_current_session_can_ask_for_payloads():
     harness = DispatcherHarness("n")
     harness.write(SECRET, attrs.evolve(TASK, node_id="n"))
-    dispatcher, store, report = harness.dispatcher, harness.store, (("t", WAITING),)
+    dispatcher, report = harness.dispatcher, (("t", WAITING),)
     assert not list(dispatcher.payloads_wanted("n", "earlier", report))
-    dispatcher.supply("t", (), store)
-    dispatcher.opened(store.node("n"), "n:1", store, MANAGERS, harness.now)
-    session_id = harness.said("n")[0].session_id
+    current = harness.open("n")
     assert not list(dispatcher.payloads_wanted("n", "earlier", report))
-    dispatcher.supply("t", (), store)
+    assert list(dispatcher.payloads_wanted("n", current, report))
+
+
+def test_an_answer_that_no_session_has_asked_for_goes_nowhere():
+    harness = DispatcherHarness("n")
+    harness.write(SECRET, attrs.evolve(TASK, node_id="n"))
+    harness.dispatcher.supply("t", (), harness.store)
+    harness.open("n")
+    harness.dispatcher.supply("t", (), harness.store)
     assert not harness.said("n")
-    assert list(dispatcher.payloads_wanted("n", session_id, report))

@@ -1,7 +1,7 @@
 """The holder's rules for a lease, when its requests to a real node are slow, lost or refused."""
 
 from collections import defaultdict
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext
 from itertools import chain, repeat
 
 import pytest
@@ -468,17 +468,27 @@ async def test_an_ended_lease_cannot_write_although_its_release_failed(
         link.plan(ReleaseLock)
 
 
-@pytest.mark.parametrize("fails", [False, True])
-async def test_only_a_block_that_succeeds_may_leave_its_release_to_the_next_call(link, fails):
+async def test_a_block_that_succeeds_may_leave_its_release_to_the_next_call(link):
     link.plan(ReleaseLock, slow(1))
     async with link.cluster() as cluster:
         lease = locks.Lease(cluster, "door", 10)
         await locks._join_queue(lease, 0, 0, wait=False)
-        with suppress(KeyError):
+        async with locks.hold_lease(lease, releases_later=True):
+            pass
+        assert link.now == about(0)
+        assert await tokens(cluster) == []
+
+
+async def test_a_block_that_fails_waits_for_its_release(link):
+    link.plan(ReleaseLock, slow(1))
+    async with link.cluster() as cluster:
+        lease = locks.Lease(cluster, "door", 10)
+        await locks._join_queue(lease, 0, 0, wait=False)
+        with pytest.raises(KeyError):
             async with locks.hold_lease(lease, releases_later=True):
-                if fails:
-                    raise KeyError
-        assert link.now == about(1 if fails else 0) and await tokens(cluster) == []
+                raise KeyError
+        assert link.now == about(1)
+        assert await tokens(cluster) == []
 
 
 # -- singletons, controllers and partitions
