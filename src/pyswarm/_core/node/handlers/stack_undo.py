@@ -35,6 +35,7 @@ from pyswarm._core.orchestrator.conditions import is_job, is_update_deferred
 from pyswarm._core.orchestrator.own_changes import OwnChange
 from pyswarm._core.orchestrator.rollbacks import template_digest
 from pyswarm._core.orchestrator.spec_history import reviewed
+from pyswarm._core.orchestrator.update_state import Phase, phase_of
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Replicated, Service, ServiceSpec
@@ -270,8 +271,8 @@ def _towards_working(view: Reader, step: Step, own: Mapping[str, OwnChange]) -> 
     if own[service.id].is_undone(view, service) or (service.after and not is_job(service)):
         return  # it has rolled back by itself, or none of its releases has ever started
     recorded = step.spec or service.previous_spec or service.spec
-    is_unchanged = has_same_template(recorded, service.spec)
-    if is_unchanged or towards_working(service) is None:
+    keeps_tasks = has_same_template(recorded, service.spec)
+    if (keeps_tasks and phase_of(service) is not Phase.FAILED) or towards_working(service) is None:
         yield step
     else:
         yield UpdateService(

@@ -47,6 +47,7 @@ async def deploy(world, name, seconds, **more):
         ("monitoring zero up", "6v1"),
         ("doomed rotate zero", "0"),
         ("approved up same", "6v2"),
+        ("stack-bad-updating up same", "5v1"),
         ("stack-bad-deferred broken same", "5v1"),
     ],
 )
