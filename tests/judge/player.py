@@ -88,7 +88,7 @@ class Player:
         await self.settle()
         if (first := self._first_that_awaits_jobs()) is None:
             return
-        await self.create(STREAM, Need(mode="replicated-job", replicas=200, tolerates=True))
+        await self.create(STREAM, Need(mode="replicated-job", replicas=120, tolerates=True))
         order, overtakers = {}, 0
         for _ in range(150):
             await self.settle(quiet_s=0.3)

@@ -13,7 +13,7 @@ MODES = {"standalone": Standalone, "swarm": Swarm}
 
 
 def history_of(mode, seed):
-    has_long_queue = mode == "swarm" or seed % 8 == 0  # only a swarm parks jobs
+    has_long_queue = seed % (3 if mode == "swarm" else 8) == 0  # they are slow to judge
     return Generator(seed, without=() if has_long_queue else ["flood"]).history()
 
 

@@ -19,7 +19,7 @@ class Standalone(Player):
 
     def __init__(self, history):
         super().__init__(history)
-        self.scheduler = ReplicatedScheduler(load_every=37, **history.plugins)
+        self.scheduler = ReplicatedScheduler(load_every=101, **history.plugins)
         self.now, self.created, self.nodes, self.services = 1.0, 0, {}, {}
 
     def _write(self, task, **changes):

@@ -62,6 +62,13 @@ def test_a_new_neighbour_lets_a_waiting_task_preempt(needing):
     assert swarm.evicted == ["batch.1"]
 
 
+def test_a_task_preempts_the_surplus_replicas_of_its_new_neighbour(needing):
+    swarm, keys = needing("db", a=2)
+    swarm.add("web", 1, priority=1, **keys)
+    swarm.add("db", 1, 2)
+    assert swarm.evicted == ["db.2"]
+
+
 def test_a_task_that_has_only_a_reservation_attracts_nobody(needing):
     swarm, keys = needing("db", a=4)
     swarm.job("batch", 3)

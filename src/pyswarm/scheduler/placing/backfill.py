@@ -124,7 +124,7 @@ class Backfill:
         return self.may_fit(info, shape)
 
     def may_fit(self, info: NodeInfo, shape: Shape) -> bool:
-        if not shape.admits(info):
+        if not shape.admits(info) or _is_booked(info, shape):
             return False
         trial = self._future_node(info, self._since)
         return shape.has_room(trial) and shape.ports_free(trial)
@@ -211,6 +211,16 @@ def next_lapse(state: ClusterState) -> float:
         arrivals = (queued_at(task) for task in tasks if not is_job(task))
         earliest = min([earliest, *(at for at in arrivals if at > since)])
     return nextafter(earliest + SHORT_LIVED_S, NEVER)  # the sum may have been rounded down
+
+
+def _is_booked(info: NodeInfo, shape: Shape) -> bool:
+    """Return whether reservations alone leave too little of a node. In a long queue that is true
+    for most searches, and much quicker to find out than which tasks will end."""
+    cpus, memory = info.offer.nano_cpus, info.offer.memory_bytes
+    for one in info._reservations.values():
+        if not (one.is_kept or one.is_imminent):
+            cpus, memory = cpus - one.resources.nano_cpus, memory - one.resources.memory_bytes
+    return shape.needs.nano_cpus > max(cpus, 0) or shape.needs.memory_bytes > max(memory, 0)
 
 
 def _competes(task: Holder, shape: Shape) -> bool:

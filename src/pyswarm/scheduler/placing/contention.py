@@ -66,16 +66,15 @@ class Contention:
         self.last_reserved: Turn | None = None
         self.first_jobs: dict[tuple[Needs, int], str] = {}
         """For each shape and priority, the id of the only waiting job task with a reservation."""
-        self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
-        """The shapes and priorities for which neither a node nor a reservation was found. Each
-        value is the end position of the change log ``freed`` at that moment, and the time at which
-        the refused task began to wait."""
+        self._refused: dict[tuple[Shape, int, bool], tuple[int, float]] = {}
+        """The shapes and priorities for which neither a node nor a reservation was found, for jobs
+        and services separately. Each value is the end position of the change log ``freed`` at that
+        moment, and the time at which the refused task began to wait."""
         self.lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
         self._highest_evicted = -inf  # the highest priority among the victims of this call
 
     def begin_call(self) -> None:
         """Forget what is valid only within one call of ``schedule``."""
-        self.lowest_placed = None
         self._refused.clear()
         self._highest_evicted = -inf
 
@@ -500,9 +499,9 @@ class Contention:
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
         """Remember that a task found no room, if the same must be true for equal tasks of other
         services."""
-        is_typical = not (task.node_id or is_job(task) or group.counts or group.shape.party)
+        is_typical = not (task.node_id or group.counts or group.shape.party)
         if is_typical and self.is_plain(group) and not self._plugins.are_custom:
-            self._refused[group.shape, group.policy.priority] = (
+            self._refused[group.shape, group.policy.priority, is_job(task)] = (
                 self._state.freed.end,
                 task.created_at,
             )
@@ -510,7 +509,8 @@ class Contention:
     def is_refused(self, group: TaskGroup) -> bool:
         """If an equal task has just found no room, leave a due group pending and return True."""
         state = self._state
-        freed_end, since = self._refused.get((group.shape, group.policy.priority), (-1, 0.0))
+        kind = group.shape, group.policy.priority, is_job(group.task)
+        freed_end, since = self._refused.get(kind, (-1, 0.0))
         if freed_end != state.freed.end or not self.is_plain(group):
             return False
         if state.reservations.tentative and state._has_run(group):

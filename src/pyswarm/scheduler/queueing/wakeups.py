@@ -7,6 +7,7 @@ after a change that may give it a node or a reservation.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from operator import attrgetter
 
 from pyswarm.scheduler.base.steps import Steps, batches
@@ -35,6 +36,7 @@ class Wakeups:
         preassigned tasks that are due, in reverse order."""
         state, agenda = self._state, self._agenda
         is_repeated = agenda.begin_pass()
+        self._contention.lowest_placed = None  # an earlier pass may have placed a lower priority
         if self._plugins.are_custom:
             state._follow_reads()
             is_repeated |= yield from self._wake_for_filters()
@@ -111,7 +113,8 @@ class Wakeups:
             yield 1
             if (yield from verdicts.catch_up(state.nodes, state.altered, freed_end)):
                 pending.stale = True
-            if freed and (yield from self._may_reserve(pending, freed)):
+            is_due = pending.groups.keys() <= agenda.due.keys()
+            if freed and (is_due or (yield from self._may_reserve(pending, freed))):
                 agenda.add_all(pending.groups.values())
             elif freed or state.fewer_tasks:
                 for group in pending.groups.values():
@@ -253,11 +256,16 @@ class Wakeups:
         turns = {
             task.id: state.turn_of(state.reservations.owners[task.owner.id]) for task in reserved
         }
+
+        @cache
+        def without_reservations(*ids: str) -> NodeInfo:
+            return without(info, lambda holder: holder.id in ids)
+
         for shape, pending in self._agenda.pending.items():
             if shape.admits(info):
                 first = min(pending.groups.values(), key=attrgetter("turn"))
-                later = {id for id, turn in turns.items() if turn >= first.turn}
-                if shape.fits(without(info, lambda task: task.id in later)):  # noqa: B023
+                later = [id for id, turn in turns.items() if turn >= first.turn]
+                if shape.fits(without_reservations(*later)):
                     yield first
 
     def _may_reserve(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> Steps[bool]:
@@ -315,11 +323,11 @@ class Wakeups:
     def end_pass(self, decisions: list[Decision]) -> bool:
         """Take the decisions of a pass, and return whether another pass must follow."""
         state, agenda = self._state, self._agenda
-        if state.filters and state.filters_read_tasks and (agenda.pending or state.preassigned):
-            # A filter may accept a waiting task now that it sees the new ones.
-            if any(one.placed for one in decisions):
-                agenda.repeat_pass()
-            self._contention.lowest_placed = None
+        is_watched = (
+            state.filters and state.filters_read_tasks and (agenda.pending or state.preassigned)
+        )
+        if is_watched and any(one.placed for one in decisions):
+            agenda.repeat_pass()  # a filter may accept a waiting task now that it sees the new ones
         if state.on_neighbours and self._may_help_neighbour(decisions):
             agenda.repeat_pass()
         if state.reservations.tentative:  # they do not hold back a service that has now run
