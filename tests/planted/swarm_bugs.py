@@ -37,6 +37,7 @@ from pyswarm.model import (
     Sealed,
     SecretReference,
     SecretSpec,
+    Task,
     TaskState,
     replace,
 )
@@ -420,7 +421,11 @@ def preempts_its_equals(patch: Patch) -> None:
     patch.setattr(
         Preemption,
         "_may_preempt",
-        lambda self, task: self._state.can_evict(task) and task.state is TaskState.RUNNING,
+        lambda self, task: (
+            isinstance(task, Task)
+            and self._state.can_evict(task)
+            and task.state is TaskState.RUNNING
+        ),
     )
 
 

@@ -98,6 +98,13 @@ class _Decisions:
             if (room := task.kept_room) and room.node_id == node_id and room.task_id not in present
         }
 
+    def _ended_early_on(self, node_id: str) -> list[Task]:
+        """Return the tasks that ended during their restart delay, and so still keep their room."""
+        tasks = self._view.tasks_of_node(node_id)
+        return [
+            t for t in tasks if t.state > TaskState.RUNNING and t.desired_state is TaskState.READY
+        ]
+
     # Placements
 
     def _check_placement(self, task: Task, old: Task | None) -> Iterator[Violation]:
@@ -193,7 +200,8 @@ class _Decisions:
                 for task in self._waiting
             )
             if takes_tasks(node) and not (node.id in suspects or is_touched or is_set_aside):
-                has_room = _cpus([*self._tasks_on(node.id), task]) <= self._capacity(node.id)
+                holders = [*self._tasks_on(node.id), *self._ended_early_on(node.id), task]
+                has_room = _cpus(holders) <= self._capacity(node.id)
                 if has_room and node.id not in self._changed and not sickness(node):
                     yield Violation("failing nodes", f"{task.name} returned to where it fails")
                     return
@@ -243,6 +251,7 @@ class _Decisions:
         staying = [
             other for other in self._tasks_on(task.node_id) if is_active(other) or other.id in kept
         ]
+        staying += self._ended_early_on(task.node_id)
         higher = (
             other
             for other in self._waiting
