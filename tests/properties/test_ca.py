@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 from cryptography import x509
-from hypothesis import assume, given, settings, strategies as st
+from hypothesis import assume, example, given, settings, strategies as st
 
 from pyswarm._base.env import Rng
 from pyswarm._base.ids import base36
@@ -63,11 +63,13 @@ def test_altered_certificate_is_rejected_or_equivalent(changed: list[tuple[int, 
 
 
 @given(changes)
+@example([(-1, body(CSR)[-1] ^ 1)])  # only the signature is wrong
 @settings(max_examples=200, deadline=None)
 def test_an_altered_request_is_refused(changed: list[tuple[int, int]]) -> None:
     altered = rewritten(CSR, changed)
-    signed = x509.load_pem_x509_csr(CSR).tbs_certrequest_bytes
-    assume(signed not in body(altered))
+    request = x509.load_pem_x509_csr(CSR)
+    parts = request.tbs_certrequest_bytes, request.signature
+    assume(any(part not in body(altered) for part in parts))
     with pytest.raises(InvalidCertificate):
         ROOT.sign(altered, NODE, NOW)
 
