@@ -352,7 +352,7 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
         builtin_labels[PUBLISH_LABEL] = settings.publish_host
     if settings.backup is not None:
         builtin_labels[BACKUP_LABEL] = "1"
-    if hasattr(executor, "_pull"):
+    if hasattr(executor, "_pull_for_update"):
         builtin_labels[PULLS_LABEL] = "1"
     if settings.plugins:
         builtin_labels[PLUGINS_LABEL] = ",".join(settings.plugins)

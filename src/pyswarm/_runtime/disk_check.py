@@ -20,7 +20,7 @@ class DiskCheck:
 
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._node = node
-        self._executor_directories = getattr(executor, "_data_directories", dict)
+        self._executor_directories = getattr(executor, "_disks_to_watch", dict)
         self.faults: dict[str, tuple[str, str]] = {}
 
     async def run(self) -> None:

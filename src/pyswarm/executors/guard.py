@@ -91,7 +91,7 @@ class ExecutorGuard:
 
     async def send_stop_signal(self, task_id: str) -> None:
         """Deliver the stop signal ahead of ``shutdown``, if the executor can be slow to do so."""
-        if send := getattr(self._executor, "_send_stop_signal", None):
+        if send := getattr(self._executor, "_signal_before_shutdown", None):
             with self._watch("shutdown", HANG_S, task_id):
                 await send(task_id)
 

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 from pyswarm._io.ioutil.host.paths import make_directory, sync_name
 from pyswarm._io.ioutil.host.temporary import remove_tree
@@ -31,7 +32,8 @@ FORMAT = 1
 NEW_MODE = 0o755
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 _ANONYMOUS = re.compile(r"(.*)\.\d+\.anonymous")
-_changing = threading.Lock()  # a slow creation or removal can overlap with later calls
+# By volume, because a slow creation or removal can overlap with later calls.
+_locks: WeakValueDictionary[Path, threading.Lock] = WeakValueDictionary()
 
 
 class Volumes:
@@ -59,7 +61,7 @@ class Volumes:
                 f'error looking up volume plugin {options.driver}: plugin "{options.driver}" '
                 "not found"
             )
-        with _changing:
+        with _locks.setdefault(self._root / name, threading.Lock()):
             if not (self._root / name / "data").is_dir():
                 if problem := options_error(options.driver_options):
                     raise TaskRejected(f"create {name}: {problem}")
@@ -184,7 +186,7 @@ class Volumes:
         return removed
 
     def _delete(self, name: str) -> None:
-        with _changing:
+        with _locks.setdefault(self._root / name, threading.Lock()):
             remove_tree(self._root / name)
         if (self._root / name).exists():
             raise FailedPrecondition(

@@ -22,6 +22,9 @@ NODE_UNFIT = "assigned node no longer meets constraints"
 START_HUNG = "the start was given up"
 """The beginning of the error of a task that never ran, because a call of its executor hung."""
 
+STALLED = "the pull made no progress"
+"""A part of the error of a task whose pull was given up."""
+
 NO_IMAGE, PULL_FAILED = "No such image", "cannot pull image"
 """The beginnings of the errors for which an image or its registry is to blame, and not the node."""
 

@@ -8,6 +8,9 @@ import trio
 
 from pyswarm import CallableExecutor
 from pyswarm.errors import FailedPrecondition, TaskRejected
+from pyswarm.model import Node, NodeDescription
+from pyswarm.model.faults import fault_labels
+from pyswarm.model.sickness import sickness
 from pyswarm.testing import LocalSwarm
 
 SICK, READ_ONLY = "node-1", "cannot create the task's files: Read-only file system"
@@ -149,3 +152,41 @@ async def test_only_several_services_that_start_elsewhere_make_a_node_sick(image
             await cluster.services.create(name, image=image, replicas=2)
             await trio.sleep(10)
             assert bool(await reports(cluster)) is expected
+
+
+async def test_a_job_alone_loses_few_tasks_and_a_relapse_costs_one():
+    async with swarm_of() as (cluster, trouble):
+        trouble.errors[SICK] = READ_ONLY
+        options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
+        await cluster.services.create("job", image="work", replicas=30, **options)
+        await trio.sleep(310)
+        assert trouble.rejections <= 4 and not await reports(cluster)
+        trouble.rejections = 0
+        web = await cluster.services.create("web", image="serve")
+        assert not await on_sick_node(cluster, web) and trouble.rejections == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "message", "is_sick"),
+    [
+        ("disk", "its state cannot be saved", True),
+        ("disk-full", "it has run out of space", True),
+        ("disk-filling", "it is running out of space", False),
+        ("plugin", "the executor is failing: start() raised OSError", True),
+        ("plugin", "IPAM driver netbox is failing: timeout", False),
+        ("task-stuck", "task a.1.x is failing; task a.2.y is failing", False),
+        ("task-stuck", "task a.1.x is failing; task b.1.y is failing", True),
+    ],
+)
+def test_only_faults_of_the_disk_or_the_executor_make_a_node_sick(code, message, is_sick):
+    description = NodeDescription(engine_labels=fault_labels({code: message}))
+    assert sickness(Node("n", description=description)) == (message if is_sick else "")
+
+
+async def test_a_job_that_starts_nowhere_leaves_no_node_sick():
+    async with swarm_of(2) as (cluster, trouble):
+        trouble.errors = dict.fromkeys([SICK, "node-2"], "unable to find user nobody")
+        options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
+        await cluster.services.create("job", image="work", replicas=10, **options)
+        await trio.sleep(2)
+        assert trouble.rejections == 10 and not await reports(cluster)

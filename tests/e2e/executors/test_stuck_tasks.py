@@ -14,9 +14,11 @@ from pkgutil import resolve_name
 import pytest
 import trio
 
+from pyswarm.errors import TaskGone
 from pyswarm.executors import ProcessExecutor
 from pyswarm.testing import LocalSwarm
-from support.fake_engine import Engines
+from pyswarm.testing.executors import Bench, ShellBehaviours
+from support.fake_engine import Engines, FakeEngine
 
 HERE, THERE = "node-1", "node-2"
 PROCESS = "pyswarm.executors.process"
@@ -209,3 +211,22 @@ async def test_a_hanging_containerd_is_an_outage_until_it_answers(caplog):
         await trio.sleep(40)
         assert not (await cluster.health()).problems
         assert "live-restore" not in caplog.text
+
+
+async def test_a_container_that_a_power_cut_has_ended_is_not_blamed():
+    engine = FakeEngine(HERE)
+    engine.containers["web"] = {"Id": "web", "State": {"Status": "exited", "ExitCode": 255}}
+    async with engine.executor as executor:
+        await executor._adopt("task", "web")
+        with pytest.raises(TaskGone):  # the agent reports that as "node restarted"
+            await executor.wait("task")
+
+
+async def test_the_holder_of_a_pruned_container_is_removed():
+    async with (engine := FakeEngine(HERE)).executor as executor:
+        bench = Bench(executor, ShellBehaviours("app:1"))
+        await executor.prepare(task := bench.task(bench.behaviours.exits(0)))
+        engine.containers, executor._namespaces._holders[task.id] = {"holder": {}}, "holder"
+        with pytest.raises(TaskGone):
+            await executor.start(task.id)
+        assert not engine.containers

@@ -3,28 +3,37 @@
 The tasks themselves cannot show that, because those of ``run`` and ``call`` are deleted at once.
 A failure counts against its node only when another node starts such a task. A node's records end
 when it starts any task, when it returns or recovers from a fault, or after five minutes.
+A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.backoff import DRIVER_ERROR, ended_by_itself
 from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.sickness import SICKNESS_FORMAT, program_of_run, reported_sickness
+from pyswarm.model.sickness import (
+    SERVICES_MIN,
+    SICKNESS_FORMAT,
+    observed_sickness,
+    program_of_run,
+    reported_sickness,
+)
 from pyswarm.model.states import NodeState, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
 RECENT_S = 60.0  # an older start elsewhere proves nothing, since a shared cause may be newer
+PROBATION, PROBATION_S = "probation", 3600.0  # the `program` and lifetime of its record
 EXITED = "task: non-zero exit"
 NOT_THE_NODE = re.compile(f"{NO_IMAGE}|{PULL_FAILED}|{DRIVER_ERROR}")
 CANNOT_EXECUTE = (126, 127)
@@ -57,7 +66,10 @@ class FailedStarts:
                 elif _may_be_repaired(old, new) and (node := tx.node(new.id)):
                     self._write(tx, node, ())
         for node in filter(None, map(tx.node, self._expiries.pop_due(now))):
-            self._write(tx, node, [f for f in node.failed_starts if f.at + FAILURE_SECONDS > now])
+            kept = tuple([record for record in node.failed_starts if _end_of(record) > now])
+            if observed_sickness(node) and not observed_sickness(replace(node, failed_starts=kept)):
+                kept = (FailedStart("earlier services", PROBATION, "", now, True),)
+            self._write(tx, node, kept)
 
     def _on_outcome(self, tx: Transaction, task: Task) -> None:
         if _has_started(task):
@@ -71,9 +83,13 @@ class FailedStarts:
         if (node := tx.node(task.node_id)) is not None:
             self._write(tx, node, ())
         program = _program_of(task)
-        for node in filter(None, map(tx.node, sorted(self._unproven.get(program, ())))):
+        nodes = filter(None, map(tx.node, sorted(self._unproven.get(program, ()))))
+        self._set_proven(tx, nodes, program, True)
+
+    def _set_proven(self, tx: Transaction, nodes: Iterable[Node], program: str, to: bool) -> None:
+        for node in nodes:
             records = [
-                replace(record, starts_elsewhere=True) if record.program == program else record
+                replace(record, starts_elsewhere=to) if record.program == program else record
                 for record in node.failed_starts
             ]
             self._write(tx, node, records)
@@ -81,16 +97,37 @@ class FailedStarts:
     def _on_failure(self, tx: Transaction, node: Node, task: Task) -> None:
         name, program, since = task.service_name, _program_of(task), tx.now - RECENT_S
         alike = [record for record in node.failed_starts if record.program == program]
-        if any(record.service == name and record.at > since for record in alike):
+        if is_job := task.is_in_replicated_job and KEEP_OUTPUT not in task.service_labels:
+            name += f".{task.slot}"  # like runs, each of these is a piece of work that can be lost
+        recent = [record.service for record in alike if record.at > since]
+        if name in recent or len(recent) >= SERVICES_MIN:
             return
-        is_proven = any(record.starts_elsewhere for record in alike) or (
-            program not in self._unproven and _starts_elsewhere(tx, task, since)
+        proven = [record.program for record in node.failed_starts if record.starts_elsewhere]
+        is_proven = (
+            program in proven
+            or PROBATION in proven
+            or (program not in self._unproven and _starts_elsewhere(tx, task, since))
         )
+        if is_job and not is_proven:
+            is_proven = self._presume_start(tx, task, program)
         others = [record for record in node.failed_starts if record.service != name]
         others.sort(key=lambda record: record.starts_elsewhere)  # the first are dropped
         error = truncated(task.err, ERROR_CHARACTERS_MAX)
         records = [*others, FailedStart(name, program, error, tx.now, is_proven)]
         self._write(tx, node, records[-RECORDS_MAX:])
+
+    def _presume_start(self, tx: Transaction, task: Task, program: str) -> bool:
+        """Return whether a job is under way on other nodes, and has failed on none of them. A sick
+        node could reject its whole queue before the first start elsewhere is reported, so that
+        start is presumed until a failure there shows otherwise."""
+        failing = [
+            node
+            for node in tx.nodes()
+            if node.id != task.node_id and any(f.program == program for f in node.failed_starts)
+        ]
+        self._set_proven(tx, failing, program, False)
+        tasks = tx.tasks_of_service(task.service_id)
+        return not failing and any(may_hold_node(t) and t.node_id != task.node_id for t in tasks)
 
     def _write(self, tx: Transaction, node: Node, records: Sequence[FailedStart]) -> None:
         self._index(node.id, node.failed_starts, records)
@@ -106,9 +143,13 @@ class FailedStarts:
             if not record.starts_elsewhere:
                 self._unproven.setdefault(record.program, {})[node_id] = None
         if new:
-            self._expiries.set(node_id, min(record.at for record in new) + FAILURE_SECONDS)
+            self._expiries.set(node_id, min(map(_end_of, new)))
         else:
             self._expiries.discard(node_id)
+
+
+def _end_of(record: FailedStart) -> float:
+    return record.at + (PROBATION_S if record.program == PROBATION else FAILURE_SECONDS)
 
 
 def _has_started(task: Task) -> bool:

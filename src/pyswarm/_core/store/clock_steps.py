@@ -31,7 +31,7 @@ manager of an earlier release may apply the same entry, and must get the same st
 
 _TIME_SUFFIXES = ("_at", "_after", "_since")
 _OTHER_TIMES = ("at", "crash_counts_until", "current_until", "finalizer_until", "last_execution")
-_PARTS_WITH_TIMES = ("update_status", "job_status", "failures", "rolled_back")
+_PARTS_WITH_TIMES = ("update_status", "job_status", "failures", "failed_starts", "rolled_back")
 
 
 def step_times(rows: dict[str, Any], now: float, seconds: float, format: int) -> None:

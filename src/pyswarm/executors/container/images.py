@@ -20,10 +20,10 @@ from pyswarm._core.docker_api.convert import GoStruct
 from pyswarm._core.docker_api.convert.containers import HEALTH
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
-from pyswarm.executors.container.pulls import STALLED, Pulls
+from pyswarm.executors.container.pulls import Pulls
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
-from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
+from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED, STALLED
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

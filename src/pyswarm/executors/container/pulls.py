@@ -20,6 +20,7 @@ import trio
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, streamed_error
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.model.images import ImageReference
+from pyswarm.model.stored_texts import STALLED
 
 PROGRESS_INTERVAL_S = 2.0
 """The time between two progress messages of a pull. A shorter pull sends none, which saves the
@@ -29,7 +30,6 @@ REGISTRY_SILENCE_S = 30.0  # how long a registry may be silent before the local 
 STALL_S = 90.0  # the same without a local image
 MB = 1_000_000
 UNPACKED_PER_S = MB / 2  # far slower than any working disk
-STALLED = "the pull made no progress"
 
 DOWNLOADED = ("Download complete", "Extracting", "Pull complete")
 LAYER = ("Pulling fs layer", "Waiting", "Downloading", "Verifying Checksum", *DOWNLOADED)

@@ -17,7 +17,7 @@ from heapq import heappop, heappush
 
 from pyswarm.model.objects import Failure, Task
 from pyswarm.model.states import TaskState
-from pyswarm.model.stored_texts import START_HUNG
+from pyswarm.model.stored_texts import STALLED, START_HUNG
 
 FAILURES_PENALISED = 5  # SwarmKit's maxFailures
 FAILURE_SECONDS = 300.0  # SwarmKit's monitorFailures
@@ -71,7 +71,8 @@ def _age(failure: Failure) -> tuple[float, str]:
 
 def _recorded_by(task: Task) -> tuple[Failure, ...]:
     own = (Failure(task.id, task.node_id, task.status_at),) if is_failure(task) else ()
-    if own and task.err.startswith(START_HUNG):  # five such attempts would take too long
+    # Five attempts that hang would take too long.
+    if own and (task.err.startswith(START_HUNG) or STALLED in task.err):
         repeats = (f"{task.id}.{number}" for number in range(1, FAILURES_PENALISED))
         return (
             *task.failures,
