@@ -23,6 +23,10 @@ from pyswarm.model.replicas import replica_policy
 
 CHECK_EVERY_S = 5.0
 
+OUTDATED_S = 10.0
+"""After this time without a session, a silent peer may have stopped without this node's knowledge.
+It is longer than an election, so that a report does not end with each new session."""
+
 REDIRECTED_S = 18.0
 """A node without a session asks each manager at least this often, with the default heartbeats."""
 
@@ -32,7 +36,7 @@ class NetworkCheck:
 
     def __init__(self, node: RunningNode) -> None:
         self._node = node
-        self._checked_at = -math.inf
+        self._checked_at = self._had_session_at = -math.inf
         self._faults: list[tuple[str, str]] = []
         self._subnets: object = None  # all that the overlaps were computed from
         self._overlaps: list[str] = []
@@ -50,7 +54,12 @@ class NetworkCheck:
                 links = (*self._unreached_voters(manager), *self._cut_off_nodes(manager))
                 self._faults += [(LINK, problem) for problem in links]
         yield from self._faults
-        for problem in (*node.mesh.problems(), *node.overlay.problems()):
+        problems = [*node.mesh.problems(), *node.overlay.problems()]
+        if node.machine.agent.session_id:
+            self._had_session_at = now
+        if now - self._had_session_at < OUTDATED_S:
+            problems += [*node.mesh.probes.problems(), *node.overlay.paths.problems()]
+        for problem in problems:
             yield "network", problem
 
     def _addresses(self) -> dict[str, str]:

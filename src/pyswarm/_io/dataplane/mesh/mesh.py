@@ -187,7 +187,7 @@ class Mesh:
         # the time and message of each port's latest failure
         self._failures: dict[Port, tuple[float, str]] = {}
         self._has_view = False  # whether a leader has sent the view since this node's start
-        self._probes = PeerProbes(
+        self.probes: PeerProbes = PeerProbes(
             lambda: (*self.rules.values(), *self._loopback_rules.forwards()), self._probe
         )
         self.on_refused: Callable[[str, int], None] = lambda task_id, port: None
@@ -195,11 +195,10 @@ class Mesh:
         self._recently_refused: set[tuple[str, int]] = set()  # used only in the loop's thread
 
     def problems(self) -> list[str]:
-        """Describe the published ports at which this node has just failed to accept clients, and
-        the nodes to which it cannot forward them."""
+        """Describe the published ports at which this node has just failed to accept clients."""
         since = trio.current_time() - 1.5 * REBIND_S  # a proxy fails again after each pause
         self._failures = {port: last for port, last in self._failures.items() if last[0] > since}
-        return [*(message for _, message in self._failures.values()), *self._probes.problems()]
+        return [message for _, message in self._failures.values()]
 
     def learn(self, news: Traffic) -> None:
         """Apply the differences in the leader's update."""
@@ -207,7 +206,7 @@ class Mesh:
             return
         touched = self.view.learn(news)
         self._has_view = True
-        self._probes.note_change()
+        self.probes.note_change()
         for port, forward in self._on_host.items():
             # A rule of `forward_locally` is no published port, and never has a PROXY header.
             if forward.keeps_client_address and (news.full or forward.service_id in touched):
@@ -236,7 +235,7 @@ class Mesh:
         if self.is_on and HAS_LOOPBACK_NETWORK:
             zone = ROUTER_ZONE if self._networks.space is not None else ""
             for listener, rule in self._loopback_rules.update(self._agent.node_id, touched, zone):
-                self._probes.note_change()
+                self.probes.note_change()
                 if rule is None:
                     self._post(self._close, listener)
                 else:
@@ -454,7 +453,7 @@ class Mesh:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             if self.has_tunnels and self._hosts:
-                nursery.start_soon(self._probes.run, self._agent.node_id)
+                nursery.start_soon(self.probes.run, self._agent.node_id)
             try:
                 yield
             finally:
@@ -627,7 +626,7 @@ class Mesh:
         async with self._dials:
             channel = await self._endpoint.open_tunnel(target.node_id, target.addr)
         if channel is None:
-            self._probes.tracker.suspect(target.node_id)
+            self.probes.tracker.suspect(target.node_id)
         if self._loop is not None:
             self._loop.post(opened, channel)
 

@@ -127,7 +127,7 @@ class TaskNetworks:
         self._attached: dict[str, _TaskAttachment] = {}
         self._service_tasks: set[ChangeKey] = set()  # the members that belong to a service
         self._attaching = trio.Lock()
-        self._paths = OverlayPaths()
+        self.paths: OverlayPaths = OverlayPaths()
         self.followers: tuple[Callable[[Sequence[ChangeKey]], None], ...] = ()
         """Called with the keys of the objects that have changed in the view."""
 
@@ -170,9 +170,8 @@ class TaskNetworks:
                         await self._close()
 
     def problems(self) -> list[str]:
-        """Describe what keeps the tasks of this node from reaching those of other nodes."""
-        problems = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
-        return [*problems, *self._paths.problems()]
+        """Describe why the kernel refuses this node's networks, if it does."""
+        return [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
 
     async def repair_host(self, report: HostReport) -> None:
         """Restore the link, the firewall rules and the forwarding setting on the host."""
@@ -401,10 +400,10 @@ class TaskNetworks:
                 continue
             if next_change is None or next_change.is_set():
                 next_change = self._applied
-                self._paths.follow(self.view, self._agent.node_id, kernel.mtus)
-            pings = self._paths.next_round(kernel.pings.take_replies())
+                self.paths.follow(self.view, self._agent.node_id, kernel.mtus)
+            pings = self.paths.next_round(kernel.pings.take_replies())
             kernel.pings.send(pings)
-            if (lost := self._paths.lost_peers()).keys() != lost_before:
+            if (lost := self.paths.lost_peers()).keys() != lost_before:
                 level = "warning" if lost.keys() - lost_before else "info"
                 nodes = [f"{peer.name} at {peer.host}" for peer in lost.values()]
                 self._observe("networks.reach", level, {"lost": list(lost), "nodes": nodes})
