@@ -1,4 +1,4 @@
-"""Three managers as daemons, on hosts that have their own network, mounts and processes."""
+"""Three managers, on hosts that have their own network, mounts and processes."""
 
 import subprocess
 import sys
@@ -22,7 +22,48 @@ if [ -e ../image.tar ]; then
   docker import ../image.tar {IMAGE}
   engine="--engine $DOCKER_HOST"
 fi
+if [ -e ../application.py ]; then "$0" ../application.py "${{1#host}}" $engine & wait; exit; fi
 "$0" -m pyswarm daemon --state-dir state $engine & wait
+"""
+
+APPLICATION = """
+import pathlib, signal, sys, time
+from pyswarm.blocking import Cluster
+from pyswarm.executors import ContainerExecutor
+
+def executor():
+    return ContainerExecutor(sys.argv[3]) if sys.argv[2:] else None
+
+def wait_for(name):
+    while not pathlib.Path(name).exists():
+        time.sleep(0.2)
+
+number, token = int(sys.argv[1]), pathlib.Path("../token")
+options = {"state_dir": "state", "advertise_addr": f"10.99.0.{number}", "executor": executor()}
+if number == 1:
+    with Cluster.init(**options) as cluster:
+        token.write_text(cluster.join_token("manager"))
+else:
+    wait_for(f"../host{number - 1}/reopened")
+    Cluster.join("10.99.0.1", token.read_text(), **options).start().close()
+with Cluster.open_or_init("state", shared=True, executor=executor()) as cluster:
+    cluster.wait_ready()
+    pathlib.Path("reopened").touch()
+    signal.pause()
+"""
+"""Creates an embedded node and opens it again. ``shared`` gives it a socket for the test."""
+
+ONE_TO_ONE_NAT = """
+echo 1 > /proc/sys/net/ipv4/ip_forward
+ip link set host$1 nomaster mtu 1450; ip address add 192.168.$1.1/24 dev host$1
+ip -n $0 address flush dev eth0; ip -n $0 link set eth0 mtu 1450
+ip -n $0 address add 192.168.$1.2/24 dev eth0; ip -n $0 route add default via 192.168.$1.1
+ethtool -K host$1 tx off gso off; ip netns exec $0 ethtool -K eth0 tx off gso off
+nft "table ip host$1 {
+  chain a { type nat hook prerouting priority -100; ip daddr 10.99.0.$1 dnat to 192.168.$1.2; }
+  chain b { type nat hook output priority -100; ip daddr 10.99.0.$1 dnat to 192.168.$1.2; }
+  chain c { type nat hook postrouting priority 100; ip saddr 192.168.$1.2 snat to 10.99.0.$1; }
+}"
 """
 
 
@@ -74,17 +115,28 @@ def form_swarm(root):
 
 class DaemonSwarm:
     """The hosts ``host1`` to ``host3``, until ``stack`` is closed. If ``root`` has ``image.tar``,
-    each runs its tasks on a dockerd with default settings. Clients belong in ``self.outside``."""
+    each runs its tasks on a dockerd with default settings. Clients belong in ``self.outside``.
 
-    def __init__(self, stack: ExitStack, root):
+    The nodes are daemons. ``in_cloud`` makes them embedded nodes that have been reopened, behind
+    one-to-one NAT with an MTU of 1450.
+    """
+
+    def __init__(self, stack: ExitStack, root, *, in_cloud=False):
         self._stack, self._root = stack, root
         self.outside, names = stack.enter_context(switched(3))
         ip("-n", self.outside, "address", "add", "10.99.0.100/24", "dev", "bridge")
+        if in_cloud:
+            (root / "application.py").write_text(APPLICATION)
+            for number, name in enumerate(names, 1):
+                ip("netns", "exec", self.outside, "sh", "-ec", ONE_TO_ONE_NAT, name, str(number))
         self.hosts = {
             f"host{number}": stack.enter_context(booted(name, root / f"host{number}"))
             for number, name in enumerate(names, 1)
         }
-        form_swarm(root)
+        if in_cloud:
+            until((root / "host3/reopened").exists)
+        else:
+            form_swarm(root)
         self.cluster = self.connect("host1")
         until(lambda: not self.cluster.health().problems)
 

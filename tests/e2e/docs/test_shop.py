@@ -193,14 +193,18 @@ def planned_work(shop, customers):
     yield "the last version"
 
 
-@pytest.mark.parametrize("image", ["host", IMAGE], ids=["processes", "containers"])
-def test_a_week_of_deployments_fails_no_request_and_loses_no_row(image, tmp_path):
+@pytest.mark.parametrize(
+    ("image", "in_cloud"),
+    [("host", False), (IMAGE, False), ("host", True)],
+    ids=["processes", "containers", "embedded-behind-nat"],
+)
+def test_a_week_of_deployments_fails_no_request_and_loses_no_row(image, in_cloud, tmp_path):
     if image == IMAGE:
         if not (shutil.which("dockerd") and shutil.which("docker")):
             pytest.skip("needs Docker")
         write_image(tmp_path / "image.tar", PACKAGES.split(), ["/var/lib/postgresql"])
     with ExitStack() as stack:
-        swarm = DaemonSwarm(stack, tmp_path)
+        swarm = DaemonSwarm(stack, tmp_path, in_cloud=in_cloud)
         shop = Shop(swarm.cluster, shutil.copytree(EXAMPLE, tmp_path / "shop"), image)
         for name, data in {"db.password": "s3cret", **new_certificate(tmp_path / "first")}.items():
             shop.cluster.secrets.create(name, data)
