@@ -181,7 +181,7 @@ class _Decisions:
     def _check_avoids_failures(self, task: Task) -> Iterator[Violation]:
         """Check that a task did not return to a node where it keeps failing, if another had
         room."""
-        if task.takes_over or self._policy(task).is_gang:
+        if task.takes_over or task.volume_node == task.node_id or self._policy(task).is_gang:
             return
         siblings = self._view.tasks_of_service(task.service_id)
         recorded = {failure for sibling in siblings for failure in sibling.failures}
