@@ -255,15 +255,10 @@ class Scheduler(ClusterState):
         ``limit``, which is lowered after long work, since other requests wait for the result."""
         agenda, queue, place_one = self._agenda, self._agenda.queue, self._placement.place_one
         parked = bool(self._lines.line_of or self._lines.whole.jobs)
+        owners = self.reservations.owners
         may_pause = self._slice_work < inf
-        is_ordinary = not (
-            self.policies
-            or self._plugins.are_custom
-            or self.reservations.owners
-            or parked
-            or agenda.postponed
-        )
-        while (queue or preassigned) and len(decisions) < limit and not self._agenda.must_restart:
+        is_ordinary = not (self.policies or self._plugins.are_custom or parked or agenda.postponed)
+        while (queue or preassigned) and len(decisions) < limit and not agenda.must_restart:
             if may_pause:
                 yield GROUP_WORK
                 if self._pauses >= SLICES_MAX and decisions:
@@ -271,12 +266,13 @@ class Scheduler(ClusterState):
                     break
             if preassigned and (not queue or preassigned[-1][0] < queue[-1]):
                 task_id = preassigned.pop()[1]
-                self._agenda.discard_task(task_id)
+                agenda.discard_task(task_id)
                 yield from self._contention.serve_preassigned(
                     self.preassigned[task_id], decisions, limit
                 )
             elif (group := agenda.take_turn()) is not None:
-                if is_ordinary and len(group.tasks) == 1 and place_one(group, decisions):
+                is_simple = is_ordinary and not owners and len(group.tasks) == 1
+                if is_simple and place_one(group, decisions):
                     continue
                 if self._contention.is_refused(group):
                     continue
@@ -293,7 +289,7 @@ class Scheduler(ClusterState):
                     agenda.enqueue()
                 agenda.requeue(group.key)
             if self._plugins.are_custom and self._follow_reads():
-                self._agenda.restart_pass()  # all groups were formed again
+                agenda.restart_pass()  # all groups were formed again
         agenda.end_pass()
         return limit
 

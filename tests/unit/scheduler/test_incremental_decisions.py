@@ -224,7 +224,7 @@ def test_changes_wake_the_tasks_that_can_take_their_predecessors_room(seed, feat
     History(seed, features).play(f"{CHANGES} change_node submit pin finish" + " start_first" * 4)
 
 
-@pytest.mark.parametrize("number", [92, 507])
+@pytest.mark.parametrize("number", [92, 507, 5029, 5093])
 def test_a_new_scheduler_renews_all_reservations_after_a_slot_gives_up_its_room(number):
     play_updates_and_policies(number)
 

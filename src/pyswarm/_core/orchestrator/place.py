@@ -201,8 +201,7 @@ class Placer(LoadsInSteps):
     def _report_task(self, view: Reader, task: Task) -> None:
         if task.id in self._outgoing:
             task = replace(task, desired_state=TaskState.SHUTDOWN)
-        is_unknown = task.service_id not in self.scheduler.service_labels
-        if is_unknown and task.state is TaskState.PENDING and _has_lost_policy(view, task):
+        if task.service_labels and task.state is TaskState.PENDING and _has_lost_policy(view, task):
             task = replace(task, desired_state=TaskState.REMOVE)
         may_park = task.job_iteration is not None and self.parks_jobs
         if not (may_park and self.scheduler._lines.park(self.scheduler, task)):
@@ -255,7 +254,7 @@ class Placer(LoadsInSteps):
 
 def _has_lost_policy(view: Reader, task: Task) -> bool:
     """Return whether a task's service was removed, and had scheduling policies."""
-    return has_policy_labels(task.service_labels) and view.service(task.service_id) is None
+    return view.service(task.service_id) is None and has_policy_labels(task.service_labels)
 
 
 def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:

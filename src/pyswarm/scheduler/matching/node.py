@@ -260,7 +260,7 @@ def without(info: NodeInfo, is_gone: Callable[[Holder], bool]) -> NodeInfo:
 
 def tasks_and_owners(info: NodeInfo) -> list[Task]:
     """Return a node's tasks, and a stand-in for the owner of each reservation."""
-    return [*info.tasks.values(), *map(Reservation.stand_in, info._reservations.values())]
+    return [*info.tasks.values(), *[one.stand_in for one in info._reservations.values()]]
 
 
 def with_owners(info: NodeInfo) -> NodeInfo:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 import attrs
 
 from pyswarm.model.objects import Endpoint, Task
@@ -12,7 +14,7 @@ from pyswarm.model.states import TaskState
 KEPT, RESERVED = "kept/", "reserved/"  # the prefixes that tell these ids from those of tasks
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, slots=False)
 class Reservation:
     """It takes resources and host ports of its node, but is not one of the node's tasks. It does
     not change while it is on the node."""
@@ -35,7 +37,7 @@ class Reservation:
     """The ids of the tasks that hold the devices or host ports for which the owner waits.
     ``resources`` leaves out the CPUs and memory that become free along with those."""
 
-    @property
+    @cached_property
     def id(self) -> str:
         return (KEPT if self.is_kept else RESERVED) + self.owner.id
 
@@ -49,8 +51,9 @@ class Reservation:
             return self
         return attrs.evolve(self, resources=resources_of(self.owner), donors=())
 
+    @cached_property
     def stand_in(self) -> Task:
-        """Return the owner as an inactive task of the node, for rules that keep tasks apart."""
+        """The owner as an inactive task of the node, for rules that keep tasks apart."""
         spec = self.owner.spec
         if self.is_kept:
             spec = replace(spec, resources=replace(spec.resources, reservations=self.resources))

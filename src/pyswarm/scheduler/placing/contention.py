@@ -509,6 +509,8 @@ class Contention:
     def is_refused(self, group: TaskGroup) -> bool:
         """If an equal task has just found no room, leave a due group pending and return True."""
         state = self._state
+        if not self._refused:
+            return False
         kind = group.shape, group.policy.priority, is_job(group.task)
         freed_end, since = self._refused.get(kind, (-1, 0.0))
         if freed_end != state.freed.end or not self.is_plain(group):
@@ -674,14 +676,18 @@ class Contention:
                 node_id = "" if reservation is None else reservation.node_id
                 if reservation is not None:
                     reservations.reserve(reservation)
-                    turn = state.turn_of(task)
-                    self.last_reserved = max(self.last_reserved or turn, turn)
+                    self.note_owner(task)
                 elif not group.policy.is_gang and reservations.is_in_force(task.id):
                     continue
                 elif task.id in reservations.reserved:
                     reservations.cancel(task.id)
                 if task.reserved_on != node_id:
                     self._rewrite(task, decisions, reserved_on=node_id)
+
+    def note_owner(self, task: Task) -> None:
+        """Keep ``last_reserved`` at or behind a task that has a reservation."""
+        turn = self._state.turn_of(task)
+        self.last_reserved = max(self.last_reserved or turn, turn)
 
     # Decisions
 

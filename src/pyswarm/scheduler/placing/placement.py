@@ -98,8 +98,8 @@ class GroupPlacement:
         if task.volume_node or (counts is not None and self._has_active_incumbent(task)):
             return False
         new = self._assigned(task, info, shape, MESSAGE_ASSIGNED)
-        del state.waiting[task.id]
-        state.close(group)
+        del state.waiting[task.id], state.groups[key]  # close(), inlined
+        state._agenda.forget(group)
         is_indexed = state.trees or state.on_neighbours or key[0] in state._slots
         if shape is state.plain and not is_indexed:  # track(), inlined
             state.tasks[new.id] = info.tasks[new.id] = new

@@ -52,6 +52,7 @@ class Wakeups:
         if reservations.reserved and self._must_lift(freed):
             agenda.begin_renewal()
             for task in reservations.lift(reservations.reserved):
+                self._contention.note_owner(task)  # the pass may end before its turn
                 if task.id in state.waiting:
                     agenda.add(state.waiting[task.id])
                 else:

@@ -126,7 +126,7 @@ class Agenda:
         self.postponed.pop(task_id, None)
 
     def is_postponed(self, group: TaskGroup) -> bool:
-        return not self.postponed.keys().isdisjoint(group.tasks.keys())
+        return bool(self.postponed) and not self.postponed.keys().isdisjoint(group.tasks.keys())
 
     def begin_call(self, now: float) -> list[str]:
         """Return the tasks that are tried again whatever has changed: those whose time has come,

@@ -530,12 +530,6 @@ class ClusterState:
         state = task.state
         if self.infers_policies and task.service_id not in self.service_labels:
             self._note_unreported(task)
-        if (
-            state > RUNNING
-            or (task.desired_state > COMPLETE and state >= ASSIGNED)
-            or (old and state <= PENDING)
-        ):
-            self._note_run(old or task)
         if task.failures and task.id not in self.failures.by_task:
             self.failures.record(task)
         if old is not None:
@@ -547,10 +541,12 @@ class ClusterState:
                 if info is not None and (old.desired_state <= COMPLETE) != (
                     task.desired_state <= COMPLETE
                 ):
+                    self._note_run(task)
                     self._recount(info, task)
                 if self._plugins.watches_tasks and info is not None and old != task:
                     self.touch_freed(info)
                 return
+            self._note_run(old)
             self.untrack(old)
         if (
             task.kept_room is not None
@@ -566,6 +562,8 @@ class ClusterState:
                 self._wait_in_group(task)
             return
         self._leave(task.id)
+        if state > RUNNING or (state >= ASSIGNED and task.desired_state > COMPLETE):
+            self._note_run(task)
         if ASSIGNED <= state <= RUNNING and task.node_id:
             self._note_neighbours(task)
             self.track(task)
@@ -644,7 +642,8 @@ class ClusterState:
             self._count_active(info, task.service_id)
         else:
             self.stopping[task.id] = None
-        self._note_load_change(info)
+        if self._logs_load:  # saves a call for each task
+            self._note_load_change(info)
         if self._plugins.watches_load:  # a custom filter may depend on a node's other tasks
             self.touch_freed(info)
 
@@ -844,7 +843,8 @@ class ClusterState:
 
     def _leave(self, task_id: str) -> None:
         """Remove a task from all collections of waiting tasks."""
-        self._agenda.discard_task(task_id)
+        if self.preassigned or self._agenda.to_shut_down:
+            self._agenda.discard_task(task_id)
         if (group := self.waiting.get(task_id)) is not None:
             self._leave_group(task_id)
             if group.policy.is_gang:  # its other waiting tasks may fit without this one
