@@ -84,7 +84,10 @@ ADVICE: Mapping[str, str] = {
     "job-overrun": "check its log, and bound it with `time_limit` and `restart_max_attempts`",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
     "work-failing": "the log of that process has the traceback",
-    "work-stuck": "make the function end when it is cancelled, or restart that process",
+    "work-stuck": (
+        "give its calls a timeout and make the function end when it is cancelled, or restart that "
+        "process"
+    ),
 }
 """What to do about each kind of problem. A fault that is not listed here has its advice in its own
 message."""
