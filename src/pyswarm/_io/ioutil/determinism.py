@@ -22,7 +22,6 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
-from pyswarm._io.ioutil.clock import virtual_clock
 from pyswarm.errors import Unimplemented
 
 T = TypeVar("T")
@@ -89,7 +88,7 @@ def deterministic(report: _Report) -> Iterator[None]:
 async def run_blocking(function: Callable[[*Ts], T], *args: *Ts) -> T:
     """Call ``function`` in a worker thread. In virtual time it runs in the loop, since the order in
     which threads finish would change the history."""
-    if virtual_clock() is None:
+    if _thread.report is None:
         return await trio.to_thread.run_sync(function, *args)
     await trio.lowlevel.checkpoint()
     return function(*args)
