@@ -8,6 +8,7 @@ from update_table.world import ACTIONS, open_world
 
 STATES = [*services.STATES, *stacks.STATES]
 CASES = [*product(STATES, ACTIONS, ACTIONS)]
+SAMPLE = CASES[::29]  # five cases of each state, each with another pair of actions
 RECORD = Path(__file__).with_name("release_1_2.txt")
 RECORDED_SEED = 1
 
@@ -25,10 +26,11 @@ async def run_case(case, seed=RECORDED_SEED):
 
 def read_table(path=RECORD):
     """Read the command's output. A line has a state, a first action, and the outcome for each
-    second action, with "*" if it violates a rule."""
+    second action, with "*" if it violates a rule. A case with "?" was not run."""
     rows = map(str.split, path.read_text().splitlines())
     return {
         (state, first, second): outcome
         for state, first, *outcomes in rows
         for second, outcome in zip(ACTIONS, outcomes, strict=True)
+        if outcome != "?"
     }

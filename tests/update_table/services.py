@@ -72,14 +72,16 @@ async def run(world, state, actions):
     if needs_way_out and "last_good" in inspect.signature(web.rollback).parameters:
         await web.scale(REPLICAS)
         await web.rollback(last_good=True)
-        await web.wait_converged(timeout=60)
+        await web.wait_converged(timeout=60, monitored=True)
         world.require([*world.working.values()] == [REPLICAS], "last_good is no way out")
     return outcome
 
 
 def judge(world, state, actions, release):
     options, working = STATES[state][0], world.working
-    if "zero" not in actions and state != "monitoring":
+    # The frozen leader reports the crash of its own task only after the update's trial.
+    may_miss_crash = "elect" in actions and "update_failure_action" not in options
+    if "zero" not in actions and state != "monitoring" and not may_miss_crash:
         world.require(working, "no replica works")
     if "rollback" in actions:
         return

@@ -10,6 +10,7 @@ from pyswarm.model.states import SpecVerdict
 
 NO_HISTORY = SpecHistory()
 AUTOMATIC_ROLLBACK = "update rolled back"  # how Docker begins the message of such a rollback
+LAST_GOOD_ROLLBACK = "manually requested rollback to the last good spec"
 
 
 def has_same_template(one: ServiceSpec, other: ServiceSpec) -> bool:
@@ -64,6 +65,13 @@ def is_rolled_back_automatically(service: Service) -> bool:
     """Return whether a rollback is in progress that a failure has started."""
     status = service.update_status
     return status is not None and status.message.startswith(AUTOMATIC_ROLLBACK)
+
+
+def may_roll_back_further(service: Service) -> bool:
+    """Return whether a rollback is in progress that goes on to a safer spec if its target fails."""
+    status = service.update_status
+    wants_good = status is not None and status.message == LAST_GOOD_ROLLBACK
+    return (wants_good or is_rolled_back_automatically(service)) and is_doubtful(service)
 
 
 def rollback_warnings(service: Service) -> tuple[str, ...]:

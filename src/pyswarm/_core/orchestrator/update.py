@@ -68,9 +68,7 @@ from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replace import replace
 from pyswarm.model.spec_history import (
     AUTOMATIC_ROLLBACK,
-    is_doubtful,
-    is_rolled_back_automatically,
-    needs_last_good,
+    may_roll_back_further,
     towards_last_good,
     towards_working,
 )
@@ -580,8 +578,7 @@ def _pause_or_roll_back(
     reason = f"due to failure or early termination of task {task_id}"
     rolls_back = is_rollback(service)
     service = with_failure(tx, service)
-    has_safer_spec = is_doubtful(service) and needs_last_good(service)
-    goes_further = is_rolled_back_automatically(service) and has_safer_spec
+    goes_further = may_roll_back_further(service) and towards_last_good(service) is not None
     if goes_further or (action is FailureAction.ROLLBACK and not rolls_back):
         if not (
             obstacle := _roll_back(tx, service, f"{AUTOMATIC_ROLLBACK} {reason}", task_id, admit)
@@ -605,15 +602,15 @@ def _roll_back(
     if service is None or service.previous_spec is None:
         return "no earlier spec is known to have worked"
     restore_versions(tx, target := service.previous_spec.task)
-    if missing := missing_file(tx, target):
-        return missing
     if lost := [one.target for one in target.networks if tx.network(one.target) is None]:
         return f"network {lost[0]} not found"
     try:
         service = admit(tx, service)
     except SwarmError as error:
         return truncated(f"refused by admission: {error.message}", REFUSAL_CHARACTERS_MAX)
-    assert service.update_status is not None
+    assert service.update_status is not None and service.previous_spec is not None
+    if missing := missing_file(tx, service.previous_spec.task):
+        return missing
     rolled_back = replace(
         # As in Docker, the rollback keeps the start time of its update.
         advance(service, Event.ROLL_BACK, service.update_status.started_at, message),

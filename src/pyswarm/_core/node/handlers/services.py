@@ -81,9 +81,9 @@ from pyswarm.model.references import names_in, with_names, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
 from pyswarm.model.spec_history import (
     AUTOMATIC_ROLLBACK,
+    LAST_GOOD_ROLLBACK,
     has_same_template,
-    is_doubtful,
-    is_rolled_back_automatically,
+    may_roll_back_further,
     towards_last_good,
     towards_working,
 )
@@ -196,7 +196,7 @@ def _continues_update(view: Reader, service: Service, spec: ServiceSpec) -> bool
         return False
     rollout = Rollout(service, view)
     may_roll_back = rollout.settings.failure_action is FailureAction.ROLLBACK or (
-        is_rolled_back_automatically(service) and is_doubtful(service)
+        may_roll_back_further(service)
     )
     return may_roll_back or bool(rollout.dirty or rollout.busy or rollout.behind)
 
@@ -353,6 +353,10 @@ def _towards_target(tx: Transaction, service: Service, request: UpdateService) -
             f"no spec of service {service.spec.name} is known to have worked",
             hint="update the service to a spec that works",
         )
+    if has_same_template(with_surviving_versions(tx, target.previous_spec), service.spec):
+        # Only a rotation separates the two, so an older spec is the only way back.
+        older = towards_last_good(replace(service, spec=target.previous_spec))
+        return replace(older or target, spec=service.spec)
     return target
 
 
@@ -377,7 +381,7 @@ def _roll_back(
         context.check_ports(tx, spec, service.id)  # another service may use the ports now
     check_rollback_order(tx, service, spec)
     if service.job_status is None:  # a job has no rolling update
-        message = "manually requested rollback"
+        message = LAST_GOOD_ROLLBACK if request.last_good else "manually requested rollback"
         if request.reason:
             message = f"{AUTOMATIC_ROLLBACK} due to {request.reason[:REASON_MAX]}"
         service = advance(service, Event.ROLL_BACK, tx.now, message)
@@ -407,7 +411,9 @@ def admit_automatic_rollback(tx: Transaction, service: Service, context: Context
     admission = attrs.evolve(context.admission, caller=Caller(via="swarm"))
     context = attrs.evolve(context, admission=admission)
     try:
-        spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
+        goes_further = phase_of(service) is Phase.ROLLING_BACK
+        wanted = with_surviving_versions(tx, previous) if goes_further else previous
+        spec = _run_admission(tx, wanted, service.spec, context, is_rollback=True)
         if spec == previous:
             return service
         _check_same_mode(spec, service.spec)
