@@ -2,11 +2,13 @@
 
 import shutil
 from collections import Counter
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._runtime.tls.clones import Clones
 from pyswarm.executors import CallableExecutor
 
 COPY = "copy", "127.0.0.3"
@@ -60,3 +62,23 @@ async def test_a_copy_gets_tasks_only_if_the_original_has_stopped(
             assert starts == {"original" if original_runs else "copy": 2}
             assert bool(await clone_reports(manager)) is original_runs
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("advertised", ["192.0.2.2:2377", "192.0.2.3:2377"])
+@pytest.mark.parametrize(("signs_of_life", "is_clone"), [(0, False), (1, False), (2, True)])
+async def test_an_open_connection_counts_only_if_it_answers(advertised, signs_of_life, is_clone):
+    """A host that has lost its power closes no connection, and its last message may arrive late."""
+    old, new = Mock(dialed=False, last_received_at=0), Mock(run=AsyncMock())
+    old.hello.addr, new.hello.addr, old.channel.failure = "192.0.2.2:2377", advertised, None
+    old.channel.sock.getpeername.return_value = "192.0.2.2", 1
+    new.channel.sock.getpeername.return_value = "192.0.2.3", 1
+
+    def probe():
+        old.last_received_at = min(old.last_received_at + 1, signs_of_life)
+
+    old.probe, clones = probe, Clones()
+    clones.name_in_session = lambda node_id: "worker"
+    assert await clones.refuse(new, old) is is_clone and bool(clones.problems()) is is_clone
+    await trio.sleep(61)
+    assert not clones.problems()

@@ -76,14 +76,14 @@ async def test_a_failed_pull_stops_no_task(kind, action, state):
 
 
 @pytest.mark.parametrize("kind", ["plain", "full nodes"])
-@pytest.mark.parametrize("event", ["label", "new spec", "rollback", "election", "crash"])
+@pytest.mark.parametrize("event", ["settings", "new spec", "rollback", "election", "crash"])
 async def test_the_old_task_serves_through_other_events_during_the_pull(kind, event):
     async with serving(kind, managers=3 if event == "election" else 1) as (swarm, web, engines):
         await web.update(image="app:slow")
         await trio.sleep(10)
         match event:
-            case "label":
-                await web.update(labels={"a": "b"})
+            case "settings":
+                await web.update(update_delay=1)
             case "new spec":
                 await web.update(env={"VERSION": "3"})
             case "rollback":
