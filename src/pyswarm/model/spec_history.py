@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.objects import JudgedSpec, Service, SpecHistory
 from pyswarm.model.replace import replace
@@ -27,11 +29,14 @@ def known_specs(service: Service) -> list[JudgedSpec]:
     return [*known, *history.older]
 
 
-def towards_last_good(service: Service) -> Service | None:
+def towards_last_good(
+    service: Service, restored: Callable[[ServiceSpec], ServiceSpec] = lambda spec: spec
+) -> Service | None:
     """Return the service with the last other spec that worked as its previous spec, with the
-    current number of replicas; None if no such spec is known."""
+    current number of replicas; None if no such spec is known. ``restored`` returns a spec as a
+    rollback would write it."""
     for one in known_specs(service):
-        if one.verdict.is_good and not has_same_template(one.spec, service.spec):
+        if one.verdict.is_good and not has_same_template(restored(one.spec), service.spec):
             spec = replace(one.spec, mode=service.spec.mode)
             return replace(service, previous_spec=spec, previous_spec_version=one.spec_version)
     return None

@@ -353,11 +353,9 @@ def _towards_target(tx: Transaction, service: Service, request: UpdateService) -
             f"no spec of service {service.spec.name} is known to have worked",
             hint="update the service to a spec that works",
         )
-    if has_same_template(with_surviving_versions(tx, target.previous_spec), service.spec):
-        # Only a rotation separates the two, so an older spec is the only way back.
-        older = towards_last_good(replace(service, spec=target.previous_spec))
-        return replace(older or target, spec=service.spec)
-    return target
+    # A spec that differs only in versions which rotations have removed would replace no task.
+    other = towards_last_good(service, partial(with_surviving_versions, tx))
+    return other if other is not None and request.last_good else target
 
 
 def _roll_back(

@@ -46,7 +46,7 @@ async def deploy(world, name, seconds, **more):
         ("doomed broken broken", "5v1"),
         ("monitoring zero up", "6v1"),
         ("doomed rotate zero", "0"),
-        ("monitoring zero rotate", "0"),
+        ("monitoring rotate zero", "0"),
         ("approved up same", "6v2"),
         ("stack-bad-updating up same", "5v1"),
         ("stack-bad-deferred broken same", "5v1"),
