@@ -51,3 +51,11 @@ def test_the_holder_of_a_host_port_is_a_donor():
     swarm.job("batch", 2, 2, ports=["80:80@host"])
     swarm.add("web", 1, 3)
     assert (swarm.where("batch"), swarm.where("web")) == ("a(a)", "aa-")
+
+
+def test_a_job_that_waits_for_a_port_and_a_gpu_inherits_the_larger_amount():
+    swarm = gpu_jobs(1, (8, 1))
+    swarm.job("listener", 0, ports=["80:80@host"])
+    swarm.job("both", 8, ports=["80:80@host"], generic={"gpu": 1})
+    swarm.add("web", 8)
+    assert (swarm.where("both"), swarm.where("web")) == ("(a)", "a")

@@ -73,7 +73,10 @@ def test_a_task_that_has_only_a_reservation_attracts_nobody(needing):
     swarm, keys = needing("db", a=4)
     swarm.job("batch", 3)
     swarm.add("db", 2)
+    swarm.add("bystander", 0)
     swarm.add("web", 0, **keys)
+    swarm.add("another", 0)
+    swarm.node("a", cpus=4)
     assert (swarm.where("db"), swarm.where("web")) == ("(a)", "-")
 
 
