@@ -1746,6 +1746,11 @@ class ServiceHandle(Handle[Service]):
     job_status: JobStatus | None
     pending_delete: bool
     owner: str
+    @property
+    def replicas(self) -> int | None:
+        """The wanted number of tasks, or of a job's completions, as of the handle's last read. It
+        is None for a global service or job.
+        """
     def scale(
         self,
         replicas: int,

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
+
 import attrs
 
+from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.value import Spec, since
 
 NANO = 1_000_000_000
@@ -79,3 +82,24 @@ class Platform(Spec):
     """The operating system, such as ``"linux"``."""
     architecture: str = ""
     """The architecture with any variant, such as ``"amd64"`` or ``"arm/v7"``."""
+
+
+def offered_resources(
+    generic: Mapping[str, int | Sequence[str]] | Iterable[GenericResource],
+) -> tuple[GenericResource, ...]:
+    """Convert what a node offers, such as ``{"gpu": 2}`` or ``{"gpu": ["a", "b"]}``. Raises
+    ``InvalidArgument`` for any other amount."""
+    if not isinstance(generic, Mapping):
+        return tuple(generic)
+    resources = []
+    for kind, amount in generic.items():
+        if type(amount) is int and amount >= 0:
+            resources.append(GenericResource(kind, amount))
+        elif isinstance(amount, list | tuple) and len(set(map(str, amount))) == len(amount):
+            resources.append(GenericResource(kind, names=tuple(amount)))
+        else:
+            raise InvalidArgument(
+                f"a node cannot offer {shown(amount)} of the generic resource {shown(kind)}",
+                hint='give a whole number, or different names such as ["GPU-a", "GPU-b"]',
+            )
+    return tuple(sorted(resources, key=lambda resource: resource.kind))

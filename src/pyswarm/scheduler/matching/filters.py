@@ -143,6 +143,10 @@ class ResourceFilter(ShapeFilter):
 
 def _lack_of_units(node: NodeInfo, need: GenericResource) -> str:
     units = node.units.get(need.kind)
+    for kind in node.units if units is None else ():
+        if kind.casefold() == need.kind.casefold():
+            wanted = f"{show_amount(need.amount)} {need.kind}"
+            return f"needs {wanted}, {node.name} offers {kind} instead (names are case-sensitive)"
     if need.thousandths:
         wanted = f"{show_amount(need.thousandths)} of one {need.kind}"
         if units is None:
