@@ -98,6 +98,9 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             node = cluster._store_backend.node
             members = [m for view in node.networks.networks.values() for m in view.members.values()]
             return sorted(m.id for m in members if m.service_id), node.machine.agent.trust.removed
+        case "errors":
+            problems = (await cluster.health()).problems
+            return [one.message for one in problems if one.severity == "error"]
         case "manages":
             return cluster.is_manager
         case "leads":

@@ -32,6 +32,7 @@ from pyswarm.model.faults import (
     REJOINING,
     SUBNET_OVERLAP,
     TASK_STUCK,
+    WARNING_FORMATS,
     fault_labels,
     reported_faults,
 )
@@ -91,6 +92,8 @@ class SelfCheck:
         if isinstance(endpoint := self._node.endpoint, TlsEndpoint):
             lasting += [(CLONED, problem) for problem in endpoint.clones.problems()]
         lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
+        if format := self._node.machine.agent.trust.format:
+            lasting = [fault for fault in lasting if WARNING_FORMATS.get(fault[0], 0) <= format]
         return (
             fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)}) | self.ports.labels()
         )

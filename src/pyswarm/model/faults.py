@@ -45,6 +45,9 @@ WARNINGS = frozenset(
         ROTATION_STUCK,
     }
 )
+WARNING_FORMATS = dict.fromkeys((LINK, PORT, SUBNET_OVERLAP, DISK_FILLING, OUTPUT_DROPPED), 10)
+"""The format from which nodes report each newer warning. An older manager shows an unknown code as
+an error, which would stop a rolling upgrade."""
 
 BACKUP_LABEL = "pyswarm.backup"
 """Marks a node that has a backup location, so that a manager without one can report that."""
