@@ -37,7 +37,8 @@ class PortCheck:
         self._first_refusals: dict[tuple[str, int], float] = {}  # by task and target port
         self._suspects: dict[tuple[str, int], None] = {}
         self._problems: dict[str, tuple[str, str]] = {}  # task → its service's name, and why
-        node.mesh.on_refused = self._on_refused
+        if isinstance(executor, ReachesTasks):  # otherwise no probe could ever succeed
+            node.mesh.on_refused = self._on_refused
 
     def faults(self) -> Iterator[tuple[str, str]]:
         """Yield a code and a message for each affected service."""

@@ -185,8 +185,8 @@ class AddressPool:
         raise PoolExhausted(self.pools, self.subnet_size)
 
     def allocate_outside(self, subnets: Iterable[SubnetLike]) -> str:
-        """Lease the lowest free subnet that overlaps none of ``subnets``, or else the lowest free
-        one.
+        """Lease the lowest free subnet, but if that overlaps one of ``subnets``, prefer the highest
+        that overlaps none. The ranges next to a used one are often used too, or requested later.
 
         Raises:
             PoolExhausted: no pool has a free subnet.
@@ -194,12 +194,15 @@ class AddressPool:
         """
         avoided = sorted(map(parse_subnet, as_tuple(subnets, SubnetLike)))
         for space, (start, end) in self._spans:
+            spans = [
+                space.blocks(first, size) for bits, first, size in avoided if bits == space.bits
+            ]
             block = space.free.lowest(start, end)
-            for bits, first, prefix in avoided:
-                if bits == space.bits and block is not None:
-                    low, high = space.blocks(first, prefix)
-                    if low <= block < high:
-                        block = space.free.lowest(high, end)
+            if block is not None and any(low <= block < high for low, high in spans):
+                block = space.free.highest(start, end)
+                for low, high in reversed(spans):
+                    if block is not None and low <= block < high:
+                        block = space.free.highest(start, low)
             if block is not None:
                 return self._take(space, space.first_address(block), self.subnet_size)
         return self.allocate()

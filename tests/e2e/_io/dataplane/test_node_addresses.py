@@ -8,8 +8,9 @@ import trio
 
 from pyswarm import Cluster, InvalidArgument, MemoryNetwork, Unavailable
 from pyswarm._io.ioutil.net import addresses
-from pyswarm._runtime import bootstrap, port_check
+from pyswarm._runtime import bootstrap, port_check, self_check
 from pyswarm._runtime.tls import joining
+from pyswarm.executors import ProcessExecutor
 from pyswarm.ipam import AddressPool
 from pyswarm.model import Node, NodeDescription
 from pyswarm.model.node_addresses import SITES_LABEL, sites_of
@@ -94,10 +95,11 @@ async def test_the_data_path_address_serves_the_mesh_and_nothing_else(monkeypatc
     ("hosts", "subnet"),
     [
         ("192.168.1.2/24", "10.0.0.0/24"),
-        ("10.0.7.5/24", "10.1.0.0/24"),
-        ("10.1.0.5/32,10.0.0.5/24,fd00::1/64", "10.2.0.0/24"),
-        ("10.3.0.5/12", "10.16.0.0/24"),
-        ("10.0.0.5/8", "10.1.0.0/24"),
+        ("10.0.7.5/24", "10.255.255.0/24"),
+        ("10.1.0.5/24", "10.0.0.0/24"),
+        ("10.254.0.5/32,10.255.0.5/24,10.0.0.5/24,fd00::1/64", "10.253.255.0/24"),
+        ("10.3.0.5/12,10.243.0.5/12", "10.239.255.0/24"),
+        ("10.0.0.5/8", "10.255.255.0/24"),
         ("10.0.0.5/9,10.128.0.5/9", "10.0.0.0/24"),
         ("nonsense", "10.0.0.0/24"),
     ],
@@ -108,13 +110,15 @@ def test_a_subnet_is_chosen_outside_the_nodes_sites_if_possible(hosts, subnet):
 
 
 @pytest.mark.parametrize(
-    ("pool", "subnet"), [("10.0.0.0/8", "10.1.0.0/24"), ("10.0.0.0/12", "10.0.0.0/24")]
+    ("pool", "subnet"), [("10.0.0.0/8", "10.255.239.0/24"), ("10.0.0.0/12", "10.0.0.0/24")]
 )
 async def test_only_the_default_pool_avoids_the_hosts_subnet(pool, subnet, monkeypatch):
     monkeypatch.setattr(bootstrap, "host_addresses", lambda: ["10.0.0.5/24"])
     behind_nat = {"listen_addr": "127.0.0.1:0", "advertise_addr": "192.0.2.1"}
     async with Cluster.init(default_addr_pools=[pool], **behind_nat) as cluster:
-        assert (await cluster.networks.create("back")).value.ipam[0].subnet == subnet
+        back = await cluster.networks.create("back")
+        await cluster.networks.create("explicit", subnet="10.1.0.0/16")
+        assert back.value.ipam[0].subnet == subnet
 
 
 @pytest.mark.parametrize(
@@ -163,3 +167,21 @@ async def test_a_task_on_the_wrong_port_is_a_warning_once_clients_fail(monkeypat
 
         await eventually(is_explained)
         assert [problem.severity for problem in await port_problems(cluster)] == ["warning"]
+
+
+async def test_a_slow_start_leaves_no_warning_if_the_executor_cannot_locate_tasks(monkeypatch):
+    monkeypatch.setattr(port_check, "CHECK_EVERY_S", 0.1)
+    monkeypatch.setattr(port_check, "REFUSING_S", 0)
+    port = free_port()
+
+    class Opaque(ProcessExecutor):
+        reach = None
+
+    command = ["sh", "-c", f"sleep 2; exec {sys.executable} -m http.server -b 127.0.0.2 {port}"]
+    async with Cluster.init(listen_addr="127.0.0.2:0", executor=Opaque()) as first:
+        token = await first.join_token("worker")
+        async with Cluster.join(first.addr, token, listen_addr="127.0.0.4:0", availability="drain"):
+            await first.services.create("web", command=command, ports=[f"{port}:80"])
+            await eventually(is_served, "127.0.0.4", port)
+            await trio.sleep(2 * self_check.CHECK_EVERY_S)
+            assert await port_problems(first) == []
