@@ -324,6 +324,37 @@ def test_host_mode_shows_a_udp_client_and_follows_the_label_for_the_proxy_protoc
     soon(lambda: "QUIT" in ask())
 
 
+ON_ONE_INTERFACE = """
+import os, socket
+link = os.popen("ip route show default").read().split()[4]
+tcp, udp = socket.socket(), socket.socket(type=socket.SOCK_DGRAM)
+for server in tcp, udp:
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.encode())
+    server.bind(("", 53))
+tcp.listen()
+is_parent = os.fork()
+while True:
+    if is_parent:
+        connection, client = tcp.accept()
+        connection.send(client[0].encode())
+    else:
+        _, client = udp.recvfrom(100)
+        udp.sendto(client[0].encode(), client)
+"""
+
+
+@on_private_host
+def test_host_mode_reaches_a_server_that_is_bound_to_its_interface():
+    hosts, one, _ = two_hosts()
+    node = hosts.start("one", "init", advertise_addr=one)
+    command = [sys.executable, "-Sc", ON_ONE_INTERFACE]
+    hosts.serve(node, "dns", "one", command=command, ports=["53:53@host", "53:53/udp@host"])
+    for protocol in "tcp", "udp":
+        script = f"exec 3<>/dev/{protocol}/{one}/53; echo >&3; timeout 2 dd count=1 <&3"
+        ask = f"ip netns exec client bash -c '{script}'"
+        assert soon(lambda ask=ask: sh(ask, check=False)) == hosts.client
+
+
 @ipv4_row
 @on_private_host
 def test_a_task_that_listens_elsewhere_is_explained_until_it_is_corrected(kind):

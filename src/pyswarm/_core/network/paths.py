@@ -101,6 +101,13 @@ class OverlayPaths:
         peers = [self._paths[key].peer for key in sorted(self._tracker.lost) if key in self._paths]
         return {peer.id: peer for peer in peers}
 
+    def lost_by_kind(self) -> tuple[frozenset[str], frozenset[str]]:
+        """Return the ids of the unreachable nodes on plain networks, and on encrypted ones."""
+        ids: tuple[list[str], list[str]] = [], []
+        for path in filter(None, map(self._paths.get, sorted(self._tracker.lost))):
+            ids[path.network.network.is_encrypted].append(path.peer.id)
+        return frozenset(ids[False]), frozenset(ids[True])
+
     def problems(self) -> Iterator[str]:
         """Describe the broken paths that lead to running tasks, each with its remedy."""
         for key in sorted({*self._tracker.lost, *self._shortfalls}):

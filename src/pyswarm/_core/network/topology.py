@@ -93,7 +93,7 @@ class NetworksView:
 
     def __init__(self) -> None:
         self.networks: dict[str, NetworkView] = {}
-        self._lost: frozenset[str] = frozenset()
+        self._lost = dict.fromkeys((False, True), frozenset[str]())  # by a network's encryption
 
     def nodes(self) -> dict[str, NetworkMember]:
         """Return the nodes that share a network with this node, by id, each as a member of the
@@ -105,13 +105,16 @@ class NetworksView:
                     nodes_by_id.setdefault(id, member)
         return nodes_by_id
 
-    def lose(self, lost: frozenset[str]) -> tuple[ChangeKey, ...]:
+    def lose(
+        self, lost: frozenset[str], encrypted: frozenset[str] | None = None
+    ) -> tuple[ChangeKey, ...]:
         """Set the nodes that are unreachable from this node, and return the keys of the objects
-        that this changes."""
-        changed, self._lost = lost ^ self._lost, lost
+        that this changes. ``encrypted`` has those of encrypted networks, if they differ."""
+        self._lost = {False: lost, True: lost if encrypted is None else encrypted}
         touched: dict[ChangeKey, None] = {}
         for id, network in self.networks.items():
-            network.lost = lost
+            lost = self._lost[network.network.is_encrypted]
+            changed, network.lost = lost ^ network.lost, lost
             for member in network.members.values():
                 if member.service_id and member.node_id in changed:
                     touched[id, "service", member.service_id] = None
@@ -130,7 +133,8 @@ class NetworksView:
             if update.is_gone or update.network is not None:
                 touched.update(dict.fromkeys(self._forget(update.network_id)))
             if update.network is not None:
-                self.networks[update.network_id] = NetworkView(update.network, lost=self._lost)
+                lost = self._lost[update.network.is_encrypted]
+                self.networks[update.network_id] = NetworkView(update.network, lost=lost)
                 touched[update.network_id, "network", update.network_id] = None
             view = self.networks.get(update.network_id)
             if view is not None:

@@ -23,6 +23,7 @@ class Pinger:
     def __init__(self, *networks, **mtus):
         view, self.paths, self.replies = NetworksView(), OverlayPaths(), {}
         view.learn(networks)
+        self.view = view
         self.paths.follow(view, "self", dict.fromkeys(view.networks, 1450) | mtus)
 
     def run(self, limits, rounds=CONFIRM_ROUNDS + 1):
@@ -87,3 +88,11 @@ def test_a_node_that_a_client_has_missed_is_probed_next():
     tracker = ReachabilityTracker(per_round=1)
     tracker.suspect("z")
     assert tracker.next_round(["a", "b", "z"]) == ["a", "z"]
+
+
+@pytest.mark.parametrize(("cut", "intact"), [("safe", "plain"), ("plain", "safe")])
+def test_a_peer_is_avoided_only_on_the_networks_that_do_not_reach_it(cut, intact):
+    pinger = Pinger(network("plain"), network("safe", encrypted=""))
+    pinger.run({f"{cut}/0": 0})
+    assert pinger.view.lose(*pinger.paths.lost_by_kind()) == ((cut, "service", "web"),)
+    assert (pinger.view.networks[cut].lost, pinger.view.networks[intact].lost) == ({"0"}, set())

@@ -125,10 +125,10 @@ class Kernel:
         return Connection(fork.close_on_fork(os.dup(namespace)), ports, address="")
 
     @_raises_os_error()
-    def allow_client_addresses(self, namespace: int) -> None:
+    def allow_client_addresses(self, namespace: int, address: str) -> None:
         """Prepare a task's namespace for the sockets of :mod:`.transparent`."""
         with namespaces.inside(namespace):
-            transparent.route_replies()
+            transparent.route_replies(address)
 
     @_raises_os_error()
     def unplug(self, ports: Iterable[int], address: str) -> None:

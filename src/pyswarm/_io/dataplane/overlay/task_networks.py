@@ -238,7 +238,9 @@ class TaskNetworks:
         ports = task.endpoint.ports if task.endpoint is not None else ()
         if any(port.publish_mode is PublishMode.HOST for port in ports):
             try:
-                await self._thread.run(kernel.allow_client_addresses, attached.namespace)
+                await self._thread.run(
+                    kernel.allow_client_addresses, attached.namespace, attached.address
+                )
                 attached.shows_clients = True
             except OSError as error:
                 hint = (
@@ -393,6 +395,7 @@ class TaskNetworks:
         """Ping the other nodes on this node's networks, over the same path as the networks'
         traffic."""
         lost_before: frozenset[str] = frozenset()
+        avoided = self.paths.lost_by_kind()
         next_change: trio.Event | None = None
         while self.is_on:
             await trio.sleep(PING_INTERVAL_S)
@@ -408,7 +411,9 @@ class TaskNetworks:
                 nodes = [f"{peer.name} at {peer.host}" for peer in lost.values()]
                 self._observe("networks.reach", level, {"lost": list(lost), "nodes": nodes})
                 lost_before = frozenset(lost)
-                self._touch(self.view.lose(lost_before))
+            if (by_kind := self.paths.lost_by_kind()) != avoided:
+                avoided = by_kind
+                self._touch(self.view.lose(*avoided))
             if not pings and len(self.view.nodes()) <= 1:
                 await next_change.wait()  # a peer can only appear with a change of the view
 

@@ -18,6 +18,7 @@ from pyswarm._io.dataplane.overlay import filters, namespaces
 from pyswarm._io.ioutil import fork
 
 MARK = 0x7073  # also the number of the routing table
+LOOPBACK_INDEX = 1
 SO_MARK, IP_TRANSPARENT, IP_BIND_ADDRESS_NO_PORT, IPV6_TRANSPARENT = 36, 19, 24, 75  # on Linux
 
 TCP_SETTINGS = {
@@ -40,17 +41,24 @@ table ip pyswarm_clients {{
 """
 
 
-def route_replies() -> None:
+def route_replies(task_address: str) -> None:
     """Deliver marked packets locally, in the calling thread's namespace. It may be repeated."""
     from pyroute2 import IPRoute, NetlinkError  # it is optional, and slow to import
 
     namespaces.set_sysctls(TCP_SETTINGS)
     filters.apply(UDP_TABLE)
     with IPRoute() as links:
-        for family, everything in ((socket.AF_INET, "0.0.0.0/0"), (socket.AF_INET6, "::/0")):
+        # A server that is bound to its interface ignores the routes of all other interfaces.
+        owners = [one["index"] for one in links.get_addr(socket.AF_INET, address=task_address)]
+        for family, everything, link in (
+            (socket.AF_INET, "0.0.0.0/0", owners[0] if owners else LOOPBACK_INDEX),
+            (socket.AF_INET6, "::/0", LOOPBACK_INDEX),
+        ):
             table = {"family": family, "table": MARK}
             try:
-                links.route("replace", dst=everything, type="local", scope="host", oif=1, **table)
+                links.route(
+                    "replace", dst=everything, type="local", scope="host", oif=link, **table
+                )
                 links.rule("add", fwmark=MARK, priority=1, **table)
             except NetlinkError as error:
                 # The kernel or the container may lack IPv6. The task cannot listen on it then.
