@@ -24,7 +24,7 @@ def describe_often(monkeypatch):
 async def later_description(cluster, executor):
     wanted = executor.descriptions + 5
     with trio.fail_after(60):
-        while executor.descriptions < wanted:
+        while executor.descriptions < wanted:  # noqa: ASYNC110 - it has no event
             await trio.sleep(0.05)
     return (await cluster.nodes.get(cluster.node_id)).value.description
 
