@@ -10,6 +10,7 @@ from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskStat
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.sickness import sickness
 from pyswarm.scheduler.matching.constraint import Constraint
+from pyswarm.scheduler.ranking.failures import Failures
 
 
 def check_policies(view: Reader, commit: Commit) -> Iterator[Violation]:
@@ -92,12 +93,17 @@ def check_affinities(view: Reader, commit: Commit) -> Iterator[Violation]:
         has_needs = spec.resources.reservations.nano_cpus or spec.placement.max_replicas
         if not policy.affinities or policy.is_sticky or has_needs:
             continue
+        failures = Failures()  # these rank before affinities
+        for sibling in view.tasks_of_service(service.id):
+            failures.record(sibling)
+        avoided = failures.penalties.get((service.id, task.spec_version), {})
         weights = {
             node.id: sum(w for text, w in policy.affinities if Constraint.parse(text).matches(node))
             for node in view.nodes()
             if node.id == task.node_id
             or (
                 not sickness(node)
+                and node.id not in avoided
                 and takes_tasks(node)
                 and not untolerated(node.spec.labels, policy.tolerations)
             )
