@@ -15,7 +15,7 @@ update waits for the restarts of such a slot, and pauses if there are none.
 Containers take seconds to replace, so an update notices a version that crashes early before it has
 started many slots. Processes and functions take only milliseconds. An update without a ``delay``
 therefore gives the first new process or function a *trial* period: the update starts no more slots
-until a new task has run for a few seconds.
+until a new task has run for a few seconds. A new leader first waits to hear from that task's node.
 
 A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
 of the new spec at once, outside ``parallelism``, and the update counts its failure but does not
@@ -36,6 +36,7 @@ has the origin UPDATED and a ``start_after`` that is not before ``started_at``.
 from __future__ import annotations
 
 from enum import Enum
+from math import inf
 
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._core.orchestrator.backlog import Backlog
@@ -69,6 +70,7 @@ from pyswarm.model.specs import UpdateConfig
 from pyswarm.model.states import (
     Availability,
     FailureAction,
+    NodeState,
     TaskOrigin,
     TaskState,
     UpdateOrder,
@@ -78,6 +80,8 @@ from pyswarm.model.states import (
 FINAL_SLACK = 1.0
 """The final monitoring period lasts ``delay`` plus this many seconds if ``delay`` is at least
 ``monitor``."""
+
+FIRST_REPORT_S = 1.0  # an agent reports its tasks just after its node has become ready
 
 Key = tuple[int, str]
 Order = tuple[bool, str, Key]
@@ -207,6 +211,7 @@ class Rollout:
         self._delayed: Deadlines[Key] = Deadlines()
         self._trial_s = _trial_seconds(service, self.settings)
         self._trials: Deadlines[Key] = Deadlines()  # when each running new process passes its trial
+        self._reports_due: dict[str, float] = {}  # by task on trial whose node had to reconnect
         self._pause_after = pause_after(service.spec) if awaits_approval(service) else 0
         self._new: dict[Key, None] = {}  # slots of the new spec, as long as the update may pause
         self._drained: dict[Key, None] = {}  # slots that a graceful drain has made unavailable
@@ -225,7 +230,7 @@ class Rollout:
     @property
     def started_at(self) -> float:
         status = self.service.update_status
-        return status.started_at if status is not None else float("inf")
+        return status.started_at if status is not None else inf
 
     @property
     def dirty(self) -> int:
@@ -267,8 +272,8 @@ class Rollout:
                 self.behind[key] = bool(new)
             if self.settings.delay:
                 self._delayed.set(key, up_at + self.settings.delay)
-            elif self._trial_s and any(map(self._is_on_trial, tasks)):
-                self._trials.set(key, up_at + self._trial_s)
+            elif self._trial_s and (task := next(filter(self._is_on_trial, tasks), None)):
+                self._trials.set(key, max(up_at + self._trial_s, self._reported_by(task, reader)))
         if self._pause_after:
             self._new.pop(key, None)
             version = self.service.spec_version
@@ -287,6 +292,15 @@ class Rollout:
 
     def _is_on_trial(self, task: Task) -> bool:
         return task.state is TaskState.RUNNING and _is_process(task) and self.has_created(task)
+
+    def _reported_by(self, task: Task, reader: Reader) -> float:
+        """Return when a new leader will know whether the task has crashed during the election."""
+        node = reader.node(task.node_id)
+        if node is not None and node.state is NodeState.UNKNOWN:
+            self._reports_due[task.id] = inf
+        elif self._reports_due.get(task.id) == inf:
+            self._reports_due[task.id] = node.updated_at + FIRST_REPORT_S if node else 0.0
+        return self._reports_due.get(task.id, 0.0)
 
     def _trial_ends_at(self, now: float) -> float | None:
         """Return the end of the trial that blocks dirty slots, or None."""
@@ -475,4 +489,5 @@ class Rollout:
         """Return the time at which the next step becomes possible without any other change."""
         if self.is_idle(now):
             return self.ends_at()
-        return self._trial_ends_at(now) or self._delayed.next()
+        wake = self._trial_ends_at(now) or self._delayed.next()
+        return None if wake == inf else wake
