@@ -29,7 +29,7 @@ from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import NotConverged, SwarmError
-from pyswarm.model import Task, TaskState
+from pyswarm.model import FailureAction, Service, Task, TaskState
 from pyswarm.model.strings import printable_lines
 
 if TYPE_CHECKING:
@@ -79,6 +79,22 @@ def describe_problems(problems: Sequence[core.Failed | core.Blocked]) -> str:
     return printable_lines(lines)
 
 
+def _is_verdict(outcomes: Outcomes, *, is_checked: bool) -> bool:
+    """Return whether these outcomes tell the caller how its own change has ended. Later checks
+    then refer to whatever runs, so that a long-lived handle does not fail forever."""
+
+    def may_hide_rollback(service: Service) -> bool:
+        status, update = service.update_status, service.spec.update
+        if status is not None and status.state.name.startswith("ROLLBACK"):
+            return not is_checked
+        is_automatic = update is not None and update.failure_action is FailureAction.ROLLBACK
+        return is_automatic and status is not None and status.state.is_under_way
+
+    return any(isinstance(one, core.Failed) for one in outcomes) or all(
+        isinstance(one, core.Converged) and not may_hide_rollback(one.service) for one in outcomes
+    )
+
+
 def takes_check(method: A, /) -> A:
     """Implement the keyword ``check`` of a ``wait_converged``. The error is raised in the caller's
     process, so that it works with every server and can hold the outcome."""
@@ -92,10 +108,14 @@ def takes_check(method: A, /) -> A:
         return await method(handle, *args, **kwargs)
 
     @functools.wraps(method)
-    async def with_check(*args: Any, check: bool = False, **kwargs: Any) -> Any:
-        outcome = await wait(*args, check=check, **kwargs)
-        outcomes = getattr(outcome, "outcomes", [outcome]) if check else ()
-        if problems := [one for one in outcomes if not isinstance(one, core.Converged)]:
+    async def with_check(handle: Any, /, *args: Any, check: bool = False, **kwargs: Any) -> Any:
+        written = handle._written
+        outcome = await wait(handle, *args, check=check, **kwargs)
+        outcomes = getattr(outcome, "outcomes", [outcome])
+        if handle._written is written and _is_verdict(outcomes, is_checked=check):
+            handle._note_verdict()
+        problems = [one for one in outcomes if not isinstance(one, core.Converged)]
+        if check and problems:
             error = NotConverged(describe_problems(problems))
             error.outcome, error.reason = outcome, getattr(outcome, "reason", error.message)
             raise error

@@ -149,7 +149,12 @@ class ServiceHandle(Handle[Service], target="service"):
     async def _note_write(self) -> None:
         """Remember the change that has produced ``value``, for ``wait_converged(check=True)``."""
         identify = partial(core.OwnChange.of, written=self.value)
-        self._written = await self._store_backend.read(identify, stale=True)
+        change = await self._store_backend.read(identify, stale=True)
+        # An update to the earlier template is another release, and no rollback.
+        self._written = change._replace(previous_digest=change.digest)
+
+    def _note_verdict(self) -> None:
+        self._written = ()
 
     @chained
     @writes(prepare=_prepare_scale, in_any_loop=True)
@@ -378,7 +383,7 @@ class ServiceHandle(Handle[Service], target="service"):
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         It also raises if this handle's last change was rolled back, and logs a warning if another
-        change has replaced it.
+        change has replaced it, unless an earlier wait has reported that change's outcome.
         """
         timeout = optional_timeout(timeout)
         backend = self._store_backend

@@ -158,8 +158,12 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             )
         )
 
+    def _note_verdict(self) -> None:
+        """Mark the deployment as reported. ``rollback(only_own=True)`` still needs it."""
+        self._written = self._written and (*self._written[:2], "reported")
+
     def _own_deployment(self) -> tuple[int, list[core.OwnChange]]:
-        version, changes = self._written or (0, ())
+        version, changes = self._written[:2] or (0, ())
         return version, [core.OwnChange(*change) for change in changes]
 
     @reads(in_any_loop=True)
@@ -216,7 +220,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             monitored=monitored,
             crash_patience=patience if timeout is None else inf,
         )
-        backend, own = self._store_backend, self._own_deployment()[1] if check else []
+        follows_own = check and "reported" not in self._written
+        backend, own = self._store_backend, self._own_deployment()[1] if follows_own else []
         stack_watcher.follow(own)
         outcomes = await wait_stable(
             self._store_backend,
@@ -245,7 +250,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         that deployment, and gives a service its last good spec if the previous one has failed.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to, or with ``only_own`` if the
-        deployment is not the stack's last change.
+        deployment is not the stack's last release.
         """
         check_type("only_own", only_own, bool, "True or False")
         is_own, (version, changes) = supports(self._backend, "own_store"), self._own_deployment()
