@@ -79,9 +79,7 @@ async def run(world, state, actions):
 
 def judge(world, state, actions, release):
     options, working = STATES[state][0], world.working
-    # The frozen leader reports the crash of its own task only after the update's trial.
-    may_miss_crash = "elect" in actions and "update_failure_action" not in options
-    if "zero" not in actions and state != "monitoring" and not may_miss_crash:
+    if "zero" not in actions and state != "monitoring":
         world.require(working, "no replica works")
     if "rollback" in actions:
         return

@@ -87,5 +87,5 @@ def judge(world, actions, release):
         world.require(started <= world.migrated, "a release starts without its migration")
     if release.startswith("v") and "drain" not in actions:  # a drain may end the migration
         world.require({*world.working} <= {release}, "a good release does not complete")
-    if actions.isdisjoint({"label", "rotate", "zero"}):  # after these, a pipeline undoes nothing
+    if "zero" not in actions:  # a release without replicas passes its pipeline
         world.require(not world.is_crashing, "a rejected release stays deployed")

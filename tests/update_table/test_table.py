@@ -17,8 +17,8 @@ CHANGED = {
     # A pipeline's undo keeps the number of replicas that an operator has set since.
     "stack-bad-migration zero label": "0",
     "stack-bad-deferred elect up": "6v1",
-    # The rotation is the last change, so the pipeline's undo is refused and the update pauses.
-    "stack-bad-deferred label rotate": "4v1!",
+    # A new leader hears of a crash before it replaces another replica.
+    "doomed-to-pause rotate elect": "4v1!",
 }
 """The outcomes that have changed, although those of 1.2 violated no rule."""
 

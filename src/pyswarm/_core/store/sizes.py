@@ -16,6 +16,7 @@ from pyswarm._core.store.indexes import LABEL_BYTES
 from pyswarm._core.store.reader import Reader
 from pyswarm._core.store.task_codec import STAMPS, TaskWriter
 from pyswarm.model.objects import Config, Network, Resource, Secret, Service, Swarm, Task, Volume
+from pyswarm.model.spec_history import known_specs
 from pyswarm.model.specs import Replicated, ReplicatedJob
 from pyswarm.model.wire import differ_of, encode, encoder_of, field_number, pack
 
@@ -155,9 +156,9 @@ def _item_size(obj: Secret | Config | Network | Volume) -> int:
 
 
 def _service_size(service: Service) -> int:
-    """Count the replicas before their tasks exist. Count the larger spec twice, so that an update
-    does not grow the state merely by keeping the previous spec."""
-    largest = max(_spec_size(service.spec), _spec_size(service.previous_spec))
+    """Count the replicas before their tasks exist. Count the largest spec twice, so that an update
+    does not grow the state merely by keeping earlier specs."""
+    largest = max([_spec_size(one.spec) for one in known_specs(service)])
     return ITEM_BYTES + replicas_size(service) + 2 * largest
 
 

@@ -20,7 +20,11 @@ from typing import Any
 
 import attrs
 
-from pyswarm._core.node.handlers.rotations import Payload
+from pyswarm._core.node.handlers.rotations import (
+    Payload,
+    with_surviving_versions,
+    without_reverted_rotations,
+)
 from pyswarm._core.node.handlers.stack_record import UndoPlan, undo_plan
 from pyswarm._core.node.handlers.stacks import (
     SERVICE_STEPS,
@@ -43,6 +47,7 @@ from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.references import (
     Reference,
     ReferenceParts,
+    names_in,
     reference_parts,
     references,
     with_id_and_name,
@@ -62,7 +67,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
-from pyswarm.model.spec_history import has_same_template, towards_working
+from pyswarm.model.spec_history import has_same_template, known_specs, towards_working
 from pyswarm.secretstore import version_of
 
 KINDS: dict[type, str] = {RemoveNetwork: "network", RemoveSecret: "secret", RemoveConfig: "config"}
@@ -130,15 +135,18 @@ def _origin(version: Payload) -> str:
 # -- rolling back
 
 
-def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Together:
+def rollback_request(
+    view: Reader, stack: str, *, is_own: bool = True, of_record: bool = False
+) -> Together:
     """Return the request that undoes the last change of a stack. A second rollback redoes the
-    change. Raises ``FailedPrecondition`` if there is nothing to undo.
+    change. Raises ``FailedPrecondition`` if there is nothing to undo. With ``of_record``, it undoes
+    the recorded deployment, whatever has followed it.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
     one by one, so only a record shows which services were deployed together."""
     services = [service for service in view.services() if stack_name(service) == stack]
     plan = undo_plan(view, stack)
-    changed = _changed_since(services, plan)
+    changed = [] if of_record else _changed_since(services, plan)
     if is_own and plan is not None:
         changed = [service for service in changed if _has_own_rollback(service, plan)]
     if len(changed) > 1 and not is_own:
@@ -239,13 +247,13 @@ def own_rollback_request(
     view: Reader, stack: str, version: int, changes: Iterable[OwnChange], *, is_own: bool
 ) -> Together:
     """Return the request that undoes the deployment whose record has ``version``. Raises
-    ``FailedPrecondition`` unless that is the stack's last change. The leader refuses the request
+    ``FailedPrecondition`` unless that is the stack's last release. The leader refuses the request
     if anything changes meanwhile."""
     plan, own = undo_plan(view, stack), {change.service_id: change for change in changes}
     is_last = plan is not None and plan.version == version
     is_replaced = any(one.is_replaced(view) for one in own.values() if view.service(one.service_id))
-    request = rollback_request(view, stack, is_own=is_own) if is_last else Together()
-    if plan is None or is_replaced or not request.stack:
+    request = rollback_request(view, stack, is_own=is_own, of_record=is_own) if is_last else None
+    if plan is None or is_replaced or request is None or not request.stack:
         raise FailedPrecondition(
             f"this deployment is not the last change of stack {stack}: it has changed no service, "
             "or another change has followed it",
@@ -253,7 +261,9 @@ def own_rollback_request(
         )
     if not is_own:
         return request
-    steps = tuple(safe for step in request.steps for safe in _towards_working(view, step, own))
+    steps = tuple(
+        safe for step in request.steps for safe in _towards_working(view, step, own, plan)
+    )
     if not _service_steps(steps):
         raise FailedPrecondition(f"stack {stack} has already been rolled back")
     read = [("service", one.id, one.version) for one in filter(None, map(view.service, own))]
@@ -261,7 +271,9 @@ def own_rollback_request(
     return Together(steps, stack, inverse_steps(view, steps), expect)
 
 
-def _towards_working(view: Reader, step: Step, own: Mapping[str, OwnChange]) -> Iterator[Step]:
+def _towards_working(
+    view: Reader, step: Step, own: Mapping[str, OwnChange], plan: UndoPlan
+) -> Iterator[Step]:
     """Yield a step of a rollback under the rules of an automatic one, since the deployment before
     the failed one may have failed too, or may never have had its turn."""
     if not isinstance(step, UpdateService) or step.service_id not in own:
@@ -271,6 +283,10 @@ def _towards_working(view: Reader, step: Step, own: Mapping[str, OwnChange]) -> 
     if own[service.id].is_undone(view, service) or (service.after and not is_job(service)):
         return  # it has rolled back by itself, or none of its releases has ever started
     recorded = step.spec or service.previous_spec or service.spec
+    if _is_rotated_since(view, service, plan):
+        spec = _earlier_release(view, service, recorded)
+        yield from _service_step(view, UpdateService(service.id, 0, spec))
+        return
     keeps_tasks = has_same_template(recorded, service.spec)
     if (keeps_tasks and phase_of(service) is not Phase.FAILED) or towards_working(service) is None:
         yield step
@@ -278,6 +294,26 @@ def _towards_working(view: Reader, step: Step, own: Mapping[str, OwnChange]) -> 
         yield UpdateService(
             service.id, service.version, rollback=True, reason="a failed deployment"
         )
+
+
+def _is_rotated_since(view: Reader, service: Service, plan: UndoPlan) -> bool:
+    used = (view.get(kind, id) for kind, id in names_in(service.spec.task))
+    return any(one and one.predecessors and one.version > plan.version for one in used)
+
+
+def _earlier_release(view: Reader, service: Service, recorded: ServiceSpec) -> ServiceSpec:
+    """Return the spec that undoes a deployment after a rotation, which a rollback would undo in its
+    place. The rotation stays, unless it may be the reason why the service fails."""
+    spec, digest = recorded, template_digest(view, service.spec)
+    if template_digest(view, recorded) != digest:
+        good = (one.spec for one in known_specs(service) if one.verdict.is_good)
+        # A removed version has another digest than its successor, unless it was the first.
+        usable = (with_surviving_versions(view, one) for one in good)
+        spec = next((one for one in usable if template_digest(view, one) != digest), recorded)
+        spec = attrs.evolve(spec, mode=service.spec.mode)
+    if phase_of(service) is Phase.FAILED:
+        return spec
+    return without_reverted_rotations(view, spec, service.spec)
 
 
 def _without_lost_payloads(

@@ -1,9 +1,11 @@
 """Rollbacks, rotations and jobs, when something else happens during a release."""
 
+from contextlib import suppress
+
 import pytest
 import trio
 
-from pyswarm import FailedPrecondition, NotConverged
+from pyswarm import FailedPrecondition, NotConverged, SwarmError
 from pyswarm._api.control.permissions import redacted
 from pyswarm._api.sdk.workloads import mistakes
 from pyswarm._runtime import bootstrap
@@ -48,6 +50,9 @@ async def deploy(world, name, seconds, **more):
         ("doomed rotate zero", "0"),
         ("monitoring rotate zero", "0"),
         ("approved up same", "6v2"),
+        ("failed resume elect", "3v1!"),
+        ("stack-bad-deferred label rotate", "5v1"),
+        ("stack-bad-updating count label", "5v1"),
         ("stack-bad-updating up same", "5v1"),
         ("stack-bad-deferred broken same", "5v1"),
     ],
@@ -304,3 +309,91 @@ async def test_a_failed_job_is_explained():
     async with open_world(1) as world:
         job = await create(world, "bad", mode="replicated-job", restart_condition="none")
         assert "no such setting" in str(await job.explain())
+
+
+async def test_a_new_leader_hears_of_a_crash_before_it_ends_a_trial():
+    async with open_world(1, has_election=True) as world:
+        web = await create(world, constraints=[f"node.id!={world.cluster.node_id}"])
+        await release(web, "bad", seconds=0.6)
+        await world.swarm.pause(world.cluster, 20)
+        await trio.sleep(25)
+        assert world.working == {"v1": 3}
+
+
+def test_a_handle_that_has_reported_its_outcome_checks_whatever_runs(caller):
+    async def scenario(cluster):
+        web = await done(cluster.services.create("web", image="greeter"))
+        await done(web.update(env={"V": "2"}))
+        await done(web.wait_converged(timeout=60))
+        await done((await done(cluster.services.get("web"))).rollback())
+        await done(web.refresh())
+        assert (await done(web.wait_converged(timeout=60, check=True))).tasks
+
+    caller.run(scenario)
+
+
+async def test_an_early_success_does_not_hide_an_automatic_rollback_which_is_reported_once():
+    async with open_world(1) as world:
+        web = await create(world, replicas=1, update_failure_action="rollback")
+        await web.update(env={"V": "bad"}).wait_converged(check=True)
+        await trio.sleep(20)
+        await web.refresh()
+        await web.wait_converged()
+        with pytest.raises(NotConverged, match="was undone"):
+            await web.wait_converged(check=True)
+        await web.wait_converged(check=True)
+        assert world.outcome() == "1v1"
+
+
+async def test_deploying_the_earlier_release_again_fails_no_older_handle():
+    async with open_world(1) as world:
+        await deploy(world, "v1", 16)
+        await (stack := await deploy(world, "v2", 0)).wait_converged(check=True)
+        await deploy(world, "v1", 0)
+        await stack.wait_converged(check=True)
+        await release(app := await world.cluster.services.get("shop_app"), "v3")
+        await release(await world.cluster.services.get("shop_app"), "v1")
+        await app.wait_converged(check=True)
+        assert world.outcome() == "5v1" and "was replaced" in app.warnings[-1]
+
+
+@pytest.mark.parametrize(
+    ("names", "key"), [("v2", "key_v2"), ("bad2", "key"), ("bad2 bad3", "key")]
+)
+async def test_a_deployments_undo_keeps_a_later_rotation_unless_that_has_failed(names, key):
+    async with open_world(1) as world:
+        for name in ("v1", *names.split()):
+            own = await deploy(world, name, 20)
+        with suppress(FailedPrecondition):
+            await world.cluster.secrets.rotate("key", "new", remove_old=False)
+        await world.act("up", "shop_app")
+        await world.act("label", "shop_app")
+        await trio.sleep(5)
+        await own.rollback(only_own=True)
+        await own.wait_converged(check=True)
+        tasks = [task for task in await own.tasks() if task.is_running]
+        assert {task.spec.container.secrets[0].secret_name for task in tasks} == {key}
+        assert world.working == {"v1": 6}
+
+
+async def test_the_last_good_spec_counts_towards_the_state_quota():
+    async with open_world(1) as world:
+        web = await create(world, container_labels={"large": "x" * 50_000})
+        before = (store := world.cluster._store_backend.store).state_bytes
+        await web.update(env={"V": "bad1"}, container_labels={})
+        await release(web, "bad2")
+        assert before <= store.state_bytes < before + 50_000
+
+
+@pytest.mark.parametrize("kind", ["secrets", "networks"])
+async def test_no_rollback_leads_to_a_last_good_spec_whose_parts_are_gone(kind):
+    async with open_world(1) as world:
+        await world.cluster.networks.create("key")
+        web = await create(world, replicas=1, **{kind: ["key"]})
+        await web.update(env={"V": "bad1"}, **{kind: []})
+        await trio.sleep(5)
+        await (await getattr(world.cluster, kind).get("key")).remove()
+        await web.update(env={"V": "bad2"}, update_failure_action="rollback")
+        assert "not rolled back" in (await web.wait_converged(monitored=True)).reason
+        with pytest.raises(SwarmError, match="not found"):
+            await web.rollback(last_good=True)
