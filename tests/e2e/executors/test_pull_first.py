@@ -95,3 +95,23 @@ async def test_the_old_task_serves_through_other_events_during_the_pull(kind, ev
         await trio.sleep(30)
         assert not engines.times("SIGTERM", "web")
         await web.wait_converged(timeout=300)
+
+
+async def test_a_change_to_start_first_during_the_pull_applies_to_the_waiting_task():
+    async with serving("plain") as (_, web, engines):
+        await web.update(image="app:slow")
+        await trio.sleep(10)
+        await web.update(update_order="start-first")
+        await web.wait_converged(timeout=300)
+        await trio.sleep(5)
+        assert [action for action, *_ in engines.history] == ["start", "SIGTERM", "end"]
+
+
+async def test_a_second_update_that_keeps_the_pulling_task_lets_the_old_one_serve():
+    async with serving("plain") as (_, web, engines):
+        await web.update(image="app:slow")
+        await trio.sleep(10)
+        await web.update(constraints=["node.hostname!=other"])
+        await trio.sleep(30)
+        assert not engines.history and len(await web.tasks()) == 2
+        await web.wait_converged(timeout=300, check=True)

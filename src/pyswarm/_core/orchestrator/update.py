@@ -403,6 +403,11 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
     gang relies on that. A start-first candidate without room may do the same while its incumbent
     does not run either, or a broken service could be corrected only with spare room.
     """
+    if new.pull_node and settings(service).order is UpdateOrder.START_FIRST and not service.after:
+        # The order was changed during the pull, so the incumbent will not give up its room.
+        new = replace(new, desired_state=TaskState.RUNNING, pull_node="", replaces="")
+        new = replace(new, kept_room=None, reserved_on="")
+        new = tx.update(new, because("update-slot", new.slot or new.node_id))
     if is_start_first := new.desired_state is TaskState.RUNNING:
         may_take_room = is_unplaced(new) and bool(new.err) and old.state < TaskState.RUNNING
         if (replaces := old.id if may_take_room else "") != new.replaces:
