@@ -4,6 +4,7 @@ A real engine cannot be made to hang in one chosen request, nor run in virtual t
 """
 
 import json
+import os
 import re
 from contextlib import asynccontextmanager
 from math import inf
@@ -37,9 +38,10 @@ class FakeEngine:
     def __init__(self, name, history=None):
         self.name, self.faults, self.is_away = name, {}, False
         self.containers, self.images, self.listeners = {}, set(), []
+        self.networks, self.start_s, self._ready_at = {}, 0, {}
         self.history = [] if history is None else history  # (action, container, time)
         self.info = {"Name": name, "NCPU": 2, "MemTotal": 1 << 32, "Architecture": "amd64"}
-        self.info["Plugins"] = {"Log": ["json-file"], "Volume": ["local"]}
+        self.info["Plugins"] = {"Log": ["json-file"], "Volume": ["local"], "Network": ["bridge"]}
         self.executor = ContainerExecutor("unix:///nonexistent/engine.sock")
         self.executor.client._open = self._open
         self.executor._description = from_info(self.info, Overrides())
@@ -87,6 +89,11 @@ class FakeEngine:
                 return Reply(self.pull(name))
             case "POST", "volumes", "create":
                 return Reply(json.loads(body))
+            case "POST", "networks", "create":
+                network = json.loads(body)
+                self.networks[network["Name"]] = {"Id": network["Name"], **network}
+            case "GET", "networks", name:
+                return Reply(self.networks[name]) if name in self.networks else missing
             case "GET", "containers", "json":
                 return Reply([])
             case "POST", "containers", "create":
@@ -99,7 +106,10 @@ class FakeEngine:
             case "GET", "containers", id, "json":
                 return Reply(self.containers[id])
             case "POST", "containers", id, "start":
-                self.containers[id]["State"] = {"Status": "running"}
+                ready_at = self._ready_at.setdefault(id, trio.current_time() + self.start_s)
+                await trio.sleep_until(ready_at)  # a start continues when its client leaves
+                state = {"Status": "running", "Running": True, "Pid": os.getpid()}
+                self.containers[id]["State"] = state
                 self.history.append(("start", id, trio.current_time()))
             case "POST", "containers", id, "kill":
                 self.history.append((query["signal"], id, trio.current_time()))

@@ -18,7 +18,9 @@ from pyswarm._core.agent import Executor, Exited, Started, TaskContext
 from pyswarm._core.agent.abilities import ReportsOutages
 from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.model.faults import EXECUTOR_PLUGIN
-from pyswarm.model.stored_texts import START_HUNG
+from pyswarm.model.objects import Task
+from pyswarm.model.states import RestartCondition, TaskOrigin
+from pyswarm.model.stored_texts import HUNG_MARK, START_HUNG
 
 PLUGIN = EXECUTOR_PLUGIN
 
@@ -26,21 +28,35 @@ START_TIMEOUT_S = 90.0
 """The built-in executors give up a step of a start after this time. Pulls and health checks have
 limits of their own."""
 
+SLOW_START_S = 900.0  # the extra time for a start that must not fail merely because it is slow
+
 STOPS = ("shutdown", "terminate", "remove")
 
 HANG_S = 20.0
 """A call that should be brief is reported after this time, but it may still finish."""
 
 
+def extra_start_time(task: Task) -> float:
+    """Return how much longer than usual a start may take. Nothing tells a slow start from one that
+    hangs, so it is given up early only once, and only if that costs no more than a restart."""
+    policy = task.spec.restart
+    is_limited = policy and (policy.max_attempts or policy.condition is RestartCondition.NONE)
+    can_move = (task.slot or task.is_in_replicated_job) and not task.volume_node
+    has_hung = any(HUNG_MARK in failure.task_id for failure in task.failures)
+    is_cheap = can_move and not (is_limited or has_hung or task.origin is TaskOrigin.UPDATED)
+    return 0.0 if is_cheap else SLOW_START_S
+
+
 @contextmanager
 def start_deadline(
-    kind: type[TaskRejected | TaskFailed], step: str, *, shield: bool = False
+    task: Task, kind: type[TaskRejected | TaskFailed], step: str, *, shield: bool = False
 ) -> Iterator[None]:
     """Cancel a step of a start that hangs, and raise ``kind``."""
-    with trio.move_on_after(START_TIMEOUT_S, shield=shield) as scope:
+    limit_s = START_TIMEOUT_S + extra_start_time(task)
+    with trio.move_on_after(limit_s, shield=shield) as scope:
         yield
     if scope.cancelled_caught:
-        raise kind(f"{START_HUNG}: {step} took more than {START_TIMEOUT_S:g} s")
+        raise kind(f"{START_HUNG}: {step} took more than {limit_s:g} s")
 
 
 class Faults(Protocol):
@@ -68,7 +84,8 @@ class ExecutorGuard:
         self._pids: dict[str, int] = {}
 
     async def prepare(self, task: TaskContext) -> None:
-        with self._watch("prepare", inf, task.id):  # it may pull an image of any size
+        may_pull = self._is_plugin or self._reports_outages  # an image can have any size
+        with self._watch("prepare", inf if may_pull else START_TIMEOUT_S, task.id):
             await self._executor.prepare(task)
 
     async def start(self, task_id: str) -> Started:

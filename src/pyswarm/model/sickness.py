@@ -16,6 +16,12 @@ from pyswarm.model.strings import abridged
 SICKNESS_FORMAT = 10  # the format that stores failed starts
 SERVICES_MIN = 2  # the trouble of one service may be its own, such as a missing directory
 
+REJECTABLE = (
+    *("image", "user", "groups", "dir", "mounts", "hostname", "hosts", "read_only", "tty"),
+    *("privileges", "capability_add", "capability_drop", "sysctls", "ulimits", "stop_signal"),
+)
+"""The settings for which a node may reject one run, although it would start others."""
+
 
 def sickness(node: Node) -> str:
     """Return why a node is sick, or "" if it is not."""
@@ -49,5 +55,5 @@ def program_of_run(spec: TaskSpec) -> str:
     """Return the ``FailedStart.program`` of a ``run`` or ``call``. Each is a service of its own,
     with its own arguments."""
     container = spec.container
-    parts = container and (container.image, container.user, container.dir, container.mounts)
+    parts = container and [getattr(container, name) for name in REJECTABLE]
     return f"run {crc32(repr((parts, spec.resources.limits)).encode()):x}"

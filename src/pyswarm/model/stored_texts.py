@@ -22,6 +22,9 @@ NODE_UNFIT = "assigned node no longer meets constraints"
 START_HUNG = "the start was given up"
 """The beginning of the error of a task that never ran, because a call of its executor hung."""
 
+HUNG_MARK = ".hung"
+"""A part of the task id in the extra ``Task.failures`` that a start adds if it hangs."""
+
 STALLED = "the pull made no progress"
 """A part of the error of a task whose pull was given up."""
 

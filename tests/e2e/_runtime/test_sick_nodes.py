@@ -190,3 +190,37 @@ async def test_a_job_that_starts_nowhere_leaves_no_node_sick():
         await cluster.services.create("job", image="work", replicas=10, **options)
         await trio.sleep(2)
         assert trouble.rejections == 10 and not await reports(cluster)
+
+
+async def test_the_end_of_an_outage_of_all_nodes_leaves_none_sick():
+    async with swarm_of() as (cluster, trouble):
+        trouble.errors = dict.fromkeys([SICK, "node-2", "node-3"], "the file server is down")
+        for name in "one", "two":
+            await cluster.services.create(name, image="serve", restart_delay=2)
+        await trio.sleep(200)
+        trouble.errors.clear()
+        for service in await cluster.services.list():
+            while not await service.running():  # noqa: ASYNC110
+                await trio.sleep(1)
+        assert not await reports(cluster)
+
+
+async def test_runs_with_a_mistake_do_not_make_their_node_sick():
+    async with swarm_of() as (cluster, _):
+        for _ in range(2):
+            with pytest.raises(FailedPrecondition):
+                await cluster.run(["x"], image="work", read_only=True)
+        assert (await cluster.run(["x"], image="work")).node == SICK
+        assert not await reports(cluster)
+
+
+@pytest.mark.parametrize(("pause_s", "most"), [(1, 4), (90, 6)])
+async def test_services_with_one_replica_find_a_sick_node_soon(pause_s, most):
+    async with swarm_of() as (cluster, trouble):
+        trouble.errors[SICK] = READ_ONLY
+        for name in "one", "two":
+            here = {f"node.hostname=={SICK}": 1}
+            await cluster.services.create(name, image="serve", affinities=here)
+            await trio.sleep(pause_s)
+        await trio.sleep(80)
+        assert await reports(cluster) and trouble.rejections <= most

@@ -8,14 +8,20 @@ import errno
 import os
 import signal
 import threading
-from contextlib import asynccontextmanager
+from collections import defaultdict
+from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
 from pkgutil import resolve_name
+from types import SimpleNamespace
 
+import attrs
 import pytest
 import trio
 
-from pyswarm.errors import TaskGone
-from pyswarm.executors import ProcessExecutor
+from pyswarm.errors import SwarmError, TaskGone, TemporaryFailure
+from pyswarm.executors import CallableExecutor, ProcessExecutor
+from pyswarm.executors.container.namespaces import HOLDER_NAME
+from pyswarm.model.engine import Command
 from pyswarm.testing import LocalSwarm
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.fake_engine import Engines, FakeEngine
@@ -43,8 +49,31 @@ CALLS = [
     (f"{PROCESS}.preparation.Preparer.final_launch", "start", False),
     (f"{PROCESS}.supervised.kill_rest", "kill", False),
     (f"{PROCESS}.preparation.Preparer.remove", "stop", False),
+    (f"{PROCESS}.volume_mounts.mount", "start", True),
+    (f"{PROCESS}.preparation.Preparer.resolve", "exec", False),
+    (f"{PROCESS}.executor.usage_below", "stats", False),
+    (f"POST /containers/create.name={HOLDER_NAME}", "start", True),
+    (f"POST /containers/{HOLDER_NAME}.*/start", "start", True),
+    (f"GET /containers/{HOLDER_NAME}", "start", True),
+    (f"DELETE /containers/{HOLDER_NAME}", "crash", True),
+    ("GET /networks/front", "start", True),
+    ("POST /networks/create", "start", True),
+    ("POST /networks/.*/connect", "start", True),
+    ("POST /containers/victim.*/exec", "exec", False),
+    ("GET /containers/victim.*/stats", "stats", False),
+    ("GET /containers/victim.*/top", "top", False),
+    ("GET /containers/victim.*/logs", "logs", False),
+    ("GET /containers/victim.*/archive", "copy", False),
 ]
 QUICK = [CALLS[3], CALLS[4], CALLS[5], CALLS[13], CALLS[16]]
+QUERIES = {
+    "exec": lambda executor, id: executor.execute(id, Command(argv=("true",))),
+    "stats": lambda executor, id: executor.stats(id),
+    "top": lambda executor, id: executor.processes(id),
+    "logs": lambda executor, id: anext(executor.logs(id)),
+    "copy": lambda executor, id: anext(executor.copy_out(id, "/v")),
+}
+TMPFS = "source=vv,target=/mnt,volume-driver=local,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
 
 
 class Containers:
@@ -57,6 +86,23 @@ class Containers:
 
     def options(self, name):
         return {"image": f"{name}:1", "mounts": [f"source={name},target=/v,volume-label=a=b"]}
+
+    def executor(self):
+        return self.engines[HERE].executor
+
+    def give_victim_a_holder(self, patch):
+        """A swarm in virtual time has no overlay networks, for which tasks would get holders."""
+        real = self.executor().prepare
+
+        async def attach(namespace):
+            return SimpleNamespace(address="10.0.0.2")
+
+        async def prepare(task):
+            await real(attrs.evolve(task, attach=attach) if task.service_name == "victim" else task)
+
+        patch(self.executor(), "prepare", prepare)
+        patch(type(self.executor().client.address), "owner", (0, 0))
+        patch("pyswarm.executors.container.namespaces._runs_program", lambda *_: True)
 
     def inject(self, call, how):
         self.engines[HERE].faults[call] = how
@@ -73,7 +119,10 @@ class Containers:
 
 class Processes:
     def __init__(self, monkeypatch):
-        self.swarm = LocalSwarm(1, 1, executor=lambda name: ProcessExecutor(), heartbeat_period=5)
+        self.executors = defaultdict(ProcessExecutor)
+        self.swarm = LocalSwarm(
+            1, 1, executor=lambda name: self.executors[name], heartbeat_period=5
+        )
         self.poll_s, self.patch = 0.05, monkeypatch.setattr
         self.repaired, self.reached = threading.Event(), threading.Event()
         self.patch("pyswarm.executors.guard.HANG_S", 0.2)
@@ -82,6 +131,9 @@ class Processes:
 
     def options(self, name):
         return {"command": ["sleep", "999"]}
+
+    def executor(self):
+        return self.executors[HERE]
 
     def inject(self, call, how):
         real = resolve_name(call)
@@ -128,6 +180,8 @@ async def running(backend):
 async def test_other_tasks_go_on_and_the_stuck_one_is_named(
     monkeypatch, call, step, is_replaced, how
 ):
+    if os.geteuid() and (HOLDER_NAME in call or call.endswith(".mount")):
+        pytest.skip("holders and mounts need root")
     backend = Processes(monkeypatch) if call.startswith("pyswarm") else Containers()
 
     async def until(condition):
@@ -148,11 +202,27 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
     async def has_stopped():
         return not await other.tasks()
 
-    async with running(backend) as cluster:
+    async def has_successor():
+        return [new for new in await victim.running() if new.id != task.id]
+
+    async def query():
+        with suppress(SwarmError, OSError):
+            await QUERIES[step](backend.executor(), task.id)
+
+    async with running(backend) as cluster, trio.open_nursery() as queries:
         deadline = trio.current_time() + 120
+        options = {"affinities": {f"node.hostname=={HERE}": 1}, "restart_delay": 0.1}
+        if HOLDER_NAME in call:
+            backend.give_victim_a_holder(monkeypatch.setattr)
+        elif call.endswith(".mount"):
+            options["mounts"] = [TMPFS]
+        elif "/networks" in call:
+            options["networks"] = ["front", "back"]
+            for name in options["networks"]:
+                await cluster.networks.create(name, driver="bridge")
         if step == "start":
             backend.inject(call, how)
-        victim = await create("victim", affinities={f"node.hostname=={HERE}": 1}, restart_delay=0.1)
+        victim = await create("victim", **options)
         if step != "start":
             await until(victim.running)
             [task] = await victim.running()
@@ -162,6 +232,8 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
                 await backend.wait_reached()
             if step == "crash":
                 backend.crash(task)
+            elif step in QUERIES:
+                queries.start_soon(query)
             else:
                 await victim.remove()
         await backend.wait_reached()
@@ -174,6 +246,14 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
         await other.scale(0)
         await until(has_stopped)
 
+        if step in QUERIES:  # only the caller waits
+            assert [one.id for one in await victim.running()] == [task.id]
+            backend.repair()
+            queries.cancel_scope.cancel()
+            return
+        if step == "crash" and is_replaced:
+            await until(has_successor)
+            return
         if how == "hangs" or step == "start" or isinstance(backend, Containers):
             await until(is_named)  # the other faults pass with the next attempt
         if is_replaced:
@@ -230,3 +310,37 @@ async def test_the_holder_of_a_pruned_container_is_removed():
         with pytest.raises(TaskGone):
             await executor.start(task.id)
         assert not engine.containers
+
+
+async def test_a_program_that_exits_with_255_while_its_node_is_away_keeps_its_code():
+    engine, now = FakeEngine(HERE), datetime.now(UTC).isoformat()
+    state = {"Status": "exited", "ExitCode": 255, "StartedAt": now}
+    engine.containers["web"] = {"Id": "web", "State": state}
+    async with engine.executor as executor:
+        await executor._adopt("task", "web")
+        assert (await executor.wait("task")).code == 255
+
+
+async def test_a_task_is_terminated_if_a_custom_executor_can_never_shut_it_down():
+    ended = trio.Event()
+
+    async def serve(task):
+        try:
+            await trio.sleep_forever()
+        finally:
+            ended.set()
+
+    class Executor(CallableExecutor):
+        async def shutdown(self, task_id):
+            raise TemporaryFailure("the guest does not answer")
+
+    async with LocalSwarm(
+        1, 0, executor=lambda _: Executor({"serve": serve}, own_thread=False), virtual_time=True
+    ) as swarm:
+        web = await swarm[HERE].services.create("web", image="serve")
+        await web.wait_converged(timeout=60)
+        await web.scale(0)
+        await trio.sleep(20)
+        has_ended = ended.is_set()
+        del Executor.shutdown  # so that the swarm can close in any case
+        assert has_ended

@@ -80,11 +80,17 @@ class FailedStarts:
                 self._on_failure(tx, node, task)
 
     def _on_start(self, tx: Transaction, task: Task) -> None:
+        program = _program_of(task)
         if (node := tx.node(task.node_id)) is not None:
             self._write(tx, node, ())
-        program = _program_of(task)
-        nodes = filter(None, map(tx.node, sorted(self._unproven.get(program, ()))))
-        self._set_proven(tx, nodes, program, True)
+            # What has failed on this working node too had a shared cause, such as a file server.
+            for shared in dict.fromkeys(record.program for record in node.failed_starts):
+                for other in self._unproven_nodes(tx, shared):
+                    self._write(tx, other, [f for f in other.failed_starts if f.program != shared])
+        self._set_proven(tx, self._unproven_nodes(tx, program), program, True)
+
+    def _unproven_nodes(self, view: Reader, program: str) -> Iterable[Node]:
+        return filter(None, map(view.node, sorted(self._unproven.get(program, ()))))
 
     def _set_proven(self, tx: Transaction, nodes: Iterable[Node], program: str, to: bool) -> None:
         for node in nodes:
@@ -146,6 +152,14 @@ class FailedStarts:
             self._expiries.set(node_id, min(map(_end_of, new)))
         else:
             self._expiries.discard(node_id)
+
+
+def is_suspect(view: Reader, task: Task) -> bool:
+    """Return whether a task's node could start neither it nor the task of another service."""
+    node = view.node(task.node_id)
+    if node is None or _has_started(task) or not _may_blame_node(task):
+        return False
+    return any(record.service != task.service_name for record in node.failed_starts)
 
 
 def _end_of(record: FailedStart) -> float:

@@ -38,6 +38,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.approval import service_for_successor
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.depends_on import awaited_services
+from pyswarm._core.orchestrator.failed_starts import is_suspect
 from pyswarm._core.orchestrator.fit import meets_constraints, neighbours_fit
 from pyswarm._core.orchestrator.gangs import prepare_successor, stop_rest_of_gang
 from pyswarm._core.orchestrator.leaving import must_leave, serves_drain, stays_for_now
@@ -78,7 +79,7 @@ from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from pyswarm.model.stopping import grace_period_of
-from pyswarm.scheduler.ranking.failures import failures_to_record
+from pyswarm.scheduler.ranking.failures import failures_to_record, with_penalty
 
 
 class Restarts(LoadsInSteps):
@@ -341,6 +342,8 @@ def _successor(
     )
     if not is_pinned(service):
         failures = failures_to_record(slot.tasks, service.spec_version, now)
+        if {failure.node_id for failure in failures} == {task.node_id} and is_suspect(tx, task):
+            failures = with_penalty(failures, ".suspect")  # a start elsewhere will tell
         successor = replace(successor, failures=failures)
     if is_same_spec:
         successor = replace(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
@@ -21,6 +22,7 @@ from pyswarm._io.docker_client.engine import (
     has_timed_out,
     items,
 )
+from pyswarm._io.docker_client.output import seconds
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND
@@ -78,7 +80,7 @@ class TaskContainer:
     """The value of ``watch.disconnects`` when the container was last seen running."""
     is_start_sent: bool = False
     awaits_health: bool = False
-    was_found_ended: bool = False  # whether it ended while its node was away
+    has_ended_with_host: bool = False  # whether it was found ended, and predates the last boot
     kill_at: float | None = None
     """The end of the grace period, once the stop signal has been delivered."""
     code_eraser: bytes = b""
@@ -94,7 +96,9 @@ class TaskContainer:
         mounts = [mount for mount in items(details.get("Mounts")) if mount.get("Type") == "volume"]
         self.volumes = tuple(str(mount.get("Name")) for mount in mounts)
         if fields(details, "State").get("Status") != "created":
-            self.was_found_ended = has_ended(fields(details, "State"))
+            state, booted_at = fields(details, "State"), time.time() - time.monotonic()
+            is_older = seconds(str(state.get("StartedAt"))) < booted_at
+            self.has_ended_with_host = is_older and has_ended(state)
             self.started = start_status(details)
             self._start_podman_health_checks(details)
             self.began.set()
@@ -152,7 +156,7 @@ class TaskContainer:
             return Exited(KILLED, "its container was removed")
         if has_ended(fields(details, "State")):
             ended = exit_status(details)
-            if ended.code == LOST_BY_ENGINE and self.was_found_ended:
+            if ended.code == LOST_BY_ENGINE and self.has_ended_with_host:
                 raise gone_error(self.task_id)
             if ended.code == 0 and self._has_ended_with_engine():
                 return Exited(KILLED, "it was stopped with its engine")

@@ -12,12 +12,12 @@ keeps fewer tasks than may fail in five minutes, each successor also records the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 
 from pyswarm.model.objects import Failure, Task
 from pyswarm.model.states import TaskState
-from pyswarm.model.stored_texts import STALLED, START_HUNG
+from pyswarm.model.stored_texts import HUNG_MARK, STALLED, START_HUNG
 
 FAILURES_PENALISED = 5  # SwarmKit's maxFailures
 FAILURE_SECONDS = 300.0  # SwarmKit's monitorFailures
@@ -73,13 +73,15 @@ def _recorded_by(task: Task) -> tuple[Failure, ...]:
     own = (Failure(task.id, task.node_id, task.status_at),) if is_failure(task) else ()
     # Five attempts that hang would take too long.
     if own and (task.err.startswith(START_HUNG) or STALLED in task.err):
-        repeats = (f"{task.id}.{number}" for number in range(1, FAILURES_PENALISED))
-        return (
-            *task.failures,
-            *own,
-            *(Failure(id, task.node_id, task.status_at) for id in repeats),
-        )
+        return (*task.failures, *with_penalty(own, HUNG_MARK))
     return (*task.failures, *own)
+
+
+def with_penalty(failures: Sequence[Failure], mark: str) -> tuple[Failure, ...]:
+    """Return one node's failures, with the last one repeated until the node is penalised."""
+    last = failures[-1]
+    ids = (f"{last.task_id}{mark}{n}" for n in range(len(failures), FAILURES_PENALISED))
+    return (*failures, *(Failure(id, last.node_id, last.at) for id in ids))
 
 
 class Failures:

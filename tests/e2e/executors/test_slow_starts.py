@@ -1,0 +1,54 @@
+"""A start that is merely slow succeeds, and one that hangs does not wait for ever."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from pyswarm.testing import LocalSwarm
+from support.fake_engine import Engines
+
+
+@asynccontextmanager
+async def slow_swarm(start_s):
+    engines = Engines()
+    async with LocalSwarm(
+        1, 1, executor=engines.executor, virtual_time=True, heartbeat_period=20
+    ) as swarm:
+        for engine in engines.values():
+            engine.start_s = start_s
+        yield swarm.managers[0], engines
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"mode": "global"}, {"restart_condition": "none"}],
+    ids=["replicated", "global", "no restarts"],
+)
+async def test_a_service_that_starts_slowly_on_every_node_comes_up(options):
+    async with slow_swarm(100) as (cluster, engines):
+        await cluster.services.create("web", image="app:1", **options)
+        await trio.sleep(200)
+        assert len(engines.running("web")) == (2 if "mode" in options else 1)
+
+
+async def test_a_slow_start_does_not_pause_an_update():
+    async with slow_swarm(0) as (cluster, engines):
+        web = await cluster.services.create("web", image="app:1")
+        await web.wait_converged(timeout=60)
+        for engine in engines.values():
+            engine.start_s = 100
+        await web.update(env={"VERSION": "2"})
+        await web.wait_converged(timeout=200)
+        assert engines.running("web") and not any(task.err for task in await web.tasks())
+
+
+@pytest.mark.long
+async def test_a_task_without_a_successor_is_named_soon_and_given_up_late():
+    async with slow_swarm(9999) as (cluster, _):
+        web = await cluster.services.create("web", image="app:1", restart_condition="none")
+        await trio.sleep(120)
+        assert "task-stuck" in [problem.code for problem in (await cluster.health()).problems]
+        await trio.sleep(900)
+        [task] = await web.tasks()
+        assert "given up" in task.err
