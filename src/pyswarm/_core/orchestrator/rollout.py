@@ -65,7 +65,12 @@ from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.policies import policy_of
-from pyswarm.model.spec_history import is_doubtful, is_rolled_back_automatically
+from pyswarm.model.spec_history import (
+    is_doubtful,
+    is_rolled_back_automatically,
+    may_roll_back_further,
+    towards_last_good,
+)
 from pyswarm.model.specs import UpdateConfig
 from pyswarm.model.states import (
     Availability,
@@ -224,8 +229,20 @@ class Rollout:
         slots: dict[Key, list[Task]] = {}
         for task in reader.tasks_of_service(service.id):
             slots.setdefault(slot_key(task), []).append(task)
+        self._origins = [TaskOrigin.UPDATED]  # of the tasks that it answers for
         for key, tasks in slots.items():
             self._classify_slot(key, tasks, reader)
+        if not (self.dirty or self.busy or self.up) and self._has_fallback():
+            # Restarts have replaced every failed task, so only they can test the restored spec.
+            self._origins.append(TaskOrigin.RESTARTED)
+            for key in slots:
+                self.refresh(key, reader)
+
+    def _has_fallback(self) -> bool:
+        """Return whether this is a rollback that a failure would take on to a safer spec."""
+        if self.settings.failure_action is FailureAction.CONTINUE:
+            return False
+        return may_roll_back_further(self.service) and towards_last_good(self.service) is not None
 
     @property
     def started_at(self) -> float:
@@ -387,14 +404,14 @@ class Rollout:
 
     def has_created(self, task: Task) -> bool:
         """Return whether this update created the task."""
-        return task.origin is TaskOrigin.UPDATED and self._is_new(task)
+        return task.origin in self._origins and self._is_new(task)
 
     def owns(self, task: Task, reader: Reader) -> bool:
         """Return whether this update created the task, or kept it for its slot."""
-        if task.origin is not TaskOrigin.UPDATED:
-            return False
         if self.has_created(task):
             return True
+        if task.origin is not TaskOrigin.UPDATED:
+            return False
         # A task of an earlier update may have been shut down before its restart delay was over.
         has_served = is_wanted(task) or bool(task.running_at) or ended_by_itself(task)
         kept = has_served and task.created_at <= self.started_at <= task.start_after

@@ -240,8 +240,10 @@ async def test_a_stacks_rollback_undoes_a_rotation_in_all_services(is_scaled):
         await world.cluster.secrets.rotate("key", "new", remove_old=False)
         if is_scaled:
             await (await world.cluster.services.get("shop_mailer")).scale(2)
+        world.migrated.clear()
         await stack.rollback()
         await stack.wait_converged(check=True)
+        assert not world.migrated
         tasks = [task for task in await stack.tasks() if task.is_running]
         assert {task.spec.container.secrets[0].secret_name for task in tasks} == {"key"}
 
@@ -311,13 +313,14 @@ async def test_a_failed_job_is_explained():
         assert "no such setting" in str(await job.explain())
 
 
-async def test_a_new_leader_hears_of_a_crash_before_it_ends_a_trial():
+@pytest.mark.parametrize(("name", "working"), [("bad", {"v1": 3}), ("v2", {"v2": 4})])
+async def test_a_new_leader_ends_a_trial_once_it_has_heard_from_the_node(name, working):
     async with open_world(1, has_election=True) as world:
         web = await create(world, constraints=[f"node.id!={world.cluster.node_id}"])
-        await release(web, "bad", seconds=0.6)
+        await release(web, name, seconds=0.6)
         await world.swarm.pause(world.cluster, 20)
         await trio.sleep(25)
-        assert world.working == {"v1": 3}
+        assert world.working == working
 
 
 def test_a_handle_that_has_reported_its_outcome_checks_whatever_runs(caller):
@@ -397,3 +400,29 @@ async def test_no_rollback_leads_to_a_last_good_spec_whose_parts_are_gone(kind):
         assert "not rolled back" in (await web.wait_converged(monitored=True)).reason
         with pytest.raises(SwarmError, match="not found"):
             await web.rollback(last_good=True)
+
+
+async def test_a_check_fails_after_its_rollback_although_another_release_has_followed():
+    async with open_world(1) as world:
+        web = await create(world, replicas=1, update_failure_action="rollback")
+        await release(web, "bad")
+        await release(await world.cluster.services.get("web"), "v3")
+        with pytest.raises(NotConverged, match="was undone"):
+            await web.wait_converged(check=True)
+
+
+async def test_a_check_only_warns_if_a_later_deployment_has_pruned_an_older_service():
+    async with open_world(1) as world:
+        own = await deploy(world, "v1", 8, mailer={})
+        await world.cluster.stacks.deploy("shop", shop("v1"), prune=True)
+        await own.wait_converged(check=True)
+        assert "shop_mailer" in own.warnings[-1]
+
+
+async def test_a_rollback_to_a_doubtful_spec_is_monitored_as_long_as_an_update(monkeypatch):
+    monkeypatch.setattr("update_table.world.CRASH_S", 45)
+    async with open_world(1) as world:
+        web = await create(world, replicas=1, update_failure_action="rollback", update_monitor=60)
+        await release(web, "bad1", "bad2")
+        await trio.sleep(130)
+        assert world.working == {"v1": 1}
