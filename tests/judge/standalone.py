@@ -19,7 +19,7 @@ class Standalone(Player):
 
     def __init__(self, history):
         super().__init__(history)
-        self.scheduler = ReplicatedScheduler(load_every=101, **history.plugins)
+        self.scheduler = ReplicatedScheduler(load_every=101, may_defer=True, **history.plugins)
         self.now, self.created, self.nodes, self.services = 1.0, 0, {}, {}
 
     def _write(self, task, **changes):
@@ -136,7 +136,7 @@ class Standalone(Player):
         self.scheduler.load()
 
     async def moved_by_new_scheduler(self):
-        scheduler = Scheduler(**self.history.plugins)
+        scheduler = Scheduler(may_defer=True, **self.history.plugins)
         for node in self.nodes.values():
             scheduler.upsert_node(node)
         for service in self.services.values():

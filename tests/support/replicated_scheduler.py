@@ -7,8 +7,8 @@ class ReplicatedScheduler:
     """One member is loaded from a dump after every ``load_every`` calls. It must return exactly
     what the original returns."""
 
-    def __init__(self, load_every, **plugins):
-        self.original, self._loaded = Scheduler(**plugins), Scheduler(**plugins)
+    def __init__(self, load_every, may_defer=False, **plugins):
+        self.original, self._loaded = (Scheduler(may_defer=may_defer, **plugins) for _ in range(2))
         self._load_every, self._plugins, self._calls = load_every, plugins, 0
 
     def load(self):

@@ -39,7 +39,7 @@ class SchedulerHarness:
 
     def __init__(self, strategy="spread", filters=(), limit=1000, **nodes):
         self.options, self.limit = {"strategy": strategy, "filters": filters}, limit
-        self.scheduler = Scheduler(**self.options)
+        self.scheduler = Scheduler(may_defer=True, **self.options)
         self.nodes, self.services, self.tasks = {}, {}, {}
         self.now, self.evicted, self._is_batch, self._slots = 1000.0, [], False, Counter()
         with self.batch():
@@ -143,7 +143,7 @@ class SchedulerHarness:
         return explain(self.scheduler, self.tasks[id])
 
     def rebuilt(self, **options):
-        scheduler = Scheduler(**self.options | options)
+        scheduler = Scheduler(may_defer=True, **self.options | options)
         for node in self.nodes.values():
             scheduler.upsert_node(node)
         for service in self.services.values():

@@ -326,7 +326,7 @@ def plan(
     Raises:
         InvalidArgument: a constraint is malformed, or a node or service occurs twice.
     """
-    scheduler = Scheduler(strategy=strategy, filters=filters)
+    scheduler = Scheduler(strategy=strategy, filters=filters, may_defer=True)
     for network in networks:
         scheduler.upsert_network(network)
     for node in as_tuple(nodes):

@@ -48,6 +48,13 @@ from pyswarm.scheduler.tracking.state import ClusterState
 SLICES_MAX = 16  # after this many pauses, the decisions so far are returned
 
 
+def _member_of(part: str, name: str) -> property:
+    """Return a property that reads and writes an attribute of one of the scheduler's parts."""
+    return property(
+        attrgetter(f"{part}.{name}"), lambda self, value: setattr(getattr(self, part), name, value)
+    )
+
+
 class Scheduler(ClusterState):
     """Places tasks on nodes: report changes to it, then call :meth:`schedule`.
 
@@ -58,6 +65,10 @@ class Scheduler(ClusterState):
     * :meth:`upsert_task` and :meth:`remove_task` report tasks.
     * :meth:`schedule` returns the decisions, and :attr:`due_at` says when to call it again.
     * :meth:`dump` and :meth:`load` save and restore the state.
+
+    Pass ``may_defer=True`` if you call :meth:`schedule` at :attr:`due_at`. As in a swarm, a slot
+    then backs off after repeated preemptions, and a call ends early if the successors of its
+    victims could make further preemptions needless.
     """
 
     def __init__(
@@ -65,8 +76,11 @@ class Scheduler(ClusterState):
         *,
         strategy: Strategy | str = STRATEGIES["spread"],
         filters: Iterable[Filter | FilterFunction] = (),
+        may_defer: bool = False,
     ) -> None:
+        check_type("may_defer", may_defer, bool, "True or False")
         super().__init__(strategy, as_tuple(filters))
+        self._may_defer = may_defer
         self._rankings = Rankings(self)
         self._placement = GroupPlacement(self, self._rankings)
         self._contention = Contention(self, self._placement, self._unpark)
@@ -135,6 +149,7 @@ class Scheduler(ClusterState):
             strategy=next(names, None),
             has_filters=bool(self.filters),
             may_evict=self.may_evict,
+            may_defer=self._may_defer,
             **saving.fields_of(self),
             progress=self._progress().save(),
         )
@@ -148,7 +163,8 @@ class Scheduler(ClusterState):
         filters: Iterable[Filter | FilterFunction] | None = None,
     ) -> Scheduler:
         """Restore what :meth:`dump` saved. Given the same calls, the result makes the same
-        decisions as the original, if both run the same release.
+        decisions as the original, if both run the same release. With plug-ins of other names, it
+        tries every waiting task again. If only their answers differ, call :meth:`reschedule`.
 
         Raises ``InvalidArgument`` for other data, and if the original had a custom ``strategy`` or
         ``filters`` and that argument is omitted.
@@ -165,6 +181,7 @@ class Scheduler(ClusterState):
         self = cls(strategy=strategy, filters=filters or ())
         with saved.as_invalid("Scheduler"):
             self.may_evict = fields["may_evict"]
+            self._may_defer = fields.get("may_defer", False)
             tasks = saving.restore(self, fields)
             if "progress" in fields:  # releases before 1.3 saved none
                 self._progress().restore(fields["progress"], tasks)
@@ -315,19 +332,19 @@ class Scheduler(ClusterState):
         """The custom filters, wrapped so that they never raise."""
         return self._plugins.filters
 
-    due: property = property(attrgetter("_agenda.due"))
-    fresh: property = property(attrgetter("_agenda.fresh"))
-    queue: property = property(attrgetter("_agenda.queue"))
-    pending: property = property(attrgetter("_agenda.pending"))
-    preassigned_due: property = property(attrgetter("_agenda.preassigned_due"))
-    to_shut_down: property = property(attrgetter("_agenda.to_shut_down"))
-    pools: property = property(attrgetter("_rankings.pools"))
-    last_pool: property = property(attrgetter("_rankings.last_pool"))
-    views: property = property(attrgetter("_rankings.views"))
-    scored: property = property(attrgetter("_rankings.scored"))
-    equivalents: property = property(attrgetter("_rankings.equivalents"))
-    by_shape: property = property(attrgetter("_placement.by_shape"))
-    guarded_strategy: property = property(attrgetter("_plugins.strategy"))
+    due: property = _member_of("_agenda", "due")
+    fresh: property = _member_of("_agenda", "fresh")
+    queue: property = _member_of("_agenda", "queue")
+    pending: property = _member_of("_agenda", "pending")
+    preassigned_due: property = _member_of("_agenda", "preassigned_due")
+    to_shut_down: property = _member_of("_agenda", "to_shut_down")
+    pools: property = _member_of("_rankings", "pools")
+    last_pool: property = _member_of("_rankings", "last_pool")
+    views: property = _member_of("_rankings", "views")
+    scored: property = _member_of("_rankings", "scored")
+    equivalents: property = _member_of("_rankings", "equivalents")
+    by_shape: property = _member_of("_placement", "by_shape")
+    guarded_strategy: property = _member_of("_plugins", "strategy")
 
 
 def _merged(decisions: list[Decision]) -> list[Decision]:

@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from pyswarm.model import TaskState
+from pyswarm.model import TaskState, replace
+from pyswarm.model.objects import FailedStart
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.base import changelog
@@ -263,7 +264,13 @@ class ReplicatedHistory(History):
             filters=rng.sample(filters, rng.choice([0, 0, 1])),
             limit=rng.choice([1, 3, 1000, 1000]),
         )
-        self.scheduler = ReplicatedScheduler(rng.randint(15, 45), **self.options)
+        self.scheduler = ReplicatedScheduler(rng.randint(15, 45), seed % 2 == 0, **self.options)
+
+    def change_health(self):
+        node = self.rng.choice(list(self.nodes.values()))
+        failed = () if node.failed_starts else [FailedStart(s, s, "no", 1.0, True) for s in "xy"]
+        self.nodes[node.id] = replace(node, failed_starts=tuple(failed))
+        self.scheduler.upsert_node(self.nodes[node.id])
 
     def decide(self):
         self.tasks = self.settle(self.scheduler)
@@ -273,4 +280,6 @@ class ReplicatedHistory(History):
 @pytest.mark.seeds("first", range(0, 50, 10))
 def test_a_loaded_scheduler_decides_exactly_as_the_original(first):
     for number in range(first, first + 10):
-        ReplicatedHistory(number).play(f"{CHANGES} submit pin resize resize start_first fail wait")
+        ReplicatedHistory(number).play(
+            f"{CHANGES} submit pin resize resize start_first fail wait change_health change_health"
+        )

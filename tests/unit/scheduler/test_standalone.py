@@ -1,5 +1,7 @@
 """A scheduler that is driven only through the members that the manual lists."""
 
+from enum import StrEnum
+
 import pytest
 
 from pyswarm import InvalidArgument, service_spec
@@ -7,8 +9,8 @@ from pyswarm.scheduler import Scheduler, explain, pending_task, ready_node
 from support.replicated_scheduler import ReplicatedScheduler
 
 
-def with_node(cpus):
-    scheduler = ReplicatedScheduler(load_every=3)
+def with_node(cpus, **options):
+    scheduler = ReplicatedScheduler(load_every=3, **options)
     scheduler.upsert_node(ready_node("a", cpus=cpus))
     return scheduler
 
@@ -72,7 +74,7 @@ def test_one_call_places_a_task_beside_a_neighbour_that_came_later():
 
 
 def test_nobody_preempts_for_room_that_a_victims_successor_will_take():
-    scheduler, job = with_node(4), {"mode": "replicated-job"}
+    scheduler, job = with_node(4, may_defer=True), {"mode": "replicated-job"}
     submit(scheduler, "train", 3, now=1, **job)
     submit(scheduler, "low", 1, now=2, priority=-1)
     scheduler.schedule(2)
@@ -103,7 +105,7 @@ def preempt_and_return(scheduler, now, **keys):
 
 @pytest.mark.parametrize("gang", [False, True])
 def test_repeated_preemption_of_a_slot_backs_off_until_a_quiet_minute(gang):
-    scheduler, now, delays = with_node(1), 0, []
+    scheduler, now, delays = with_node(1, may_defer=True), 0, []
     submit(scheduler, "low", 1, gang=gang)
     scheduler.schedule(now)
     for pause in [*[1] * 10, 59, 60]:
@@ -119,3 +121,52 @@ def test_a_dump_without_the_agenda_loads_as_a_rebuilt_scheduler():
     earlier = scheduler.dump().partition(b', "progress"')[0] + b"}"
     later = scheduler.dump().replace(b'"layout": ', b'"layout": 9')
     assert placed(Scheduler.load(earlier), 1) == placed(Scheduler.load(later), 1) == ["web.1"]
+
+
+def test_by_default_a_preempted_slot_returns_without_a_timer():
+    scheduler = with_node(1)
+    submit(scheduler, "low", 1)
+    scheduler.schedule(0)
+    assert [preempt_and_return(scheduler, now) for now in range(1, 7)] == [0] * 6
+
+
+def test_by_default_one_call_serves_the_whole_queue():
+    scheduler = with_node(1)
+    scheduler.upsert_node(ready_node("b", cpus=1))
+    submit(scheduler, "middle", 1, priority=1, constraints=["node.id==a"])
+    submit(scheduler, "low", 1)
+    scheduler.schedule(0)
+    submit(scheduler, "top", 1, priority=2, constraints=["node.id==a"])
+    submit(scheduler, "second", 1, priority=1)
+    submit(scheduler, "unrelated", 0)
+    moved = [one.new.id for one in scheduler.schedule(1) if one.placed or one.evicted]
+    assert moved == ["middle.1", "low.1", "unrelated.1"]
+
+
+@pytest.mark.parametrize("filters", [[], [lambda node, group: True]], ids=["none", "another"])
+def test_loading_with_other_filters_tries_the_waiting_tasks_again(filters):
+    def closed(node, group):
+        return False
+
+    scheduler = Scheduler(filters=[closed])
+    scheduler.upsert_node(ready_node("a", cpus=1))
+    submit(scheduler, "web", 1)
+    assert placed(scheduler, 0) == []
+    assert placed(Scheduler.load(scheduler.dump(), filters=filters), 1) == ["web.1"]
+
+
+def test_a_dump_accepts_an_id_whose_type_is_a_subclass_of_str():
+    scheduler = with_node(1)
+    spec, id = service_spec("web", image="web"), StrEnum("Id", "first").first
+    scheduler.upsert_task(pending_task(spec, id=id))
+    scheduler.load()
+    assert placed(scheduler, 1) == ["first"]
+
+
+def test_a_subclass_can_assign_the_members_that_belong_to_parts():
+    class ByShape(Scheduler):
+        def __init__(self):
+            super().__init__()
+            self.by_shape = True
+
+    assert (ByShape().by_shape, Scheduler().by_shape) == (True, False)

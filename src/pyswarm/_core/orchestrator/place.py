@@ -51,6 +51,7 @@ def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) ->
 
 def _load_all_but_tasks(scheduler: Scheduler, view: Reader) -> Iterator[None]:
     scheduler.infers_policies = False  # a task without a service is about to be removed
+    scheduler._may_defer = True
     for network in view.networks():
         scheduler.upsert_network(network)
     for node in view.nodes():

@@ -464,6 +464,7 @@ class Contention:
             is_ready = len(search.reservations) == len(waiting)
             if (
                 search.victims
+                and state._may_defer
                 and policy.priority <= self._highest_evicted
                 and (is_ready or not policy.is_gang)
             ):

@@ -6,7 +6,7 @@ has the groups, the reservations, the agenda and the positions in the change log
 order. Only caches, which change no decision, are left out.
 
 The tables below name the saved attributes. A change of their meaning needs a new ``LAYOUT``. A dump
-with another layout still loads, as a rebuilt scheduler.
+with another layout or other plug-ins still loads, as a rebuilt scheduler.
 """
 
 from __future__ import annotations
@@ -101,12 +101,15 @@ class Progress:
                 [list(one.groups), _read(one, OF_PENDING)] for one in agenda.pending.values()
             ],
         }
-        return {"layout": LAYOUT, "fields": _encode(fields)}
+        return {"layout": LAYOUT, "plugins": self._plugin_names(), "fields": _encode(fields)}
+
+    def _plugin_names(self) -> list[str]:
+        return [self.state.strategy.name, *(one.name for one in self.state.filters)]
 
     def restore(self, data: dict[str, Any], tasks: Mapping[str, Task]) -> None:
         """Continue from the result of :meth:`save`, once ``tasks`` and all other objects have been
         reported again."""
-        if data["layout"] != LAYOUT:
+        if data["layout"] != LAYOUT or data["plugins"] != self._plugin_names():
             return
         state, agenda, fields = self.state, self.state._agenda, _decode(data["fields"])
         state.groups.clear()
@@ -147,7 +150,7 @@ def _write(part: object, names: str, values: list[object]) -> None:
 def _encode(value: Any) -> object:
     """Return a value as JSON data. Other types become an object whose only key is the type."""
     name = type(value).__name__
-    if value is None or type(value) in (str, int, bool):
+    if value is None or (isinstance(value, str | int) and not isinstance(value, Scope)):
         return value
     if isinstance(value, float):
         return value if isfinite(value) else {"float": str(value)}

@@ -87,6 +87,7 @@ class ClusterState:
         self._plugins = Plugins(self.strategy, self.filters)
         self._agenda = Agenda()
         self.may_evict: bool = True
+        self._may_defer = False  # whether the caller returns at `due_at`
         self.now: float = 0.0
         self.version: int | None = None
         self.nodes: list[NodeInfo | None] = []
@@ -741,7 +742,8 @@ class ClusterState:
                 return
             self._leave_group(task.id)
         key = self.key_of(task) if self.policies or self.by_task else group_key(task)
-        if (task.preemptions or self._backoff.recent) and self._backoff.latest(task).delay:
+        may_back_off = (task.preemptions or self._backoff.recent) and self._may_defer
+        if may_back_off and self._backoff.latest(task).delay:
             key = key if self.policy(task.service_id).is_gang else single_key(task)
             if (until := self._backoff.resumes_at(task)) > self.now:
                 self._agenda.postpone(task.id, until)
