@@ -93,13 +93,17 @@ class Contention:
             self._state._keep_pending(group)
             return
         yield from self._place_group(group, rival, decisions, limit)
-        if self._has_no_node(group):
-            with self._overtaking([group], decisions) as has_more_room:
-                if has_more_room:
-                    self._agenda.add(group)
-                    yield from self._place_group(group, rival, decisions, limit)
-                if self._has_no_node(group):
-                    yield from self._set_room_aside([group], decisions, limit)
+        if not self._has_no_node(group):
+            return
+        if not self._state.reservations.tentative:  # a shortcut, which long queues of jobs take
+            yield from self._set_room_aside([group], decisions, limit)
+            return
+        with self._overtaking([group], decisions) as has_more_room:
+            if has_more_room:
+                self._agenda.add(group)
+                yield from self._place_group(group, rival, decisions, limit)
+            if self._has_no_node(group):
+                yield from self._set_room_aside([group], decisions, limit)
 
     def _has_no_node(self, group: TaskGroup) -> bool:
         is_pending = group.key in self._state.groups and group.key not in self._agenda.due

@@ -291,7 +291,8 @@ class GroupPlacement:
         state = self._state
 
         def accepts(info: NodeInfo) -> bool:
-            return group.shape.admits(info) and state.rejected_by(info, group) is None
+            is_avoided = info.index in state._sick and not group.shape.admits(info)
+            return not is_avoided and state.rejected_by(info, group) is None
 
         placed = 0
         while True:  # all nodes are scored again when the demand has changed
