@@ -241,5 +241,5 @@ def test_an_amount_that_is_no_number_is_refused_with_the_name_of_its_kind(amount
 
 
 def test_explain_says_that_a_node_lacks_the_kind_of_a_share():
-    made = plan([node("n", generic={"GPU": 1})], [service("s", generic={"gpu": 0.5})])
+    made = plan([node("n", generic={"fpga": 1})], [service("s", generic={"gpu": 0.5})])
     assert "needs 0.5 of one gpu, n has no gpu" in made.explain("s")
