@@ -111,7 +111,7 @@ def takes_check(method: A, /) -> A:
     async def with_check(handle: Any, /, *args: Any, check: bool = False, **kwargs: Any) -> Any:
         written = handle._written
         outcome = await wait(handle, *args, check=check, **kwargs)
-        outcomes = getattr(outcome, "outcomes", [outcome])
+        outcomes = getattr(outcome, "outcomes", (outcome,))
         if handle._written is written and _is_verdict(outcomes, is_checked=check):
             handle._note_verdict()
         problems = [one for one in outcomes if not isinstance(one, core.Converged)]
