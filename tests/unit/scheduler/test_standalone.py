@@ -5,6 +5,8 @@ from enum import StrEnum
 import pytest
 
 from pyswarm import InvalidArgument, service_spec
+from pyswarm.model import replace
+from pyswarm.model.objects import FailedStart
 from pyswarm.scheduler import Scheduler, explain, pending_task, ready_node
 from support.replicated_scheduler import ReplicatedScheduler
 
@@ -170,3 +172,15 @@ def test_a_subclass_can_assign_the_members_that_belong_to_parts():
             self.by_shape = True
 
     assert (ByShape().by_shape, Scheduler().by_shape) == (True, False)
+
+
+def test_a_job_that_passes_over_a_sick_node_reserves_a_healthy_one():
+    scheduler, job = with_node(4), {"mode": "replicated-job"}
+    failed = tuple(FailedStart(name, name, "no disk", 0.0, starts_elsewhere=True) for name in "xy")
+    scheduler.upsert_node(replace(ready_node("sick", cpus=4), failed_starts=failed))
+    submit(scheduler, "first", 1, now=1, **job)
+    submit(scheduler, "large", 4, now=2, **job)
+    submit(scheduler, "later", 1, now=3, **job)
+    assert placed(scheduler, 3) == ["first.1"]
+    scheduler.remove_task("first.1")
+    assert placed(scheduler, 4) == ["large.1"]

@@ -86,7 +86,10 @@ class Backfill:
         self._may_have_reservations = len(waiting) < len(waiting[0][0].tasks)
         for reservation in earlier:
             self._add(state.by_id[reservation.node_id], reservation)
-        for since in (NEVER, self._since):  # at first, no service is expected to end
+        # At first, no service is expected to end, and sick nodes are avoided: a job does not use
+        # one while it can wait for the jobs on a healthy node.
+        rounds: list[tuple[float, Collection[int]]] = [(NEVER, state._sick)] if state._sick else []
+        for since, avoided in (*rounds, (NEVER, ()), (self._since, ())):
             remaining: dict[TaskGroup, list[Task]] = {}
             self._trials = {}
             for group, task in waiting:
@@ -97,7 +100,9 @@ class Backfill:
                 self._note_full_labels(group)
                 info = state.by_id.get(task.node_id) or state.node_set_aside_for(task)
                 if (
-                    info is None or not self._try_reserve(info, group, task, since)
+                    info is None
+                    or info.index in avoided
+                    or not self._try_reserve(info, group, task, since)
                 ) and not task.node_id:
                     remaining.setdefault(group, []).append(task)
             for group, tasks in remaining.items():
@@ -106,8 +111,10 @@ class Backfill:
                 for needs_services, _, index in (yield from self._ranked(shared, group)):
                     if not tasks or (needs_services and since == NEVER):
                         break
-                    while tasks and self._try_reserve(
-                        state.node_at(index), group, tasks[-1], since
+                    while (
+                        tasks
+                        and index not in avoided
+                        and self._try_reserve(state.node_at(index), group, tasks[-1], since)
                     ):
                         tasks.pop()
                     yield 1
