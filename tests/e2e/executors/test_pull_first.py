@@ -115,3 +115,11 @@ async def test_a_second_update_that_keeps_the_pulling_task_lets_the_old_one_serv
         await trio.sleep(30)
         assert not engines.history and len(await web.tasks()) == 2
         await web.wait_converged(timeout=300, check=True)
+
+
+async def test_the_parallelism_can_be_lowered_while_several_slots_pull():
+    async with serving("full nodes", update_parallelism=3) as (_, web, _):
+        await web.update(image="app:slow")
+        await trio.sleep(5)
+        await web.update(update_parallelism=1)
+        assert len((await web.wait_converged(timeout=300, check=True)).tasks) == 3

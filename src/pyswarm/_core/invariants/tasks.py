@@ -57,10 +57,12 @@ class UpdatesRespectSettings:
         self._version = commit.version
         for change in sorted(commit.changes, key=lambda change: change.kind != "service"):
             self._apply(change)
+        # A lowered parallelism cannot undo the slots that have begun, but no other may begin.
         touched = dict.fromkeys(
-            (change.new or change.old).service_id
+            change.new.service_id
             for change in commit.changes
-            if change.kind == "task"
+            if change.kind == "task" and change.new and change.new.origin is TaskOrigin.UPDATED
+            if change.old is None or change.old.origin is not TaskOrigin.UPDATED
         )
         for change in commit.changes:
             yield from self._check_start_first(change)
