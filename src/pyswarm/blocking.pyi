@@ -11,7 +11,6 @@ waiting.
 """
 
 import builtins
-from collections.abc import Awaitable
 from collections.abc import Callable
 from collections.abc import Collection as Collection_
 from collections.abc import Coroutine
@@ -1408,10 +1407,6 @@ class _PartitionLease(Lease):
 
 class _Candidate(Singleton):
     """An autoscaler's claim to decide. The autoscaler paces and logs its attempts by itself."""
-    def call_rule(self, rule: Callable[[], Awaitable[object]]) -> object:
-        """Return the answer of ``rule``, or raise as :meth:`wait_for_rule` does."""
-    def wait_for_rule(self) -> None:
-        """Wait for the call in progress. Raises ``_HandOver`` if another process should decide."""
 
 class ObjectWrites(SyncProxy, Generic[S]):
     """Records changes to an application's objects, as ``tx.objects(cls)``."""
@@ -1746,11 +1741,7 @@ class ServiceHandle(Handle[Service]):
     job_status: JobStatus | None
     pending_delete: bool
     owner: str
-    @property
-    def replicas(self) -> int | None:
-        """The wanted number of tasks, or of a job's completions, as of the handle's last read. It
-        is None for a global service or job.
-        """
+    replicas: int | None
     def scale(
         self,
         replicas: int,
@@ -1826,7 +1817,7 @@ class ServiceHandle(Handle[Service]):
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         It also raises if this handle's last change was rolled back, and logs a warning if another
-        change has replaced it.
+        change has replaced it, unless an earlier wait has reported that change's outcome.
         """
     @overload
     def wait_converged(
@@ -1845,7 +1836,7 @@ class ServiceHandle(Handle[Service]):
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         It also raises if this handle's last change was rolled back, and logs a warning if another
-        change has replaced it.
+        change has replaced it, unless an earlier wait has reported that change's outcome.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
@@ -1964,7 +1955,7 @@ class StackHandle(Handle[DeployedStack]):
         that deployment, and gives a service its last good spec if the previous one has failed.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to, or with ``only_own`` if the
-        deployment is not the stack's last change.
+        deployment is not the stack's last release.
         """
     def remove(self, *, timeout: float | str | timedelta | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.

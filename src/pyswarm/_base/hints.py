@@ -53,7 +53,6 @@ HINTS: dict[str, dict[str, str]] = {
     "ServiceHandle": {
         "wait": "Use `wait_converged()`",
         "status state": "Use `progress()`, `tasks()` or `update_status`",
-        "replicas": "Read `spec.mode.replicas`, and change it with `scale(count)`",
         "labels": "Read `spec.labels`, and change them with `update(labels=...)`",
         "patch": "Use `update()`",
         "restart": "Use `update(force=True)`",

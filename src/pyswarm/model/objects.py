@@ -25,12 +25,15 @@ from pyswarm.model.specs import (
     NetworkSpec,
     NodeSpec,
     PortConfig,
+    Replicated,
+    ReplicatedJob,
     ResourceSpec,
     SecretSpec,
     ServiceSpec,
     SwarmSpec,
     TaskSpec,
     VolumeSpec,
+    total_completions,
 )
 from pyswarm.model.states import NodeState, Role, SpecVerdict, TaskOrigin, TaskState, UpdateState
 from pyswarm.model.stored_texts import (
@@ -270,6 +273,14 @@ class Service(Serializable):
     volume_nodes: tuple[str, ...] = attrs.field(default=(), metadata=since(10))
     """The node of each slot's local volumes when the service was last scaled down, from slot 1
     on."""
+
+    @property
+    def replicas(self) -> int | None:
+        """The wanted number of tasks, or of a job's completions; None if the mode is global."""
+        mode = self.spec.mode
+        if isinstance(mode, ReplicatedJob):
+            return total_completions(mode)
+        return mode.replicas if isinstance(mode, Replicated) else None
 
 
 @value

@@ -103,8 +103,8 @@ class _Candidate(Singleton):
     def _overdue(self) -> tuple[int, ...]:
         return (WHOLE,) if trio.current_time() - self._called_at >= HANGING_S else ()
 
-    async def call_rule(self, rule: Callable[[], Awaitable[object]]) -> object:
-        """Return the answer of ``rule``, or raise as :meth:`wait_for_rule` does."""
+    async def _call_rule(self, rule: Callable[[], Awaitable[object]]) -> object:
+        """Return the answer of ``rule``, or raise as :meth:`_wait_for_rule` does."""
         outcome, scope, ended = Call(rule, ()), trio.CancelScope(), trio.Event()
 
         async def call() -> None:
@@ -119,13 +119,13 @@ class _Candidate(Singleton):
         self._called_at, self._call_ended = trio.current_time(), ended
         self._calls.start_soon(call)
         try:
-            await self.wait_for_rule()
+            await self._wait_for_rule()
         except trio.Cancelled:
             scope.cancel()
             raise
         return outcome.result()
 
-    async def wait_for_rule(self) -> None:
+    async def _wait_for_rule(self) -> None:
         """Wait for the call in progress. Raises ``_HandOver`` if another process should decide."""
         # A rule that is slow everywhere would otherwise never answer under a lease.
         patience = max(HANGING_S, 2 * self._last_call_s)
@@ -241,7 +241,7 @@ class Autoscaler(ApiObject):
             pause = min(self._every, RETRY_MAX_S)
             try:
                 if self._candidate is not None:
-                    await self._candidate.wait_for_rule()
+                    await self._candidate._wait_for_rule()
                 load = await self._measure_if_available()
                 if load is None or is_baseline:
                     self._policy.forget_samples()
@@ -294,7 +294,7 @@ class Autoscaler(ApiObject):
         name = f"the scaling rule of {self.service.name}"
         call = SupervisedCall(self._backend.log_name, name, slow=SLOW_S)
         ask = partial(call.run, self._rule, load)
-        answer = await (ask() if self._candidate is None else self._candidate.call_rule(ask))
+        answer = await (ask() if self._candidate is None else self._candidate._call_rule(ask))
         if chosen := self._policy.choose(load, answer, self._seconds_since_change(load)):
             await self._scale(load, *chosen, lease)
         elif self._has_no_usage and isinstance(self._rule, core.CpuRule):

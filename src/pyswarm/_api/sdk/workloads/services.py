@@ -77,7 +77,6 @@ from pyswarm.model.references import (
     with_references,
 )
 from pyswarm.model.spec_history import rollback_warnings
-from pyswarm.model.specs import total_completions
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
@@ -122,15 +121,7 @@ class ServiceHandle(Handle[Service], target="service"):
     job_status: JobStatus | None
     pending_delete: bool
     owner: str
-
-    @property
-    def replicas(self) -> int | None:
-        """The wanted number of tasks, or of a job's completions, as of the handle's last read. It
-        is None for a global service or job."""
-        mode = self.value.spec.mode
-        if isinstance(mode, ReplicatedJob):
-            return total_completions(mode)
-        return mode.replicas if isinstance(mode, Replicated) else None
+    replicas: int | None
 
     def _cells(self) -> dict[str, object]:
         container, mode = self.value.spec.task.container, self.value.spec.mode
