@@ -52,7 +52,7 @@ async def until_reported(cluster, caplog, code, severity, pattern):
     await until(is_reported)
     await until(lambda: bool(re.search(f"{severity.upper()}.*problem.*code={code} ", caplog.text)))
     assert gauge(cluster, "pyswarm_problems", code=code, severity=severity) >= 1
-    (alerted,) = re.findall(r'pyswarm_problems\{code=~"(.*?)"', MONITORING)
+    alerted = "|".join(re.findall(r'pyswarm_problems\{code=~"(.*?)"', MONITORING))
     assert severity == "error" or re.fullmatch(alerted.replace("\\|", "|"), code)
 
 
