@@ -19,7 +19,7 @@ from pyswarm.scheduler import Scheduler
 @scenario("planned")
 def an_update_is_wider_than_the_budget(swarm: Swarm) -> None:
     swarm.create("web", replicas=6, max_unavailable=1, update_parallelism=3)
-    swarm.update("web", image="newer")
+    swarm.update("web", env={"VERSION": "2"})  # after a pull, the budget is asked again
 
 
 @planted(an_update_is_wider_than_the_budget, finds=r"budgets: .* \(update-old-task\)")
