@@ -15,7 +15,6 @@ import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, require_node
 from pyswarm._api.sdk.handles import Collection, Handle, retry_on_conflict
-from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
 from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
@@ -180,6 +179,8 @@ class ServiceHandle(Handle[Service], target="service"):
             request = attrs.evolve(_update(current, spec), reason=trimmed(because), remove=named)
             if is_contended and spec == current.spec and not named:
                 return  # another caller has asked for the same number
+            from pyswarm._api.sdk.object_requests import has_format  # a reader need not load this
+
             if is_contended and has_format(backend, LEADER_SCALES_FORMAT):
                 request = attrs.evolve(request, replicas=replicas)
             self.value = await backend.request(request)
