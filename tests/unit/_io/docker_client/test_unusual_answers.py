@@ -126,7 +126,7 @@ async def test_an_error_in_the_stream_of_an_import_is_raised() -> None:
 async def test_disabling_ipv4_needs_an_api_version_that_knows_the_field() -> None:
     translator = VersionTranslator(FakeEngine("node").executor.client)
     await translator.check_fields("/v1.48/networks/create", {"EnableIPv4": False})
-    await translator.respond("/v1.47/networks/create", b'{"EnableIPv4": true}')
+    await translator.respond("/v1.47/networks/create", b'{"Name": "a", "EnableIPv4": true}')
     assert translator.needs_body("/v1.47/networks/create")
     with pytest.raises(Refused, match=r"EnableIPv4 requires API version 1\.48"):
         await translator.respond("/v1.47/networks/create", b'{"EnableIPv4": false}')
