@@ -381,6 +381,8 @@ async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
     if task.err == NODE_RESTARTED:
         raise _task_lost_error(node, "the node restarted")
     if task.state not in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED):
+        if task.err.startswith("preempted by "):
+            raise _task_lost_error(node, f"the swarm stopped the task, which was {task.err}")
         raise _task_lost_error(node, "the node is down, or the swarm stopped the task")
     if task.state is not TaskState.COMPLETE and not task.exit_code:
         # Any other task without an exit code may have run.

@@ -270,7 +270,7 @@ def in_virtual_swarm(scenario, managers=1) -> None:
         task.log("done")
 
     async def main() -> None:
-        executor = lambda name: CallableExecutor({"slow": slow}, own_thread=False)  # noqa: E731
+        executor = lambda name: CallableExecutor({"slow": slow}, cpus=1, own_thread=False)  # noqa: E731
         async with LocalSwarm(managers, 2, executor=executor) as swarm:
             await scenario(swarm, starts)
 
@@ -299,6 +299,23 @@ def test_a_job_is_repeated_on_another_node_only_if_asked(retries) -> None:
                     await cluster.run(["work"], **ON_WORKERS)
         assert len(starts) == len(set(starts)) == 1 + retries
         assert await cluster.services.list() == []
+
+    in_virtual_swarm(scenario)
+
+
+def test_a_preempted_run_names_the_service_that_preempted_it() -> None:
+    async def scenario(swarm, starts) -> None:
+        cluster = swarm["node-1"]
+        needs = {"image": "slow", "constraints": ["node.hostname==node-2"], "reserve_cpu": 1}
+
+        async def preempt() -> None:
+            await until(lambda: bool(starts))
+            await cluster.services.create("urgent", priority=5, **needs)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(preempt)
+            with pytest.raises(TaskLost, match="preempted by urgent"):
+                await cluster.run(["work"], **needs)
 
     in_virtual_swarm(scenario)
 
