@@ -34,6 +34,7 @@ from pyswarm.scheduler.matching.filters import Filter, FilterFunction
 from pyswarm.scheduler.matching.group import TaskGroup, Turn
 from pyswarm.scheduler.matching.node import NodeInfo, holders
 from pyswarm.scheduler.matching.verdicts import Verdicts
+from pyswarm.scheduler.placing.answers import SharedAnswers
 from pyswarm.scheduler.placing.backfill import next_lapse
 from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import NO_LIMIT, Decision, GroupPlacement
@@ -82,8 +83,9 @@ class Scheduler(ClusterState):
         super().__init__(strategy, as_tuple(filters))
         self._may_defer = may_defer
         self._rankings = Rankings(self)
-        self._placement = GroupPlacement(self, self._rankings)
-        self._contention = Contention(self, self._placement, self._unpark)
+        answers = SharedAnswers(self)
+        self._placement = GroupPlacement(self, self._rankings, answers)
+        self._contention = Contention(self, self._placement, answers, self._unpark)
         self._wakeups = Wakeups(self, self._contention)
         self._reasons = Reasons(self, self._contention)
         self._lines = JobLines()  # only a swarm's leader parks tasks
@@ -331,6 +333,10 @@ class Scheduler(ClusterState):
     def guarded_filters(self) -> tuple[Filter, ...]:
         """The custom filters, wrapped so that they never raise."""
         return self._plugins.filters
+
+    @guarded_filters.setter
+    def guarded_filters(self, filters: tuple[Filter, ...]) -> None:
+        self._plugins.filters = filters
 
     due: property = _member_of("_agenda", "due")
     fresh: property = _member_of("_agenda", "fresh")

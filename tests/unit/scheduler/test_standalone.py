@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm import InvalidArgument, service_spec
 from pyswarm.model import replace
-from pyswarm.model.objects import FailedStart
+from pyswarm.model.objects import FailedStart, KeptRoom
 from pyswarm.scheduler import Scheduler, explain, pending_task, ready_node
 from support.replicated_scheduler import ReplicatedScheduler
 
@@ -174,10 +174,112 @@ def test_a_subclass_can_assign_the_members_that_belong_to_parts():
     assert (ByShape().by_shape, Scheduler().by_shape) == (True, False)
 
 
-def test_a_job_that_passes_over_a_sick_node_reserves_a_healthy_one():
-    scheduler, job = with_node(4), {"mode": "replicated-job"}
+def test_the_guarded_filters_can_be_assigned():
+    scheduler = Scheduler(filters=[lambda node, group: False])
+    scheduler.guarded_filters = ()
+    scheduler.upsert_node(ready_node("a", cpus=1))
+    submit(scheduler, "web", 1)
+    assert placed(scheduler, 1) == ["web.1"]
+
+
+def sick_node():
     failed = tuple(FailedStart(name, name, "no disk", 0.0, starts_elsewhere=True) for name in "xy")
-    scheduler.upsert_node(replace(ready_node("sick", cpus=4), failed_starts=failed))
+    return replace(ready_node("sick", cpus=4), failed_starts=failed)
+
+
+def beside_a_sick_node():
+    """Return a scheduler whose only healthy node is filled by web.1, which has priority 5."""
+    scheduler = with_node(3)
+    scheduler.upsert_node(sick_node())
+    submit(scheduler, "web", 3, priority=5)
+    assert nodes_given(scheduler, 0) == {"web.1": "a"}
+    return scheduler
+
+
+def nodes_given(scheduler, now):
+    return {one.new.id: one.new.node_id for one in scheduler.schedule(now) if one.placed}
+
+
+def evicted(scheduler, now):
+    return [one.new.id for one in scheduler.schedule(now) if one.evicted]
+
+
+@pytest.mark.parametrize("keys", [{}, {"gang": True}, {"mode": "replicated-job"}], ids=str)
+def test_a_task_preempts_on_a_healthy_node_before_it_uses_a_sick_one(keys):
+    scheduler = beside_a_sick_node()
+    submit(scheduler, "urgent", 3, now=1, priority=9, **keys)
+    assert evicted(scheduler, 1) == ["web.1"]
+    scheduler.remove_task("web.1")
+    assert nodes_given(scheduler, 2) == {"urgent.1": "a"}
+
+
+def test_a_sick_node_gets_the_tasks_for_which_preemption_finds_no_room():
+    scheduler = beside_a_sick_node()
+    submit(scheduler, "urgent", 3, now=1, slots=(1, 2), priority=9)
+    assert nodes_given(scheduler, 1) == {"urgent.2": "sick"}
+
+
+@pytest.mark.parametrize(("volume_node", "victims"), [("", ["web.1"]), ("sick", [])])
+def test_a_restart_preempts_to_leave_a_sick_node_unless_its_volume_is_there(volume_node, victims):
+    scheduler = beside_a_sick_node()
+    spec = service_spec("db", image="work", reserve_cpu=3, priority=9, mounts=["data:/data"])
+    kept = KeptRoom(node_id="sick", task_id="failed", reservations=spec.task.resources.reservations)
+    scheduler.upsert_service(spec)
+    scheduler.upsert_task(replace(pending_task(spec, 1), kept_room=kept, volume_node=volume_node))
+    assert evicted(scheduler, 1) == victims
+
+
+@pytest.mark.parametrize(
+    ("needs", "victims"),
+    [
+        ({"cpus": 3}, []),
+        ({"cpus": 4}, ["low.1"]),
+        ({"cpus": 3, "constraints": ["node.id==sick"]}, ["low.1"]),
+    ],
+    ids=str,
+)
+def test_only_a_task_that_could_run_on_no_healthy_node_preempts_on_a_sick_one(needs, victims):
+    scheduler = beside_a_sick_node()
+    submit(scheduler, "low", 3)
+    assert nodes_given(scheduler, 0) == {"low.1": "sick"}
+    submit(scheduler, "middle", now=1, priority=1, **needs)
+    assert evicted(scheduler, 1) == victims
+
+
+def test_a_gang_of_jobs_that_needs_a_sick_node_does_not_wait_for_its_own_members():
+    scheduler = with_node(3)
+    scheduler.upsert_node(sick_node())
+    submit(scheduler, "train", 3, slots=(1, 2), replicas=2, gang=True, mode="replicated-job")
+    assert nodes_given(scheduler, 0) == {"train.1": "a", "train.2": "sick"}
+
+
+def test_a_job_passes_over_a_sick_node_if_it_can_preempt_once_another_job_has_ended():
+    scheduler, job = with_node(3), {"mode": "replicated-job", "priority": 1}
+    scheduler.upsert_node(sick_node())
+    submit(scheduler, "low", 1)
+    submit(scheduler, "first", 2, **job)
+    scheduler.schedule(0)
+    submit(scheduler, "second", 3, now=1, **job)
+    assert placed(scheduler, 1) == []
+    scheduler.remove_task("first.1")
+    assert evicted(scheduler, 2) == ["low.1"]
+
+
+def test_a_task_reserves_no_sick_node_on_which_it_would_have_to_preempt():
+    scheduler = beside_a_sick_node()
+    submit(scheduler, "low", 3)
+    scheduler.schedule(0)
+    submit(scheduler, "middle", 3, now=1, priority=1)
+    submit(scheduler, "clean-up", 1, now=2)
+    assert nodes_given(scheduler, 2) == {"clean-up.1": "sick"}
+
+
+@pytest.mark.parametrize("priority", [0, 1])
+def test_a_job_that_passes_over_a_sick_node_reserves_a_healthy_one(priority):
+    scheduler, job = with_node(4), {"mode": "replicated-job", "priority": priority}
+    submit(scheduler, "tiny", 0)
+    scheduler.schedule(0)
+    scheduler.upsert_node(sick_node())
     submit(scheduler, "first", 1, now=1, **job)
     submit(scheduler, "large", 4, now=2, **job)
     submit(scheduler, "later", 1, now=3, **job)

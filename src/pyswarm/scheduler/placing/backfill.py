@@ -71,6 +71,7 @@ class Backfill:
     _taken: dict[int, list[Reservation]] = attrs.Factory(dict)  # reservations by node index
     _trials: dict[int, NodeInfo] = attrs.Factory(dict)  # nodes as they will be, with reservations
     _counts: dict[int, int] = attrs.Factory(dict)
+    _spared: Collection[int] = ()  # the nodes on which the tasks preempt nothing
     _may_have_reservations: bool = False  # whether the service may have reservations in force
 
     def __attrs_post_init__(self) -> None:
@@ -84,6 +85,7 @@ class Backfill:
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
         self._may_have_reservations = len(waiting) < len(waiting[0][0].tasks)
+        self._spared = state._spared_nodes(waiting[0][0])
         for reservation in earlier:
             self._add(state.by_id[reservation.node_id], reservation)
         # At first, no service is expected to end, and sick nodes are avoided: a job does not use
@@ -203,7 +205,8 @@ class Backfill:
             return True
         policy, is_own = state.policy(task.service_id), task.service_id == self._service_id
         is_rival = not is_own and policy.priority <= self._priority and state.can_evict(task)
-        if is_rival and policy.priority < self._priority and state.may_evict:
+        is_spared = self._spared and state.by_id[holder.node_id].index in self._spared
+        if is_rival and policy.priority < self._priority and state.may_evict and not is_spared:
             return not (self._is_held_back and policy.budget)
         if is_job(task):
             return not (is_own and policy.is_gang) and holds_room(holder)

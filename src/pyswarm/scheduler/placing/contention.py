@@ -10,7 +10,7 @@ undone unless all its tasks fit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, groupby, islice, takewhile
 from math import inf
@@ -56,11 +56,15 @@ class Contention:
     """
 
     def __init__(
-        self, state: ClusterState, placement: GroupPlacement, unpark: Callable[[TaskGroup], bool]
+        self,
+        state: ClusterState,
+        placement: GroupPlacement,
+        answers: SharedAnswers,
+        unpark: Callable[[TaskGroup], bool],
     ) -> None:
         self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
         self._placement, self._unpark = placement, unpark
-        self.answers: SharedAnswers = SharedAnswers(state)
+        self.answers: SharedAnswers = answers
         self.has_rewritten: bool = False  # whether a task may be in more than one decision
         # An upper bound for the queue position of any task that has a reservation.
         self.last_reserved: Turn | None = None
@@ -197,23 +201,38 @@ class Contention:
         self, group: TaskGroup, decisions: list[Decision], limit: int
     ) -> Steps[None]:
         """Place the tasks of a group whose predecessors have ended."""
-        keepers = self._keepers(group, decisions)
+        keepers = yield from self._keepers(group, decisions)
         lifted = (task for task in keepers if self._state.reservations.lift_kept(task.id))
         if returning := list(islice(lifted, limit - len(decisions))):
             yield from self._placement.place(group, returning, decisions)
             self._place_on_kept_nodes(group, returning, decisions)
             self._restore_kept(returning, decisions)
 
-    def _keepers(self, group: TaskGroup, decisions: list[Decision]) -> list[Task]:
+    def _keepers(self, group: TaskGroup, decisions: list[Decision]) -> Steps[list[Task]]:
         """Return the tasks of a group that keep room. Room that a task cannot use is released."""
         kept = self._state.reservations.kept
+        tasks = [task for task in group.in_order().values() if task.id in kept]
+        leaving = (yield from self._leaving_sick_nodes(group, tasks)) if self._state._sick else ()
         keepers = []
-        for task in [task for task in group.in_order().values() if task.id in kept]:
-            if self._may_keep(group.shape, kept[task.id]):
+        for task in tasks:
+            if self._may_keep(group.shape, kept[task.id]) and task.id not in leaving:
                 keepers.append(task)
             else:
                 self._give_up_kept_room(task, decisions)
         return keepers
+
+    def _leaving_sick_nodes(self, group: TaskGroup, keepers: list[Task]) -> Steps[Collection[str]]:
+        """Return the ids of the tasks that preempt instead of returning to a sick node."""
+        state = self._state
+        on_sick_nodes = [
+            task
+            for task in keepers
+            if (info := state.by_id.get(state.reservations.kept[task.id].node_id))
+            and state._would_leave(task, info)
+        ]
+        search = Preemption(state, self.answers, group.policy.priority)
+        found = yield from search.try_healthy_nodes(group, on_sick_nodes)
+        return found if search.victims else ()
 
     def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
         """Return whether a slot keeps its room. The slot loses the room if it must move to another
@@ -382,10 +401,10 @@ class Contention:
     def _try_gang(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> Steps[bool]:
         """Place all tasks of these groups and return True, or leave them all waiting."""
         reservations, preassigned_due = self._state.reservations, dict(self._agenda.preassigned_due)
-        returning = {
-            group: [t for t in self._keepers(group, decisions) if reservations.lift_kept(t.id)]
-            for group in groups
-        }
+        returning: dict[TaskGroup, list[Task]] = {}
+        for group in groups:
+            keepers = yield from self._keepers(group, decisions)
+            returning[group] = [task for task in keepers if reservations.lift_kept(task.id)]
         trial: list[Decision] = []
         for group in groups:
             yield from self._placement.place(group, list(group.in_order().values()), trial)

@@ -11,7 +11,7 @@ need a score for every node instead. A task with a ``volume_node`` goes to that 
 rank, if it passes the filters.
 
 While any node is sick, tasks are first placed on the healthy nodes alone. The rest go to sick
-nodes, unless room on a healthy node is about to become free for them.
+nodes, unless room on a healthy node is about to become free for them, or they can preempt there.
 """
 
 from __future__ import annotations
@@ -29,6 +29,9 @@ from pyswarm.scheduler.matching.node import NodeInfo, without
 from pyswarm.scheduler.matching.reservation import KEPT, is_queued
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import PASSES, first_rejection
+from pyswarm.scheduler.placing.answers import SharedAnswers
+from pyswarm.scheduler.placing.backfill import NEVER, Backfill
+from pyswarm.scheduler.placing.preemption import Preemption
 from pyswarm.scheduler.placing.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.ranking.failures import NO_PENALTIES
 from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
@@ -65,7 +68,8 @@ class Decision(NamedTuple):
 class GroupPlacement:
     """The part of the scheduler that chooses nodes."""
 
-    def __init__(self, state: ClusterState, rankings: Rankings) -> None:
+    def __init__(self, state: ClusterState, rankings: Rankings, answers: SharedAnswers) -> None:
+        self._answers = answers
         self._state, self._plugins, self._rankings = state, state._plugins, rankings
         self._follows_demand = type(state.strategy) is LeastFragmentation
         self.by_shape: bool = self._plugins.strategy.by_shape or self._follows_demand
@@ -160,12 +164,28 @@ class GroupPlacement:
         if not rest or all(state.rejected_by(state.node_at(i), group) for i in state._sick):
             return ()
         # A sick node fails tasks at once, so it would use up a whole queue of jobs.
-        for info in state.by_id.values() if is_job(rest[0]) else ():
+        if is_job(rest[0]) and (yield from self._can_await_healthy_node(group)):
+            return ()
+        rest = [task for task in rest if not self._awaits_healthy_room(group, task)]
+        search = Preemption(state, self._answers, group.policy.priority)
+        will_reserve = yield from search.try_healthy_nodes(group, rest)
+        return [task for task in rest if task.id not in will_reserve]
+
+    def _can_await_healthy_node(self, group: TaskGroup) -> Steps[bool]:
+        """Return whether a task fits on a healthy node once the expected tasks there have ended.
+        A gang cannot wait for its own members."""
+        state = self._state
+        search = Backfill(state, group.policy.priority, NEVER, group.service_id)
+
+        def will_end(task: Task) -> bool:
+            return search.is_expected_to_end(task) or (is_job(task) and not group.policy.is_gang)
+
+        for info in state.by_id.values():
             yield 1 + len(info.tasks)
-            ending = {id: None for id, task in info.tasks.items() if is_job(task)}
+            ending = {task.id: None for task in filter(will_end, info.tasks.values())}
             if info.index not in state._sick and self._fits_without(group, info, ending):
-                return ()
-        return [task for task in rest if not self._awaits_healthy_room(group, task)]
+                return True
+        return False
 
     def _awaits_healthy_room(self, group: TaskGroup, task: Task) -> bool:
         """Return whether a task fits on a healthy node as soon as its predecessor has stopped."""

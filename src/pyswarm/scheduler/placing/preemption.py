@@ -13,6 +13,8 @@ Apart from that, the best node is the node whose most important victim has the l
 node that needs no victims comes first. Ties are broken by the service's placement preferences,
 recent failures and affinities, the number of victims, their size, and the strategy.
 
+Sick nodes come last, and have victims only for a task that could run on no healthy node.
+
 When all tasks have room, every victim whose room turned out not to be needed is spared.
 """
 
@@ -42,7 +44,7 @@ from pyswarm.scheduler.matching.verdicts import REPLICAS
 from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers, search_work
 from pyswarm.scheduler.ranking.strategy import BinPack, Path, count_branches, paths_of
 from pyswarm.scheduler.tracking.reservations import reservation_for
-from pyswarm.scheduler.tracking.state import ClusterState
+from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 NO_VICTIM = -(1 << 62)  # below every priority
 OVER_BUDGET = 1 << 40  # added to the priority of a protected victim; above every priority
@@ -171,6 +173,19 @@ class Preemption:
             if len(unbounded.reservations) < len(waiting):
                 self.held_back = {}
 
+    def try_healthy_nodes(self, group: TaskGroup, tasks: Sequence[Task]) -> Steps[Collection[str]]:
+        """Return the ids of the tasks for which a search finds room on a healthy node."""
+        state, counts = self._state, group.counts
+        if tasks and (state.stopping or self._priority > state.lowest_priority):
+            yield from self._fill([(group, task) for task in tasks])
+            group.counts = counts
+            state.note_full_labels(group)
+        return {
+            id: None
+            for id, reservation in self.reservations.items()
+            if state.by_id[reservation.node_id].index not in state._sick
+        }
+
     def _fill(self, waiting: Waiting) -> Steps[None]:
         """Find room for each task, first on the node where it has room set aside already."""
         state = self._state
@@ -181,6 +196,8 @@ class Preemption:
             group.counts = self._counts
             state.note_full_labels(group, self.reservations.values())
             info = state.node_set_aside_for(task)
+            if info is not None and state._would_leave(task, info):
+                info = None
             yield 1 if info is None else search_work(info)
             room = self._room_without_victims(info, group) if info is not None else None
             if room is not None and self._is_below_replica_limit(room.node, group):
@@ -195,11 +212,14 @@ class Preemption:
         state = self._state
         heaps: dict[Branch, list[Offer]] = {}
         rooms: dict[int, Room | None] = {}
-        offers = 0
+        offers, spared = 0, state._spared_nodes(group)
+        may_await_jobs = is_job(tasks[0]) and not group.policy.is_gang  # backfill decides that
         state.note_full_labels(group, self.reservations.values())
 
         def offer(index: int, room: Room | None) -> None:
             nonlocal offers
+            if room is not None and index in spared and (room.victims or may_await_jobs):
+                room = None
             rooms[index] = room
             if room is not None and self._is_below_replica_limit(room.node, group):
                 info, offers = room.node, offers + 1

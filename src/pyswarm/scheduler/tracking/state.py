@@ -36,7 +36,7 @@ from pyswarm.scheduler.matching.group import (
     single_key,
 )
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
-from pyswarm.scheduler.matching.node import ClassKey, NodeInfo, class_key
+from pyswarm.scheduler.matching.node import ClassKey, NodeInfo, class_key, without
 from pyswarm.scheduler.matching.reservation import Holder, is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import (
     NO_NEEDS,
@@ -993,6 +993,19 @@ class ClusterState:
         """Return whether a node passes all filters but the limits of replicas."""
         passes = first_rejection(info, group.shape) == PASSES
         return passes and self._plugins.refusing_filter(info, group) is None
+
+    def _spared_nodes(self, group: TaskGroup) -> Collection[int]:
+        """Return the nodes on which a group preempts nothing, since its tasks would probably not
+        start there: the sick nodes, unless even an empty healthy node could not take them."""
+        if not self._sick or group.task.node_id:
+            return ()
+        healthy = filter(group.shape.on_healthy_nodes().admits, self.by_id.values())
+        emptied = (without(info, lambda _: True) for info in healthy)
+        return self._sick if any(self.has_room(info, group) for info in emptied) else ()
+
+    def _would_leave(self, task: Task, info: NodeInfo) -> bool:
+        """Return whether a waiting task prefers any healthy node to its room on this node."""
+        return info.index in self._sick and task.volume_node != info.id
 
     def preference(self, info: NodeInfo, group: TaskGroup) -> tuple[int, int]:
         """Return the part of a node's score that comes before any strategy: first the service's
