@@ -12,6 +12,10 @@ An update never completes while a slot has a live task of an earlier spec. A slo
 *behind* if its new task has failed in a start-first update, so that the old task still runs. The
 update waits for the restarts of such a slot, and pauses if there are none.
 
+If a new task is drained, preempted or lost within its monitoring period, its replacement is a
+*stand-in*. The update goes on with other slots, but counts a stand-in's failure, and monitors it
+before it ends. It waits for a stand-in without room only if no other slot can test the spec.
+
 Containers take seconds to replace, so an update notices a version that crashes early before it has
 started many slots. Processes and functions take only milliseconds. An update without a ``delay``
 therefore gives the first new process or function a *trial* period: the update starts no more slots
@@ -36,6 +40,7 @@ has the origin UPDATED and a ``start_after`` that is not before ``started_at``.
 from __future__ import annotations
 
 from enum import Enum
+from itertools import pairwise
 from math import inf
 
 from pyswarm._base.deadlines import Deadlines
@@ -213,6 +218,7 @@ class Rollout:
         self.busy: dict[Key, None] = {}
         self.up: dict[Key, float] = {}  # when the slot's task came up
         self.behind: dict[Key, bool] = {}  # whether a task of the new spec is still to come
+        self._stand_ins: dict[Key, Task] = {}
         self._delayed: Deadlines[Key] = Deadlines()
         self._trial_s = _trial_seconds(service, self.settings)
         self._trials: Deadlines[Key] = Deadlines()  # when each running new process passes its trial
@@ -267,6 +273,7 @@ class Rollout:
         self.busy.pop(key, None)
         self.up.pop(key, None)
         self.behind.pop(key, None)
+        self._stand_ins.pop(key, None)
         self._delayed.discard(key)
         self._trials.discard(key)
         self._drained.pop(key, None)
@@ -284,6 +291,8 @@ class Rollout:
             self.busy[key] = None
         elif phase is SlotPhase.UP:
             self.up[key] = up_at
+            if (stand_in := self._stand_in(Slot(tasks))) is not None:
+                self._stand_ins[key] = stand_in
             old, new = self._old_and_new(tasks, reader)
             if old:
                 self.behind[key] = bool(new)
@@ -376,16 +385,43 @@ class Rollout:
         is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
         return ended_by_itself(task) and not is_known and self._is_monitored(task, Slot(tasks))
 
+    def _stand_in(self, slot: Slot) -> Task | None:
+        """Return the slot's incumbent, if the tasks of this update before it were interrupted
+        before any of them had failed or passed its monitoring period."""
+        task, status = slot.incumbent, self.service.update_status
+        if status is None or self.settings.failure_action is FailureAction.CONTINUE:
+            return None
+        if task is None or self.has_created(task) or not self._is_new(task):
+            return None
+        earlier = list(filter(self._is_new, slot.tasks[: slot.tasks.index(task)]))
+        for old, new in pairwise([*earlier, task]):
+            has_crashed = old.id in status.failed or (new.crash_counts_until and not new.takes_over)
+            left_at = min(new.created_at, reported_at(old) if has_ended(old) else inf)
+            if has_crashed or (old.running_at and left_at - old.running_at > self._monitor_s):
+                return None
+        return task if any(self._has_started(old, slot) for old in earlier) else None
+
+    def _awaits_stand_in(self) -> bool:
+        """Return whether the update cannot end before a stand-in has started."""
+        waiting = [task for task in self._stand_ins.values() if not task.running_at]
+        is_untested = len(waiting) == len(self.up)
+        return any(is_untested or not (is_unplaced(task) and task.err) for task in waiting)
+
+    def _has_started(self, task: Task, slot: Slot) -> bool:
+        """Return whether the update has started the slot with this new task. It gives an UNPLACED
+        slot an ordinary task, which differs from a new replica's only in having had an incumbent.
+        """
+        is_ordinary = task.origin is TaskOrigin.CREATED and not task.takes_over
+        return self.has_created(task) or (is_ordinary and bool(slot.incumbent_of(task)))
+
     def _is_monitored(self, task: Task, slot: Slot) -> bool:
         """Return whether the update answers for a failure of the task."""
-        if self.has_created(task):
-            return True
-        if task.takes_over or not self._is_new(task):
+        if not self._is_new(task):
             return False
-        # The update gives an UNPLACED slot an ordinary task, which differs from a new replica's
-        # only in having had an incumbent.
-        if task.origin is TaskOrigin.CREATED and slot.incumbent_of(task):
+        if self._has_started(task, slot) or task is self._stand_in(slot):
             return True
+        if task.takes_over:
+            return False
         # Any other task of a broken spec, such as a new replica, may use up the budget before the
         # update has a failure of its own. Further crashes in the same slot do not count again.
         has_budget = MAX_UNAVAILABLE in self.service.spec.labels
@@ -420,10 +456,9 @@ class Rollout:
     def has_failed(self, task: Task, tasks: list[Task]) -> bool:
         """Return whether one of a slot's ``tasks`` counts as a failure of this update.
 
-        That is the case if this update created it or may be blocked by it, and it ended by itself,
-        either before it ran or within ``monitor`` seconds of starting. A task that was lost with
-        its node is no failure, and neither is a task that was told to stop, whatever its node
-        reports afterwards.
+        That is the case if this update monitors it, and it ended by itself, either before it ran or
+        within ``monitor`` seconds of starting. A task that was lost with its node is no failure,
+        and neither is a task that was told to stop, whatever its node reports afterwards.
         """
         if not is_wanted(task):
             return False
@@ -494,13 +529,14 @@ class Rollout:
         before the update pauses for approval."""
         self._delayed.pop_due(now)
         takes_more = self.dirty and not self.is_paused_for_approval
-        return not takes_more and not self.busy and not len(self._delayed)
+        return not (takes_more or self.busy or len(self._delayed) or self._awaits_stand_in())
 
     def ends_at(self) -> float:
         """Return the end of the final monitoring period, if no slot is dirty, busy or delayed."""
         delay = self.settings.delay
         done_at = max(self.up.values()) + delay if self.up else self.started_at
-        return done_at + (delay + FINAL_SLACK if delay >= self._monitor_s else self._monitor_s)
+        end = done_at + (delay + FINAL_SLACK if delay >= self._monitor_s else self._monitor_s)
+        return max([end, *(task.running_at + self._monitor_s for task in self._stand_ins.values())])
 
     def wake_at(self, now: float) -> float | None:
         """Return the time at which the next step becomes possible without any other change."""
