@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from math import inf
 from typing import Any
 
 from pyswarm._base.machine import Effect
@@ -37,7 +38,8 @@ class UpdatesRespectSettings:
     """No update replaces more slots at once than its parallelism, and a start-first update stops no
     task before its successor runs.
 
-    So all other slots keep their running tasks, apart from failures.
+    So all other slots keep their running tasks, apart from failures. A lowered parallelism cannot
+    undo the slots that have begun, so those may finish, but no other may join them.
     """
 
     def __init__(self) -> None:
@@ -47,6 +49,7 @@ class UpdatesRespectSettings:
         # By service, the tasks created since its update began. The times of remembered tasks cannot
         # tell, because a step of the clock moves the stored times without a change of the tasks.
         self._created: dict[str, dict[str, None]] = {}
+        self._begun: dict[str, list[Slot]] = {}  # by service: busy since before a new parallelism
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
         if not isinstance(effect, Published) or effect.commit is None:
@@ -57,12 +60,10 @@ class UpdatesRespectSettings:
         self._version = commit.version
         for change in sorted(commit.changes, key=lambda change: change.kind != "service"):
             self._apply(change)
-        # A lowered parallelism cannot undo the slots that have begun, but no other may begin.
         touched = dict.fromkeys(
-            change.new.service_id
+            (change.new or change.old).service_id
             for change in commit.changes
-            if change.kind == "task" and change.new and change.new.origin is TaskOrigin.UPDATED
-            if change.old is None or change.old.origin is not TaskOrigin.UPDATED
+            if change.kind == "task"
         )
         for change in commit.changes:
             yield from self._check_start_first(change)
@@ -73,6 +74,9 @@ class UpdatesRespectSettings:
         if change.kind == "service":
             if _update_start(change.old) != _update_start(change.new):
                 self._created.pop(change.id, None)
+                self._begun.pop(change.id, None)
+            elif change.old and _parallelism(change.new) < _parallelism(change.old):
+                self._begun[change.id] = self._busy_slots(change.old)
             if change.new is None:
                 self._services.pop(change.id, None)
             else:
@@ -90,22 +94,26 @@ class UpdatesRespectSettings:
         """Return the tasks in the slot of ``task``, by id."""
         return self._slots.setdefault(task.service_id, {}).setdefault(slot_of(task), {})
 
-    def _check_parallelism(self, service_id: str) -> Iterator[Violation]:
-        service = self._services.get(service_id)
-        config = update_settings(service)
-        if service is None or config is None or not config.parallelism:
-            return
-        created = self._created.get(service_id, {})
-        busy = [
-            tasks
-            for tasks in self._slots.get(service_id, {}).values()
+    def _busy_slots(self, service: Service) -> list[Slot]:
+        created = self._created.get(service.id, {})
+        return [
+            slot
+            for slot, tasks in self._slots.get(service.id, {}).items()
             if any(t.id in created and _is_coming_up(t, service) for t in tasks.values())
         ]
-        if len(busy) > config.parallelism:
-            yield Violation(
-                "update parallelism",
-                f"{service.spec.name}: {len(busy)} slots at once of {config.parallelism}",
-            )
+
+    def _check_parallelism(self, service_id: str) -> Iterator[Violation]:
+        service = self._services.get(service_id)
+        if service is None or (limit := _parallelism(service)) == inf:
+            return
+        busy, begun = self._busy_slots(service), self._begun.pop(service_id, [])
+        if len(busy) <= limit:
+            return
+        if all(slot in begun for slot in busy):
+            self._begun[service_id] = busy
+        else:
+            text = f"{service.spec.name}: {len(busy)} slots at once of {limit}"
+            yield Violation("update parallelism", text)
 
     def _check_start_first(self, change: Change) -> Iterator[Violation]:
         old, new = change.old, change.new
@@ -127,6 +135,11 @@ class UpdatesRespectSettings:
 def slot_of(task: Task) -> Slot:
     """Return a task's service, and its slot number or else its node."""
     return task.service_id, task.slot, "" if task.slot else task.node_id
+
+
+def _parallelism(service: Service | None) -> float:
+    config = update_settings(service)
+    return config.parallelism if config is not None and config.parallelism else inf
 
 
 def _update_start(service: Service | None) -> float | None:

@@ -40,6 +40,7 @@ from pyswarm.model import (
     ServiceSpec,
     TaskSpec,
 )
+from pyswarm.testing import LocalSwarm
 from support.swarms import WAIT_S, executor, one_node, sleeper
 
 LABELS = {NAMESPACE: "shop"}
@@ -95,8 +96,13 @@ async def test_redeployment_leaves_unchanged_services_untouched() -> None:
 
 
 @pytest.mark.long
-async def test_changed_secret_gets_a_new_version_and_keeps_the_old_for_rollback() -> None:
-    async with one_node() as cluster:
+@pytest.mark.parametrize(("third_runs_s", "kept"), [(0, ["shop_key"]), (40, [])])
+async def test_changed_secret_gets_a_new_version_and_keeps_the_old_for_rollback(
+    third_runs_s: int, kept: list[str]
+) -> None:
+    """The first version also stays while it belongs to the last release that has worked."""
+    async with LocalSwarm(1, 0, images={"sleeper": sleeper}, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
 
         async def secrets() -> list[str]:
             return [one.name for one in await cluster.secrets.list()]
@@ -120,11 +126,11 @@ async def test_changed_secret_gets_a_new_version_and_keeps_the_old_for_rollback(
         assert (await shop.wait_converged(timeout=WAIT_S)).is_converged
         await cluster.stacks.deploy("shop", stack(service("web"), key=b"three"))
         assert (await secrets(), await used()) == (["shop_key", "shop_key_v3"], "shop_key_v3")
+        await trio.sleep(third_runs_s)
         await cluster.stacks.deploy("shop", stack(service("web"), key=b"four"))
         await shop.rollback()
         assert await used() == "shop_key_v3"
-        # The first version also stays while it belongs to the last release that has worked.
-        assert set(await secrets()) - {"shop_key"} == {"shop_key_v3", "shop_key_v4"}
+        assert await secrets() == [*kept, "shop_key_v3", "shop_key_v4"]
 
 
 async def test_a_rollback_looks_past_writes_that_changed_nothing() -> None:
