@@ -375,14 +375,15 @@ class ServiceHandle(Handle[Service], target="service"):
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         It also raises if this handle's last change was rolled back, and logs a warning if another
-        change has replaced it, unless an earlier wait has reported that change's outcome.
+        change has replaced it, unless an earlier wait has reported that change's outcome. A handle
+        that has read a newer release since the rollback waits for that one, and logs a warning.
         """
         timeout = optional_timeout(timeout)
         backend = self._store_backend
         backend.check_manager()
         watcher = backend.convergence_watcher(self.value, monitored=monitored)
         if own := (core.OwnChange(*self._written) if check and self._written else None):
-            watcher.follow(own)
+            watcher.follow(own, self.value)
         await self._refresh_first(timeout)
         patient_until = backend.cluster_time() + CRASH_PATIENCE_S
 

@@ -222,7 +222,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         )
         follows_own = check and "reported" not in self._written
         backend, own = self._store_backend, self._own_deployment()[1] if follows_own else []
-        stack_watcher.follow(own)
+        stack_watcher.follow(own, seen)
         outcomes = await wait_stable(
             self._store_backend,
             stack_watcher.check,
@@ -326,11 +326,11 @@ class _StackWatcher:
         self._crashed: set[str] = set()
         self._outcomes: dict[str, core.Outcome | None] = {}
 
-    def follow(self, changes: Sequence[core.OwnChange]) -> None:
-        """Let a service fail if its change is undone."""
+    def follow(self, changes: Sequence[core.OwnChange], seen: dict[str, Service]) -> None:
+        """Let a service fail if its change is undone. ``seen`` is what the caller has read."""
         for change in changes:
             if change.name in self._watchers:
-                self._watchers[change.name].follow(change)
+                self._watchers[change.name].follow(change, seen.get(change.service_id))
 
     def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""

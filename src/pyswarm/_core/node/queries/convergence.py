@@ -95,6 +95,7 @@ class ConvergenceWatcher:
         self._rollback: Failed | None = None
         self._newest_spec_version = seen.spec_version
         self._own: OwnChange | None = None
+        self._known = seen
         self._ignores_others = False
         self._progress = Progress(0, 0)
         self._progress_source: tuple[Reader, Service] | None = None
@@ -107,9 +108,11 @@ class ConvergenceWatcher:
             self._check_slots(*self._progress_source)
         return self._progress
 
-    def follow(self, own: OwnChange) -> None:
-        """Report ``Failed`` if this change is undone. The rollbacks of later changes no longer
-        count, unless the caller has seen such a change."""
+    def follow(self, own: OwnChange, known: Service | None) -> None:
+        """Report ``Failed`` if this change is undone, unless the caller waits for a correction that
+        it has read in ``known``. The rollbacks of later changes no longer count, unless the caller
+        has seen such a change."""
+        self._known = known or self._known
         self._own, self._ignores_others = own, own.spec_version == self._newest_spec_version
 
     def check(self, view: Reader) -> Outcome | None:
@@ -120,7 +123,7 @@ class ConvergenceWatcher:
         if not isinstance(outcome, Converged) and not is_held:
             return outcome
         failure = self._rollback
-        if own is not None and own.is_undone(view, service):
+        if own and own.is_undone(view, service) and not own.is_corrected(view, self._known):
             cause = service.rolled_back.reason if service.rolled_back else "it was rolled back"
             reason = f"the update was undone: {cause}"
             failure = failure or _failed_update(view, service, reason, own.spec_version)

@@ -1,6 +1,6 @@
 """Rollbacks, rotations and jobs, when something else happens during a release."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 import trio
@@ -409,6 +409,39 @@ async def test_a_check_fails_after_its_rollback_although_another_release_has_fol
         await release(await world.cluster.services.get("web"), "v3")
         with pytest.raises(NotConverged, match="was undone"):
             await web.wait_converged(check=True)
+
+
+async def test_a_handle_that_has_read_the_correction_waits_for_it_and_warns(caplog):
+    async with open_world(1) as world:
+        web = await create(world, replicas=1, update_failure_action="rollback")
+        await release(web, "bad")
+        await release(await world.cluster.services.get("web"), "v3")
+        await web.refresh()
+        await web.wait_converged(check=True)
+        assert "was rolled back" in web.warnings[-1] and web.warnings[-1] in caplog.text
+
+
+async def test_scaling_the_last_good_spec_is_no_correction():
+    async with open_world(1) as world:
+        web = await create(world, replicas=1, update_failure_action="rollback")
+        await release(web, "bad1", "bad2", seconds=1)
+        await trio.sleep(20)
+        await world.act("up", "web")
+        await web.refresh()
+        with pytest.raises(NotConverged, match="was undone"):
+            await web.wait_converged(check=True)
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_a_stacks_check_passes_after_its_rollback_only_for_a_known_correction(is_read):
+    async with open_world(1) as world:
+        first, own = await deploy(world, "v1", 16), await deploy(world, "bad2", 12)
+        await first.rollback()
+        await deploy(world, "v3", 0)
+        if is_read:
+            await own.refresh()
+        with nullcontext() if is_read else pytest.raises(NotConverged, match="was undone"):
+            await own.wait_converged(check=True)
 
 
 async def test_a_check_only_warns_if_a_later_deployment_has_pruned_an_older_service():
