@@ -80,7 +80,7 @@ class GrantsNeed(PluginNeed):
 GRANTS = GrantsNeed("Task", "grants")
 
 
-@attrs.frozen
+@attrs.frozen(cache_hash=True)
 class Needs:
     """The needs that define a shape."""
 
@@ -235,6 +235,7 @@ class Shape:
 
     __slots__ = (
         "_healthy",
+        "_unsized",
         "classes",
         "constraints",
         "discrete",
@@ -249,6 +250,7 @@ class Shape:
     def __init__(self, needs: Needs, excluded: Collection[int] = ()) -> None:
         self.needs: Needs = needs
         self._healthy: Shape | None = None
+        self._unsized: Needs | None = None
         self.excluded: Collection[int] = excluded
         """The indexes of the nodes that custom filters reject, which the scheduler keeps
         current."""
@@ -271,6 +273,12 @@ class Shape:
         self.classes: dict[int, int] = {}  # the cached results of `class_fit`, by class id
         self.tests: tuple[tuple[int, NodeTest], ...] | None = None
         """The tests of the built-in filters that concern this shape; see ``first_rejection``."""
+
+    def unsized_needs(self) -> Needs:
+        """Return the needs without their CPUs and memory."""
+        if self._unsized is None:
+            self._unsized = attrs.evolve(self.needs, nano_cpus=0, memory_bytes=0)
+        return self._unsized
 
     def on_healthy_nodes(self) -> Shape:
         """Return this shape for the nodes that are not sick. It has rankings of its own."""

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, groupby, islice, takewhile
 from math import inf
+from typing import NamedTuple
 
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import KeptRoom, Task
@@ -49,6 +50,14 @@ MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 MESSAGE_GANG_STOPPED = "the rest of its gang has no room"
 
 
+class Refusal(NamedTuple):
+    """A task that has found neither a node nor a reservation."""
+
+    needs: Needs
+    created_at: float
+    freed_end: int  # the end of the change log `freed` at that moment
+
+
 class Contention:
     """The part of the scheduler that serves one group, gang or preassigned task.
 
@@ -70,10 +79,9 @@ class Contention:
         self.last_reserved: Turn | None = None
         self.first_jobs: dict[tuple[Needs, int], str] = {}
         """For each shape and priority, the id of the only waiting job task with a reservation."""
-        self._refused: dict[tuple[Shape, int, bool], tuple[int, float]] = {}
-        """The shapes and priorities for which neither a node nor a reservation was found, for jobs
-        and services separately. Each value is the end position of the change log ``freed`` at that
-        moment, and the time at which the refused task began to wait."""
+        self._refused: dict[tuple[Shape | Needs, int, bool], Refusal] = {}
+        """The latest refusal by shape and priority, for jobs and services separately. If it also
+        holds for larger tasks, it has a second entry under the shape's unsized needs."""
         self.lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
         self._highest_evicted = -inf  # the highest priority among the victims of this call
 
@@ -525,24 +533,35 @@ class Contention:
         services."""
         is_typical = not (task.node_id or group.counts or group.shape.party)
         if is_typical and self.is_plain(group) and not self._plugins.are_custom:
-            self._refused[group.shape, group.policy.priority, is_job(task)] = (
-                self._state.freed.end,
-                task.created_at,
-            )
+            state, shape, priority = self._state, group.shape, group.policy.priority
+            refusal = Refusal(shape.needs, task.created_at, state.freed.end)
+            self._refused[shape, priority, is_job(task)] = refusal
+            # A task that passes over a sick node, or follows an equal job, may have had room.
+            if shape.dynamic and not state._sick and not self._follows_equal_job(group):
+                self._refused[shape.unsized_needs(), priority, is_job(task)] = refusal
+
+    def _follows_equal_job(self, group: TaskGroup) -> bool:
+        first = self.first_jobs.get((group.shape.needs, group.policy.priority), "")
+        return self._state.reservations.is_in_force(first)
 
     def is_refused(self, group: TaskGroup) -> bool:
-        """If an equal task has just found no room, leave a due group pending and return True."""
+        """If an equal or smaller task has just found no room, leave a due group pending and return
+        True."""
         state = self._state
         if not self._refused:
             return False
-        kind = group.shape, group.policy.priority, is_job(group.task)
-        freed_end, since = self._refused.get(kind, (-1, 0.0))
-        if freed_end != state.freed.end or not self.is_plain(group):
+        shape, priority, of_job = group.shape, group.policy.priority, is_job(group.task)
+        refusal = self._refused.get((shape, priority, of_job))
+        if refusal is None:
+            refusal = self._refused.get((shape.unsized_needs(), priority, of_job))
+            if refusal is None or not refusal.needs.fits_room_of(shape.needs):
+                return False
+        if refusal.freed_end != state.freed.end or not self.is_plain(group):
             return False
         if state.reservations.tentative and state._has_run(group):
             return False
         for task in group.tasks.values():
-            if task.created_at < since or task.replaces in state.tasks:
+            if task.created_at < refusal.created_at or task.replaces in state.tasks:
                 return False
         state._keep_pending(group)
         return True
@@ -560,6 +579,8 @@ class Contention:
 
     def _awaited_budget(self, group: TaskGroup) -> str:
         """Return the name of a service whose budget keeps tasks of the group from preempting."""
+        if not self._agenda.held_back:
+            return ""
         return min(
             (name for id, name in self._agenda.held_back.items() if id in group.tasks), default=""
         )
@@ -639,8 +660,7 @@ class Contention:
         state = self._state
         group, task = waiting[0]
         is_unique = group.policy.is_gang or group.has_limits or state.filters or task.node_id
-        kind = (group.shape.needs, group.policy.priority)
-        if not is_unique and state.reservations.is_in_force(self.first_jobs.get(kind, "")):
+        if not is_unique and self._follows_equal_job(group):
             return {}
         if any(state._running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task
@@ -652,7 +672,7 @@ class Contention:
         for reservation in search.reservations.values():  # a gang uses all of them or none
             reservation.is_tentative = search.awaits_services
         if not is_unique:
-            self.first_jobs[kind] = task.id
+            self.first_jobs[group.shape.needs, group.policy.priority] = task.id
         return search.reservations
 
     def _backfill_each(

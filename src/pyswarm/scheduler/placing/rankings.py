@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
 
-import attrs
-
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.base.steps import (
     CORRECTIONS_MAX,
@@ -95,7 +93,6 @@ class Rankings:
         every node, the demand for generic resources on which the scores depend)."""
         self.equivalents: EquivalentNodes = EquivalentNodes()
         self._exclusions: dict[Hashable, Exclusions] = {}
-        self._unsized_needs: dict[Shape, Needs] = {}
         self._trims_to_skip = 0
 
     def forget_plugin_answers(self) -> None:
@@ -165,10 +162,7 @@ class Rankings:
         state = self._state
         if len(state.shapes) <= FEW_SHAPES or not state.is_cached(shape):
             return shape
-        if (needs := self._unsized_needs.get(shape)) is None:
-            needs = self._unsized_needs[shape] = attrs.evolve(
-                shape.needs, nano_cpus=0, memory_bytes=0
-            )
+        needs = shape.unsized_needs()
         return state.shapes.get(needs) or state.shapes.setdefault(needs, Shape(needs))
 
     def pool(self, shape: Shape) -> Steps[Pool]:
@@ -306,7 +300,6 @@ class Rankings:
             if len(shape.classes) > 2 * len(state.members) + CLASSES_SLACK:
                 shape.classes.clear()  # most belong to deleted classes
         if state.trim_shapes(SHAPES_MAX):
-            self._unsized_needs.clear()
             self.pools = {key: pool for key, pool in self.pools.items() if state.is_cached(key)}
             self.scored = {
                 key: pool for key, pool in self.scored.items() if state.is_cached(key[0])

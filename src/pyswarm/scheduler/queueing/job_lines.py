@@ -189,6 +189,8 @@ class JobLines:
 
     def _advance(self, state: ClusterState, line: _Line) -> None:
         line.front = {id: order for id, order in line.front.items() if id in state.waiting}
+        if not line.parked:
+            return
         wanted = FRONT_TASKS if line.kind.job else self._shared_front
         missing = wanted - len(self._blockers(state, line, wanted))
         while missing and line.parked:

@@ -223,7 +223,9 @@ def _inputs_of(state: ClusterState, job: _Job) -> Hashable:
 def _kind_of(state: ClusterState, task: Task, count: int) -> Hashable:
     """Return everything but the custom filters' inputs that decides whether a job with ``count``
     such tasks can start."""
-    policy, needs = state.policy(task.service_id), state.shape(task).needs
+    group = state.waiting.get(task.id)
+    shape = state.shape(task) if group is None else group.shape
+    policy, needs = state.policy(task.service_id), shape.needs
     role: Hashable = None
     if party := needs.party:  # the job's name matters only where a constraint mentions it
         found = (one for texts in state.on_neighbours for one in mentions(texts, party.name))
