@@ -19,6 +19,7 @@ from pyswarm.model.policies import NO_POLICY, Policy, policy_of
 from pyswarm.model.sickness import sickness
 
 RESERVATIONS_FORMAT = 4  # until all managers use this format, tasks store no kept or reserved room
+AWAITED_S = 600.0  # a reservation waits for a service's slot only while that is younger
 FAILURES_AVOIDED = 5  # a service avoids a node after this many recent failures there
 FAILURES_COUNT_S = 300.0  # how long a failure counts as recent
 
@@ -138,16 +139,20 @@ class _Decisions:
     ) -> Iterator[Violation]:
         """Check a placement against a task that comes earlier in the queue and still waits."""
         need, node_id = _cpus([ahead]), task.node_id
-        siblings = (other for other in self._waiting if other.service_id == ahead.service_id)
-        backs_off = any(t.preemptions and t.start_after > self._commit.stamp for t in siblings)
-        if backs_off or self._may_overtake_reservation(task):
-            return
-        if ahead.reserved_on == previous.reserved_on == node_id and free < need:
+        if any(t.preemptions and t.start_after > self._commit.stamp for t in self._peers(ahead)):
+            return  # it backs off
+        lifted = self._tentative_owners(task) if self._may_have_run(task) else []
+        is_binding = all(owner.id != ahead.id for owner in lifted)
+        if ahead.reserved_on == previous.reserved_on == node_id and free < need and is_binding:
             yield Violation("reservations", f"{task.name} took the room of {ahead.name}")
         if self._policy(ahead).is_gang or ahead.node_id or self._policy(task).is_gang:
             return
         if need <= _cpus([task]):
-            yield Violation("queue order", f"{task.name} was served before {ahead.name}")
+            is_held_back = not self._has_run(ahead) and any(
+                self._queue_position(owner) <= self._queue_position(previous) for owner in lifted
+            )
+            if not is_held_back and not self._passes_over(ahead, node_id):
+                yield Violation("queue order", f"{task.name} was served before {ahead.name}")
         elif (
             need <= self._capacity(node_id)
             and all(other.job_iteration is not None for other in self._tasks_on(node_id))
@@ -155,27 +160,60 @@ class _Decisions:
         ):
             yield Violation("starvation", f"{task.name} overtook {ahead.name}, which reserves none")
 
-    def _may_overtake_reservation(self, task: Task) -> bool:
-        """Return whether a task's service may have run before, and a reservation on its node may
-        wait for a service to end."""
+    def _passes_over(self, task: Task, node_id: str) -> bool:
+        """Return whether a node is sick, and a waiting task has reserved a healthy one instead."""
+        node, reserved = self._view.node(node_id), self._view.node(task.reserved_on)
+        return bool(node and reserved and sickness(node) and not sickness(reserved))
+
+    def _peers(self, task: Task) -> list[Task]:
+        """Return the waiting tasks of a task's gang, or else the task alone."""
+        if not self._policy(task).is_gang:
+            return [task]
+        return [other for other in self._waiting if other.service_id == task.service_id]
+
+    def _has_run(self, task: Task) -> bool:
+        """Return whether a task belongs to a service that had a node before this commit."""
+        siblings = map(self._previous, self._view.tasks_of_service(task.service_id))
+        return task.job_iteration is None and any(t.node_id for t in filter(None, siblings))
+
+    def _may_have_run(self, task: Task) -> bool:
+        """Return whether a service may have had a node before one of its tasks was placed. The
+        store forgets the tasks of a service that was scaled to zero."""
         service = self._view.service(task.service_id)
-        siblings = self._view.tasks_of_service(task.service_id)
-        is_new = service is not None and service.created_at == task.created_at
-        if task.job_iteration is not None or (
-            is_new and sum(bool(t.node_id) for t in siblings) < 2
-        ):
-            return False
-        owners = [
-            t for t in (*self._waiting, *filter(None, self._before.values())) if t.reserved_on
-        ]
-        here = {owner.service_id for owner in owners if owner.reserved_on == task.node_id}
-        return any(
-            other.id != task.id
-            and other.job_iteration is None
-            and other.created_at > owner.created_at
+        is_first = service is not None and service.created_at == task.created_at
+        placed = sum(bool(t.node_id) for t in self._view.tasks_of_service(task.service_id))
+        is_new = is_first and (placed == 1 or self._policy(task).is_gang)
+        return task.job_iteration is None and not is_new
+
+    def _tentative_owners(self, placed: Task) -> list[Task]:
+        """Return the tasks that have reserved the node of a placed task, before or after the
+        commit, and cannot start until a later service has ended."""
+        tasks = (*self._waiting, *filter(None, self._before.values()))
+        owners = [task for task in tasks if task.reserved_on]
+        tentative = [owner for owner in owners if self._awaits_service(owner, owners, placed)]
+        gangs = {owner.service_id for owner in tentative if self._policy(owner).is_gang}
+        return [
+            owner
             for owner in owners
-            if owner.service_id in here
-            for other in self._view.tasks_of_node(owner.reserved_on)
+            if owner.reserved_on == placed.node_id
+            and (owner in tentative or owner.service_id in gangs)
+        ]
+
+    def _awaits_service(self, owner: Task, owners: list[Task], placed: Task) -> bool:
+        node_id = owner.reserved_on
+        keepers = (t for t in self._waiting if t.kept_room and t.kept_room.node_id == node_id)
+        services = [
+            task
+            for task in (*self._tasks_on(node_id), *self._ended_early_on(node_id), *keepers)
+            if task.job_iteration is None and task.id != placed.id
+        ]
+        reserving = {task.id: task for task in owners if task.reserved_on == node_id}
+        needed = _cpus([*services, *reserving.values()]) + sum(self._kept_on(node_id).values())
+        created_at = min(task.created_at for task in (owner, *self._peers(owner)))
+        since = max(created_at, self._commit.stamp - AWAITED_S)
+        return needed > self._capacity(node_id) and any(
+            (task.queued_at or task.created_at) > since and task.service_id != owner.service_id
+            for task in services
         )
 
     def _check_avoids_failures(self, task: Task) -> Iterator[Violation]:
@@ -228,6 +266,8 @@ class _Decisions:
         if policy.is_gang:
             if code == "update-old-task" and _occupies_node(task) and not successor.reserved_on:
                 yield Violation("gang updates", f"{task.name} stopped for a task without room")
+            return
+        if self._passes_over(successor, node.id):
             return
         is_outranked = any(
             policy_of(service.spec).priority > policy.priority for service in self._view.services()

@@ -93,23 +93,26 @@ def check_affinities(view: Reader, commit: Commit) -> Iterator[Violation]:
         has_needs = spec.resources.reservations.nano_cpus or spec.placement.max_replicas
         if not policy.affinities or policy.is_sticky or has_needs:
             continue
-        failures = Failures()  # these rank before affinities
-        for sibling in view.tasks_of_service(service.id):
-            failures.record(sibling)
-        avoided = failures.penalties.get((service.id, task.spec_version), {})
         weights = {
             node.id: sum(w for text, w in policy.affinities if Constraint.parse(text).matches(node))
-            for node in view.nodes()
+            for node in _as_reliable_nodes(view, task, commit.stamp)
             if node.id == task.node_id
-            or (
-                not sickness(node)
-                and node.id not in avoided
-                and takes_tasks(node)
-                and not untolerated(node.spec.labels, policy.tolerations)
-            )
+            or (takes_tasks(node) and not untolerated(node.spec.labels, policy.tolerations))
         }
         if weights.get(task.node_id, 0) < max(weights.values(), default=0):
             yield Violation("affinities", f"{task.name} passed over a node that it prefers")
+
+
+def _as_reliable_nodes(view: Reader, task: Task, now: float) -> list[Node]:
+    """Return the nodes that rank no worse than a task's node by the two criteria that come before
+    affinities: sickness, and then the recent failures of the task's spec."""
+    failures = Failures()
+    for sibling in view.tasks_of_service(task.service_id):
+        failures.record(sibling)
+    list(failures.expire(now))
+    penalties = failures.penalties.get((task.service_id, task.spec_version), {})
+    ranks = {node.id: (bool(sickness(node)), penalties.get(node.id, 0)) for node in view.nodes()}
+    return [node for node in view.nodes() if ranks[node.id] <= ranks[task.node_id]]
 
 
 def _may_change_affinities(change: Change) -> bool:
