@@ -265,6 +265,17 @@ def test_a_job_passes_over_a_sick_node_if_it_can_preempt_once_another_job_has_en
     assert evicted(scheduler, 2) == ["low.1"]
 
 
+def test_a_job_does_not_return_to_a_sick_node_while_it_can_wait_for_a_healthy_one():
+    scheduler, job = with_node(3), {"mode": "replicated-job"}
+    scheduler.upsert_node(sick_node())
+    submit(scheduler, "batch", 3, slots=(1, 2), **job)
+    scheduler.schedule(0)
+    spec = service_spec("retried", image="work", reserve_cpu=3, **job)
+    kept = KeptRoom(node_id="sick", task_id="failed", reservations=spec.task.resources.reservations)
+    scheduler.upsert_task(replace(pending_task(spec, 1, now=1), kept_room=kept))
+    assert placed(scheduler, 1) == []
+
+
 def test_a_task_reserves_no_sick_node_on_which_it_would_have_to_preempt():
     scheduler = beside_a_sick_node()
     submit(scheduler, "low", 3)

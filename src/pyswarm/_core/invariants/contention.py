@@ -160,10 +160,20 @@ class _Decisions:
         ):
             yield Violation("starvation", f"{task.name} overtook {ahead.name}, which reserves none")
 
+    def _is_healthy(self, node_id: str) -> bool:
+        node = self._view.node(node_id)
+        return node is not None and not sickness(node)
+
     def _passes_over(self, task: Task, node_id: str) -> bool:
-        """Return whether a node is sick, and a waiting task has reserved a healthy one instead."""
-        node, reserved = self._view.node(node_id), self._view.node(task.reserved_on)
-        return bool(node and reserved and sickness(node) and not sickness(reserved))
+        """Return whether a node is sick, and a task waits for room on a healthy one instead."""
+        if self._is_healthy(node_id):
+            return False
+        awaited = [task.reserved_on, task.kept_room.node_id if task.kept_room else ""]
+        for other in filter(_occupies_node, self._view.tasks()):
+            will_end = other.job_iteration is not None or not is_active(other)
+            if other.id == task.replaces or (will_end and task.job_iteration is not None):
+                awaited.append(other.node_id)
+        return any(map(self._is_healthy, awaited))
 
     def _peers(self, task: Task) -> list[Task]:
         """Return the waiting tasks of a task's gang, or else the task alone."""
@@ -267,8 +277,8 @@ class _Decisions:
             if code == "update-old-task" and _occupies_node(task) and not successor.reserved_on:
                 yield Violation("gang updates", f"{task.name} stopped for a task without room")
             return
-        if self._passes_over(successor, node.id):
-            return
+        if sickness(node) and self._is_healthy(successor.reserved_on):
+            return  # it preempts there instead
         is_outranked = any(
             policy_of(service.spec).priority > policy.priority for service in self._view.services()
         )

@@ -265,7 +265,10 @@ class Contention:
             return
         for task in returning:
             info = state.by_id[state.reservations.kept[task.id].node_id]
-            info, group.counts = without(info, is_queued), state.counts_of(group.service_id)
+            group.counts = state.counts_of(group.service_id)
+            if state._would_leave(task, info) and state.rejected_by(info, group) is None:
+                continue  # the task has passed over this node, and waits for a healthy one
+            info = without(info, is_queued)
             if unplaced and state.rejected_by(info, group) is None:
                 self._placement.assign(
                     unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions
