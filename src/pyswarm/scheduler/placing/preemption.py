@@ -69,27 +69,27 @@ class Victim(NamedTuple):
         return [task for task in self.tasks if isinstance(task, Task)]
 
 
-class Room(NamedTuple):
-    """A node as it will be once ``victims`` and its stopping tasks have ended."""
+class Vacancy(NamedTuple):
+    """A place for one task: a node as it will be once ``victims`` and its stopping tasks end."""
 
     node: NodeInfo
     victims: tuple[Victim, ...]
     priority: int  # of the most important victim
     loss: tuple[int, ...]  # the number of tasks that stop, and their size
     rank: tuple[float, ...]
-    """The sort key of this room for a service that has no tasks on the node and no preferences."""
+    """Its sort key for a service that has no tasks on the node and no preferences."""
     neighbours: dict[str, str]  # see `Reservation`
 
 
 class Offer(NamedTuple):
-    """An entry in a heap of rooms. It is valid while ``room`` is the node's latest."""
+    """An entry in a heap of vacancies. It is valid while ``vacancy`` is the node's latest."""
 
     is_sick: bool
     priority: int
     rank: tuple[float, ...]
     node_index: int
-    serial: int  # keeps rooms from being compared
-    room: Room
+    serial: int  # keeps vacancies from being compared
+    vacancy: Vacancy
 
 
 class Candidate(NamedTuple):
@@ -137,7 +137,7 @@ class Preemption:
         self._stopped: dict[str, None] = {}  # the ids of the victims' tasks
         self._taken: dict[int, list[tuple[TaskGroup, Task]]] = {}  # by node index
         self._counts: dict[int, int] = {}  # the service's tasks and reservations by node index
-        self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
+        self._changed: dict[int, None] = {}  # nodes to which cached vacancies do not apply
         dependent = state.reservations.dependent.values()
         self._required = {id: None for one in dependent for id in one.neighbours}
         """The neighbours that earlier tasks need. Preempting one would undo that task's own
@@ -199,35 +199,36 @@ class Preemption:
             if info is not None and state._would_leave(task, info):
                 info = None
             yield 1 if info is None else search_work(info)
-            room = self._room_without_victims(info, group) if info is not None else None
-            if room is not None and self._is_below_replica_limit(room.node, group):
-                self._take(group, task, room)
+            vacancy = self._vacancy_without_victims(info, group) if info is not None else None
+            if vacancy is not None and self._is_below_replica_limit(vacancy.node, group):
+                self._take(group, task, vacancy)
             else:
                 remaining.setdefault(group, []).append(task)
         for group, tasks in remaining.items():
             yield from self._fill_group(group, tasks)
 
     def _fill_group(self, group: TaskGroup, tasks: Sequence[Task]) -> Steps[None]:
-        """Give each task the best remaining room, until no node has any."""
+        """Give each task the best remaining vacancy, until no node has any."""
         state = self._state
         heaps: dict[Branch, list[Offer]] = {}
-        rooms: dict[int, Room | None] = {}
+        vacancies: dict[int, Vacancy | None] = {}
         offers, spared = 0, state._spared_nodes(group)
         may_await_jobs = is_job(tasks[0]) and not group.policy.is_gang  # backfill decides that
         state.note_full_labels(group, self.reservations.values())
 
-        def offer(index: int, room: Room | None) -> None:
+        def offer(index: int, vacancy: Vacancy | None) -> None:
             nonlocal offers
-            if room is not None and index in spared and (room.victims or may_await_jobs):
-                room = None
-            rooms[index] = room
-            if room is not None and self._is_below_replica_limit(room.node, group):
-                info, offers = room.node, offers + 1
+            if vacancy is not None and index in spared and (vacancy.victims or may_await_jobs):
+                vacancy = None
+            vacancies[index] = vacancy
+            if vacancy is not None and self._is_below_replica_limit(vacancy.node, group):
+                info, offers = vacancy.node, offers + 1
                 score = state._plugins.strategy.score(info, group)
-                rank = (*state.preference(info, group), *room.loss, *score)
+                rank = (*state.preference(info, group), *vacancy.loss, *score)
                 heap = heaps.setdefault(paths_of(group, info) if group.levels else (), [])
                 heappush(
-                    heap, Offer(index in state._sick, room.priority, rank, index, offers, room)
+                    heap,
+                    Offer(index in state._sick, vacancy.priority, rank, index, offers, vacancy),
                 )
 
         def rank_of(branch: Branch) -> tuple[object, ...]:
@@ -240,23 +241,23 @@ class Preemption:
                 top.node_index,
             )
 
-        candidates = yield from self._rooms(group, tasks[0].node_id, len(tasks))
-        for index, room in candidates.items():
-            offer(index, room)
+        candidates = yield from self._vacancies(group, tasks[0].node_id, len(tasks))
+        for index, vacancy in candidates.items():
+            offer(index, vacancy)
             yield SCORE_WORK
         replaced = state.replaced_by(tasks) if group.levels and not self._own else ()
         levels = count_branches(group, state.nodes, self._counts, replaced)
         for task in tasks:
             yield len(heaps)
             for branch, heap in list(heaps.items()):
-                while heap and rooms[heap[0].node_index] is not heap[0].room:
+                while heap and vacancies[heap[0].node_index] is not heap[0].vacancy:
                     heappop(heap)
                 if not heap:
                     del heaps[branch]
             if not heaps:
                 return
             branch = min(heaps, key=rank_of)
-            best = heaps[branch][0].room
+            best = heaps[branch][0].vacancy
             if best.priority > self._priority and self._respects_budgets and is_planned(task):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = task_of(protected.tasks[0]).service_name
@@ -265,66 +266,73 @@ class Preemption:
             for path in branch:
                 levels[path] = levels.get(path, 0) + 1
             for index in changed if task is not tasks[-1] else ():
-                offer(index, self._room(state.node_at(index), group))
+                offer(index, self._vacancy(state.node_at(index), group))
                 yield search_work(state.node_at(index))
 
-    def _rooms(self, group: TaskGroup, node_id: str, tasks: int) -> Steps[dict[int, Room | None]]:
-        """Return the candidate :class:`Room` of each node that may be best for one of the waiting
+    def _vacancies(
+        self, group: TaskGroup, node_id: str, tasks: int
+    ) -> Steps[dict[int, Vacancy | None]]:
+        """Return the :class:`Vacancy` of each node that may be best for one of the waiting
         tasks, by node index. ``tasks`` is the number of those tasks. For a preassigned task, only
         its node, ``node_id``, is considered."""
         state = self._state
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
-            return (yield from self._uncached_rooms(infos, group))
+            return (yield from self._uncached_vacancies(infos, group))
         shared_search = Preemption(state, self._answers, self._priority)
 
-        def evaluate(info: NodeInfo) -> tuple[Room | None, bool]:
+        def evaluate(info: NodeInfo) -> tuple[Vacancy | None, bool]:
             shared_search._is_volatile = False
-            return shared_search._room(info, group), not shared_search._is_volatile
+            return shared_search._vacancy(info, group), not shared_search._is_volatile
 
-        answers: NodeAnswers[Room] = self._answers.get("rooms", group)
+        answers: NodeAnswers[Vacancy] = self._answers.get("vacancies", group)
         cached = yield from answers.catch_up(state, evaluate)
         has_preferences = (
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
         )
-        rooms: dict[int, Room | None] = {}
+        vacancies: dict[int, Vacancy | None] = {}
         if has_preferences or state._sick or group.full or not (state.spreads or self._packs):
-            rooms |= cached
-        else:  # `Room.rank` is valid except on nodes with the service's own tasks or room
+            vacancies |= cached
+        else:  # `Vacancy.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)
-            rooms |= {
-                room.node.index: room for room in nsmallest(count, cached.values(), key=_RANK)
+            vacancies |= {
+                vacancy.node.index: vacancy
+                for vacancy in nsmallest(count, cached.values(), key=_RANK)
             }
-            victims = (victim for room in rooms.values() if room for victim in room.victims)
+            victims = (
+                victim for vacancy in vacancies.values() if vacancy for victim in vacancy.victims
+            )
             if any(state.policy(victim.tasks[0].service_id).budget for victim in victims):
                 # Preempting these victims uses up their budget, which can change the ranking, so
                 # all nodes remain candidates.
-                rooms |= cached
-            rooms |= {index: cached.get(index) for index in self._counts}
-        return rooms | (yield from self._uncached_rooms(map(state.node_at, self._changed), group))
+                vacancies |= cached
+            vacancies |= {index: cached.get(index) for index in self._counts}
+        return vacancies | (
+            yield from self._uncached_vacancies(map(state.node_at, self._changed), group)
+        )
 
-    def _uncached_rooms(
+    def _uncached_vacancies(
         self, infos: Iterable[NodeInfo], group: TaskGroup
-    ) -> Steps[dict[int, Room | None]]:
-        rooms = {}
+    ) -> Steps[dict[int, Vacancy | None]]:
+        vacancies = {}
         for info in infos:
-            rooms[info.index] = self._room(info, group)
+            vacancies[info.index] = self._vacancy(info, group)
             yield search_work(info)
-        return rooms
+        return vacancies
 
     def _is_below_replica_limit(self, info: NodeInfo, group: TaskGroup) -> bool:
         return not group.has_limits or all(limit.check(info, group) for limit in _LIMITS)
 
-    def _take(self, group: TaskGroup, task: Task, room: Room) -> dict[int, None]:
-        """Give a room to a task; return the indexes of the nodes that this changes."""
-        index = room.node.index
+    def _take(self, group: TaskGroup, task: Task, vacancy: Vacancy) -> dict[int, None]:
+        """Give a vacancy to a task; return the indexes of the nodes that this changes."""
+        index = vacancy.node.index
         self.reservations[task.id] = attrs.evolve(
-            reservation_for(task, room.node), is_imminent=True, neighbours=room.neighbours
+            reservation_for(task, vacancy.node), is_imminent=True, neighbours=vacancy.neighbours
         )
         self._taken.setdefault(index, []).append((group, task))
         self._counts[index] = self._counts.get(index, 0) + 1
         changed = {index: None}
-        for victim in room.victims:
+        for victim in vacancy.victims:
             changed |= self._stop(victim)
         self._changed[index] = None
         return changed
@@ -349,20 +357,20 @@ class Preemption:
 
     # One node
 
-    def _room_without_victims(self, info: NodeInfo, group: TaskGroup) -> Room | None:
+    def _vacancy_without_victims(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
         trial = without(info, self._is_gone)
         for _, task in self._taken.get(info.index, ()):
             trial._put(self.reservations[task.id])
         if not group.shape.admits(info) or not self._state.has_room(trial, group):
             return None
-        room = self._room(info, group) if self._may_need_neighbours(group) else None
-        return Room(trial, (), NO_VICTIM, (), (), room.neighbours if room else {})
+        vacancy = self._vacancy(info, group) if self._may_need_neighbours(group) else None
+        return Vacancy(trial, (), NO_VICTIM, (), (), vacancy.neighbours if vacancy else {})
 
     def _may_need_neighbours(self, group: TaskGroup) -> bool:
         return bool(group.shape.party or (self._state.filters and self._state.filters_read_tasks))
 
-    def _room(self, info: NodeInfo, group: TaskGroup) -> Room | None:
-        """Return the node's room for one more task, with the fewest and smallest victims."""
+    def _vacancy(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
+        """Return the node's vacancy for one more task, with the fewest and smallest victims."""
         state = self._state
         if not group.shape.admits(info):
             return None
@@ -402,7 +410,9 @@ class Preemption:
         score = (
             state._plugins.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
         )
-        return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index), neighbours)
+        return Vacancy(
+            trial, victims, highest, loss, (highest, *loss, *score, info.index), neighbours
+        )
 
     def _spare_required(
         self, trial: NodeInfo, group: TaskGroup, lower: dict[str, list[Holder]]
