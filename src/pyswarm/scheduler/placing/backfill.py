@@ -38,7 +38,7 @@ from pyswarm.scheduler.matching.reservation import (
 )
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers
-from pyswarm.scheduler.placing.preemption import Waiting
+from pyswarm.scheduler.placing.preemption import Waiting, first_group
 from pyswarm.scheduler.tracking.reservations import holds_room, reservation_for
 from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
@@ -84,8 +84,8 @@ class Backfill:
         from previous searches, which take room although they are not on their nodes yet."""
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
-        self._may_have_reservations = len(waiting) < len(waiting[0][0].tasks)
-        self._spared = state._spared_nodes(waiting[0][0])
+        self._may_have_reservations = len(waiting) < len(first_group(waiting).tasks)
+        self._spared = state._spared_nodes(first_group(waiting))
         for reservation in earlier:
             self._add(state.by_id[reservation.node_id], reservation)
         # At first, no service is expected to end, and sick nodes are avoided: a job does not use

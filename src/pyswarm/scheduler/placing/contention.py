@@ -42,7 +42,7 @@ from pyswarm.scheduler.matching.shape import (
 from pyswarm.scheduler.placing.answers import SharedAnswers, search_work
 from pyswarm.scheduler.placing.backfill import NEVER, Backfill
 from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
-from pyswarm.scheduler.placing.preemption import Preemption, Waiting
+from pyswarm.scheduler.placing.preemption import Preemption, Waiting, first_group
 from pyswarm.scheduler.tracking.reservations import room_of
 from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
@@ -511,11 +511,13 @@ class Contention:
                 return (yield from self._set_room_aside(groups, decisions, limit))
             if (is_ready or not policy.is_gang) and not self._plugins.has_read_more():
                 found = search.reservations
-                winner = waiting[0][1].service_name
+                _, first = waiting[0]
+                winner = first.service_name
                 victims = [task for victim in search.victims for task in victim.tasks]
                 self._stop(victims, f"preempted by {winner}", decisions, winner)
         if may_backfill and len(found) < len(waiting):
-            if not policy.is_gang and not is_job(waiting[0][1]):
+            _, first = waiting[0]
+            if not policy.is_gang and not is_job(first):
                 found = yield from self._backfill_each(waiting, own, found)
                 is_unfinished = len(found) == len(waiting)
             elif not found:
@@ -648,7 +650,7 @@ class Contention:
         return {id: node_id for id, node_id in node_ids.items() if node_id in state.by_id}
 
     def _new_backfill(self, waiting: Waiting, since: float, own: dict[str, str]) -> Backfill:
-        group, groups = waiting[0][0], dict.fromkeys(group for group, _ in waiting)
+        group, groups = first_group(waiting), dict.fromkeys(group for group, _ in waiting)
         is_held_back = any(map(self._awaited_budget, groups))  # a gang may have several groups
         return Backfill(
             self._state, group.policy.priority, since, group.service_id, own, is_held_back
@@ -695,7 +697,7 @@ class Contention:
         extended = found
         for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
             tasks = list(equally_old)
-            group = tasks[0][0]
+            group = first_group(tasks)
             search = self._new_backfill(tasks, since, own)
             yield from search.search(self.answers, tasks, extended.values())
             extended = extended | search.reservations

@@ -122,7 +122,7 @@ class GroupPlacement:
     ) -> Steps[None]:
         """Place some tasks of a due group. It becomes pending if one of them finds no node."""
         state = self._state
-        group.counts = state.services.setdefault(group.key[0], {})
+        group.counts = state.services.setdefault(group.service_id, {})
         shape = group.shape
         if state.filters and not self._plugins.watches_load:
             group.shape = yield from self._rankings.filtered(
@@ -147,7 +147,7 @@ class GroupPlacement:
             yield from self._note_refused_room(shape, group.shape.excluded)
         group.shape, group.replaced = shape, ()
         if not group.counts:
-            del state.services[group.key[0]]
+            del state.services[group.service_id]
         if not group.tasks:
             state.close(group)
         elif len(decisions) < wanted:

@@ -56,12 +56,22 @@ Size = tuple[int, int, int]  # thousandths of generic resources, nano-CPUs and b
 Branch = tuple[Path, ...]
 
 
+def first_group(waiting: Waiting) -> TaskGroup:
+    """Return the group of the first task. All the groups have the same service and policy."""
+    group, _ = waiting[0]
+    return group
+
+
 class Victim(NamedTuple):
     """Tasks that stop together: a single task, or all tasks of a gang."""
 
     priority: int  # includes OVER_BUDGET if the victim is protected
     tasks: tuple[Holder, ...]
     size: Size
+
+    @property
+    def service_id(self) -> str:
+        return self.tasks[0].service_id
 
     @property
     def placed(self) -> list[Task]:
@@ -165,7 +175,7 @@ class Preemption:
                 yield sum(
                     search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
                 )
-        if self.held_back and waiting[0][0].policy.is_gang:
+        if self.held_back and first_group(waiting).policy.is_gang:
             # A gang that lacks room even beyond the budgets does not wait for a budget.
             unbounded = Preemption(self._state, self._answers, self._priority, self._own)
             unbounded._respects_budgets = False
@@ -190,7 +200,7 @@ class Preemption:
         """Find room for each task, first on the node where it has room set aside already."""
         state = self._state
         self.reservations, self._taken, self.held_back = {}, {}, {}
-        self._counts = state.counts_without(waiting[0][0].service_id, self._own)
+        self._counts = state.counts_without(first_group(waiting).service_id, self._own)
         remaining: dict[TaskGroup, list[Task]] = {}
         for group, task in waiting:
             group.counts = self._counts
@@ -231,6 +241,9 @@ class Preemption:
                     Offer(index in state._sick, vacancy.priority, rank, index, offers, vacancy),
                 )
 
+        def is_outdated(top: Offer) -> bool:
+            return vacancies[top.node_index] is not top.vacancy
+
         def rank_of(branch: Branch) -> tuple[object, ...]:
             top = heaps[branch][0]
             return (
@@ -250,7 +263,7 @@ class Preemption:
         for task in tasks:
             yield len(heaps)
             for branch, heap in list(heaps.items()):
-                while heap and vacancies[heap[0].node_index] is not heap[0].vacancy:
+                while heap and is_outdated(heap[0]):
                     heappop(heap)
                 if not heap:
                     del heaps[branch]
@@ -258,7 +271,8 @@ class Preemption:
                 return
             branch = min(heaps, key=rank_of)
             best = heaps[branch][0].vacancy
-            if best.priority > self._priority and self._respects_budgets and is_planned(task):
+            exceeds_budget = best.priority > self._priority  # it includes OVER_BUDGET
+            if exceeds_budget and self._respects_budgets and is_planned(task):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = task_of(protected.tasks[0]).service_name
                 continue
@@ -302,7 +316,7 @@ class Preemption:
             victims = (
                 victim for vacancy in vacancies.values() if vacancy for victim in vacancy.victims
             )
-            if any(state.policy(victim.tasks[0].service_id).budget for victim in victims):
+            if any(state.policy(victim.service_id).budget for victim in victims):
                 # Preempting these victims uses up their budget, which can change the ranking, so
                 # all nodes remain candidates.
                 vacancies |= cached
@@ -341,7 +355,7 @@ class Preemption:
         self.victims.append(victim)
         self._stopped |= dict.fromkeys(task.id for task in victim.tasks)
         nodes = self._nodes_of(victim)
-        service_id = victim.tasks[0].service_id
+        service_id = victim.service_id
         if self._state.policy(service_id).budget:  # its other tasks may be protected now
             nodes |= dict.fromkeys(self._state.counts_of(service_id))
         self._changed |= nodes
@@ -449,7 +463,7 @@ class Preemption:
         stopped = [task for victim in self.victims for task in victim.placed]
         result = []
         for victim in victims:
-            service_id = victim.tasks[0].service_id
+            service_id = victim.service_id
             budget, priority = self._budget(service_id), self._state.policy(service_id).priority
             stopped += victim.placed
             if budget is not None and any(task.takes_traffic for task in victim.placed):

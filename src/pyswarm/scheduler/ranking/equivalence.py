@@ -40,8 +40,8 @@ class EquivalentNodes:
         self._with_free: dict[str, dict[int, NodeInfo]] = {}  # by kind of generic resource
         self.changes: ChangeLog = ChangeLog()
         self._sets: dict[Hashable, list[int]] = {}  # node indexes in ascending order, by key
-        self._keys: dict[int, Hashable] = {}
-        self._position = -1
+        self._keys: dict[int, Hashable] = {}  # the key of each node's set, by node index
+        self._position = -1  # in the change log `load_changed`
 
     def candidates(self, needs: Needs) -> Mapping[int, NodeInfo]:
         """Return the first nodes by index. If the task needs generic resources, nodes that have
@@ -54,36 +54,50 @@ class EquivalentNodes:
             return
         changed = load_changed.since(self._position)
         self._position = load_changed.end
-        is_long = changed is None or len(changed) > 1  # usually one task was placed
+        may_pause = changed is None or len(changed) > 1  # usually one task was placed
         touched: dict[Hashable, None] = {}
         for index in range(len(nodes)) if changed is None else changed:
-            if (old := self._keys.pop(index, None)) is not None:
-                members = self._sets[old]
-                del members[bisect_left(members, index)]
-                touched[old] = None
-                self._demote(index)
+            if index in self._keys:
+                touched[self._leave_set(index)] = None
             if (info := nodes[index]) is not None:
-                new = self._keys[index] = _equivalence_key(info)
-                members = self._sets.setdefault(new, [])
-                if members and index < members[0]:
-                    self._demote(members[0])
-                insort(members, index)
-                touched[new] = None
-            if is_long:
+                touched[self._join_set(info)] = None
+            if may_pause:
                 yield RESCORE_WORK
         for key in touched:
-            if is_long:
+            if may_pause:
                 yield 1
             if not (members := self._sets[key]):
                 del self._sets[key]
             elif members[0] not in self.first and (info := nodes[members[0]]) is not None:
-                self.first[info.index] = info
-                for kind, units in info.units.items():
-                    if units.largest_share:
-                        self._with_free.setdefault(kind, {})[info.index] = info
-                self.changes.record(info.index, LOG_FACTOR * len(self._keys))
+                self._promote(info)
+
+    def _leave_set(self, index: int) -> Hashable:
+        """Remove a node from its set, and return the set's key."""
+        key = self._keys.pop(index)
+        members = self._sets[key]
+        del members[bisect_left(members, index)]
+        self._demote(index)
+        return key
+
+    def _join_set(self, info: NodeInfo) -> Hashable:
+        """Add a node to the set of its equivalents, and return the set's key."""
+        key = self._keys[info.index] = _equivalence_key(info)
+        members = self._sets.setdefault(key, [])
+        if members and info.index < members[0]:
+            self._demote(members[0])
+        insort(members, info.index)
+        return key
+
+    def _promote(self, info: NodeInfo) -> None:
+        """Note that a node is now the first of its set."""
+        self.first[info.index] = info
+        for kind, units in info.units.items():
+            if units.largest_share:
+                self._with_free.setdefault(kind, {})[info.index] = info
+        self.changes.record(info.index, LOG_FACTOR * len(self._keys))
 
     def _demote(self, index: int) -> None:
+        """Note that a node is not the first of its set."""
         if self.first.pop(index, None) is not None:
             for with_free in self._with_free.values():
                 with_free.pop(index, None)
