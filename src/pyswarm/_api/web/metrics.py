@@ -34,11 +34,13 @@ from pyswarm._api.sdk.backends.protocols import has_node, require, with_timeout
 from pyswarm._api.sdk.data.controllers import Controller, ControllerMetrics
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
+from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._io.ioutil.host.disk_space import FIGURES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.model.label_settings import SCHEDULE
+from pyswarm.model.resources import UNIT
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -180,6 +182,7 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
         yield from _manager_metrics(status)
     if contents is not None:
         yield from _health_metrics(status, contents)
+        yield from _device_metrics(contents if status.leader_id else Contents())
     if status.log is not None:
         yield from _log_metrics(status.log)
 
@@ -215,6 +218,28 @@ def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
         "pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", health.is_healthy
     )
     yield from (healthy, running, wanted, missed)
+
+
+def _device_metrics(contents: Contents) -> Iterator[Metric]:
+    """Yield the generic resources of each node. Host names need not be unique, unlike ids."""
+    labels = ("node_id", "node", "kind")
+    offered, reserved = (
+        GaugeMetricFamily(f"pyswarm_devices_{name}", text, labels=labels)
+        for name, text in (
+            ("offered", "Units of a generic resource that the node offers."),
+            ("reserved", "Units of a generic resource that the node's tasks reserve."),
+        )
+    )
+    taken = Counter[tuple[str, str]]()
+    for task in filter(may_hold_node, contents.tasks):
+        for resource in task.spec.resources.reservations.generic:
+            taken[task.node_id, resource.kind] += resource.amount
+    for node in contents.nodes:
+        for resource in node.description.resources.generic if node.description else ():
+            values = (node.id, node.hostname, resource.kind)
+            offered.add_metric(values, resource.amount / UNIT)
+            reserved.add_metric(values, taken[node.id, resource.kind] / UNIT)
+    yield from (offered, reserved)
 
 
 def _manager_metrics(status: Status) -> Iterator[Metric]:

@@ -171,7 +171,7 @@ def node_row(node: Node) -> Row:
         "role": str(node.role),
         "state": str(node.state),
         "availability": str(node.spec.availability),
-        "message": node.message or observed_sickness(node),
+        "message": "; ".join(filter(None, (node.message, observed_sickness(node)))),
         "address": (node.manager.addr if node.manager is not None else "") or node.addr,
         "platform": "/".join(filter(None, platform)),
         "labels": {**engine_labels, **node.spec.labels},

@@ -172,11 +172,22 @@ def summarize(
         completed=completed,
         is_completed=is_completed,
         is_scheduled=has_never_run(service),
-        problem=": ".join(filter(None, (describe_error(obstacle), str(diagnosis or "")))),
+        problem=_describe(service, obstacle, diagnosis),
         error=diagnosis.error if diagnosis is not None else obstacle,
         pending_task=last.id if last is not None and is_unplaced(last) and not obstacle else "",
         until=until,
     )
+
+
+def _describe(service: Service, obstacle: str, diagnosis: Diagnosis | None) -> str:
+    """Return a service's problem in plain words: its effect, its cause, and then the way out."""
+    is_paused = bool(_stop_reason(service)) and not service.set_aside
+    if is_paused and diagnosis is not None:  # the pause already says that a task has failed
+        diagnosis = attrs.evolve(diagnosis, is_repeated=False)
+    text = ": ".join(filter(None, (describe_error(obstacle), str(diagnosis or ""))))
+    if is_paused and needs_last_good(service):
+        text += "; roll back to the last good spec"
+    return text
 
 
 def _unplaced_in_update(service: Service, tasks: Iterable[Task]) -> list[Task]:
@@ -396,13 +407,12 @@ def _stop_reason(service: Service) -> str:
     if service.set_aside:
         return f"the leader has set it aside: {service.set_aside}"
     if update is not None and update.state.is_paused and not is_paused_for_approval(update):
-        way_out = " (roll back to the last good spec)" if needs_last_good(service) else ""
-        return (update.message or "the update is paused") + way_out
+        return update.message or "the update is paused"
     return ""
 
 
 def specific_reason(found: Explanation) -> str:
-    """Return in one line why a task has no node: ``needs 900 GiB of memory, which no node offers``.
+    """Return in one line why a task has no node: ``needs 1 gpu, which no node has free``.
 
     Only the nodes that fail the fewest filters are described, because they are the easiest to fix.
     """
@@ -422,9 +432,7 @@ def _describe_lack(rejected: list[Rejected], nodes: int) -> str:
     """Describe what the nodes that one filter rejected lack."""
     needs = dict.fromkeys(" and ".join(NEED.findall(rejection.missing)) for rejection in rejected)
     if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
-        subject = "one node lacks" if len(rejected) == 1 else f"{len(rejected)} nodes lack"
-        if len(rejected) == nodes:
-            subject = "no node offers"
+        subject = "no node has free" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
         return f"needs {next(iter(needs))}, which {subject}"
     from pyswarm.scheduler.explain import together  # commands load it only for a pending task
 

@@ -14,8 +14,8 @@ import pytest
 import trio
 from prometheus_client import CollectorRegistry, Gauge
 
-from pyswarm import Cluster, blocking
-from support.swarms import free_ports
+from pyswarm import CallableExecutor, Cluster, blocking
+from support.swarms import free_ports, sleeper
 
 # The names, types and labels that Docker 20.10 serves at its `metrics-addr`, except for
 # swarm_store_lookup_latency_seconds, which pyswarm omits on purpose.
@@ -138,3 +138,17 @@ async def test_a_stopped_node_is_reported_as_down_while_its_loop_runs():
         collector = cluster.collector()
     assert_reported_as_down(collector)
     await trio.to_thread.run_sync(assert_reported_as_down, collector)
+
+
+async def test_metrics_count_the_offered_and_the_reserved_devices() -> None:
+    executor = CallableExecutor({"model": sleeper}, generic={"gpu": ["a", "b", "c"]})
+    async with Cluster.init(executor=executor) as cluster:
+        registry = CollectorRegistry()
+        registry.register(cluster.collector())
+        node = await cluster.nodes.get(cluster.node_id)
+        labels = {"node_id": node.id, "node": node.hostname, "kind": "gpu"}
+        for name, gpus in (("whole", 1), ("share", 0.25), ("pending", 4)):
+            service = await cluster.services.create(name, image="model", generic={"gpu": gpus})
+            await service.force_update().wait_converged(timeout=60)
+        assert registry.get_sample_value("pyswarm_devices_offered", labels) == 3
+        assert registry.get_sample_value("pyswarm_devices_reserved", labels) == 1.25

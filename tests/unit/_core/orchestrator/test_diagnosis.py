@@ -45,7 +45,7 @@ async def test_summary_reports_job_progress_and_pending_tasks() -> None:
         restarted = await create("e", image="done")
         huge, ssd = {"image": "web", "reserve_memory": "900GiB"}, ["engine.labels.disk==ssd"]
         pending = {
-            await create("f", **huge): "needs 900 GiB of memory, which no node offers",
+            await create("f", **huge): "needs 900 GiB of memory, which no node has free",
             await create("g", mode="replicated-job", **huge): "needs 900 GiB of memory, which",
             await create("h", constraints=ssd, **huge): "needs 900 GiB of memory, node-1 has",
         }

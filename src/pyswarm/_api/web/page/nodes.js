@@ -153,7 +153,7 @@ export class Nodes {
     update(heading.firstChild, node.name);
     update(heading.lastChild, ...badges,
       mark ? badge(mark === "drain" ? "if drained" : "if lost", mark === "drain" ? "waiting" : "failed") : null);
-    update(bars, ...node.offers.slice(0, 2).map((offer) => bar(offer, swarm.reservedOn(id, offer[0]))));
+    update(bars, ...node.offers.map((offer) => bar(offer, swarm.reservedOn(id, offer[0]))));
   }
 
   drawTask(id) {
