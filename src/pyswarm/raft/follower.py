@@ -23,6 +23,10 @@ from pyswarm.raft.snapshot import Snapshot
 from pyswarm.raft.starts import refuse_disk
 from pyswarm.raft.state import SnapshotReceiver, State
 
+PATIENCE_TIMEOUTS = 8
+"""For how many election timeouts a leader's bytes stand in for its heartbeats. A member that has
+stepped down may still be sending."""
+
 
 def on_leader_message(s: State, m: Message) -> bool:
     """Record a message from this term's leader, and follow it.
@@ -34,11 +38,22 @@ def on_leader_message(s: State, m: Message) -> bool:
         s.dropped += 1
         return False
     s.renew_promise()
+    s.leader_heard_tick = s.now
     if s.role is FOLLOWER and s.leader == m.from_:
         s.election_elapsed = 0
     else:
         s.become_follower(s.term, m.from_)
     return True
+
+
+def on_leader_bytes(s: State) -> None:
+    """Postpone the election, because the leader's heartbeats may wait behind the data that is
+    arriving. The reply keeps the leader from stepping down, but its round 0 confirms no read."""
+    if s.now - s.leader_heard_tick > PATIENCE_TIMEOUTS * s.config.election_timeout_ticks:
+        return
+    if s.leader is not None and s.election_elapsed > s.config.heartbeat_ticks:
+        s.restart_election_timer()
+        s.send(HeartbeatReply(s.leader, s.id, s.term, s.epoch, 0))
 
 
 def on_append(s: State, m: AppendEntries) -> None:

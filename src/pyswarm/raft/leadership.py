@@ -12,10 +12,13 @@ from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
 from pyswarm.raft.configuration import Configuration
 from pyswarm.raft.entry import Entry, EntryKind, MemberID
 from pyswarm.raft.message import Heartbeat, Removed, TimeoutNow
-from pyswarm.raft.progress import Progress
+from pyswarm.raft.progress import REPEAT_BYTES_MAX, Progress
 from pyswarm.raft.reads import register_waiting_reads, start_round
 from pyswarm.raft.role import LEADER, Role
 from pyswarm.raft.state import State
+
+TRANSFER_TIMEOUTS = 20
+"""After this many election timeouts of silence, a transfer to a follower is given up."""
 
 
 def become_leader(s: State) -> None:
@@ -68,9 +71,20 @@ def tick_leader(s: State) -> None:
         return
     for progress in s.progress.values():
         if not is_active(s, progress):
-            progress.mark_unreachable(s.log.last_index, s.now)
+            on_silence(s, progress)
     tick_transfer(s)
     start_round(s)
+
+
+def on_silence(s: State, p: Progress) -> None:
+    """Handle a silent follower. Large data for it may still be on its way, and is not repeated
+    before the follower answers."""
+    size = p.sender.unanswered_bytes if p.sender else s.log.size_between(p.match, p.next - 1)
+    is_large = size > REPEAT_BYTES_MAX or bool(p.inflight and p.match < s.log.base_index)
+    is_recent = s.now - p.heard_tick < TRANSFER_TIMEOUTS * s.config.election_timeout_ticks
+    p.mark_unreachable(s.log.last_index, s.now, keep_transfer=is_large and is_recent)
+    if is_large and not is_recent:
+        p.paused = True
 
 
 # -- commitment

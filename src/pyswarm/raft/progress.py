@@ -14,6 +14,9 @@ SNAPSHOT chunks of a snapshot, a few ahead of the answers         it is installe
 ======== ======================================================== ==============================
 
 Heartbeats are sent in every state.
+
+Silence does not tell a lost message from one that waits for a slow link. So the leader repeats
+large data only after the answer to an empty message, which travels behind it, has shown the loss.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ import attrs
 
 from pyswarm.raft.entry import MemberID
 from pyswarm.raft.snapshot import Snapshot
+
+REPEAT_BYTES_MAX = 1024  # so little data fits into one packet, and is repeated without asking
 
 
 class ProgressState(Enum):
@@ -59,6 +64,12 @@ class SnapshotSender:
     next: int = 0  # the chunk to send next
     running: list[int] = attrs.Factory(list)
     """The running checksums: for each chunk sent, the CRC-32 of all chunks up to it."""
+    probes: deque[int] = attrs.Factory(deque)
+    """For each empty chunk that is unanswered, the number of chunks that were sent before it."""
+
+    @property
+    def unanswered_bytes(self) -> int:
+        return sum(map(len, self.chunks[self.acked : self.next]))
 
     @property
     def chunks(self) -> tuple[bytes, ...]:
@@ -75,17 +86,22 @@ class SnapshotSender:
         """Note that the follower expects ``next_chunk`` next. 0 means that it has started over."""
         if next_chunk == 0 and self.acked:
             self.acked = self.next = 0
+            self.probes.clear()
             self.moved_tick = now
         elif self.acked < next_chunk <= len(self.chunks):
             self.acked = next_chunk
             self.next = max(self.next, next_chunk)
             self.window = min(self.window + 1, self.window_max)
             self.moved_tick = now
+            self.probes = deque(sent for sent in self.probes if sent >= next_chunk)
+        elif next_chunk == self.acked and self.probes and self.probes.popleft() > next_chunk:
+            self.resume(now)
 
     def resume(self, now: int) -> None:
         """Send the unanswered chunks again, because they were lost or arrived out of order."""
         self.next = self.acked
         self.window = 1
+        self.probes.clear()
         self.moved_tick = now
 
 
@@ -135,9 +151,9 @@ class Progress:
         self._enter(ProgressState.PROBE)
         self.next = self.match + 1
 
-    def mark_unreachable(self, last_index: int, now: int) -> None:
+    def mark_unreachable(self, last_index: int, now: int, *, keep_transfer: bool = False) -> None:
         """Note that the follower was silent for an election timeout, so it must catch up again."""
-        if self.state is not ProgressState.PROBE:
+        if self.state is not ProgressState.PROBE and not keep_transfer:
             self.probe()
         self.caught_up = False
         self.round_target, self.round_start = last_index, now

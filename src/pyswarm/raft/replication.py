@@ -19,7 +19,7 @@ from pyswarm.raft.message import (
     InstallSnapshot,
     SnapshotReply,
 )
-from pyswarm.raft.progress import Progress, ProgressState
+from pyswarm.raft.progress import REPEAT_BYTES_MAX, Progress, ProgressState
 from pyswarm.raft.role import LEADER
 from pyswarm.raft.starts import awaits_answer, is_accepted_by
 from pyswarm.raft.state import State
@@ -68,6 +68,8 @@ def send_append(s: State, p: Progress, *, empty: bool = False) -> bool:
         send_chunks(s, p)
         return False
     entries = () if empty else log.slice(p.next, s.config.max_append_bytes)
+    if p.state is not REPLICATE and log.size_between(prev, prev + len(entries)) > REPEAT_BYTES_MAX:
+        entries = ()  # a probe may be rejected, and is repeated after every heartbeat
     commit = log.commit_index
     s.send(AppendEntries(p.id, s.id, s.term, s.epoch, prev, prev_term, entries, commit))
     last = prev + len(entries)
@@ -124,10 +126,10 @@ def update_progress_state(p: Progress) -> None:
 
 
 def resend_if_stalled(s: State, m: HeartbeatReply) -> None:
-    """Resume sending if a follower made no progress since its last heartbeat reply: a message was
-    lost.
+    """Look for a lost message if a follower made no progress since its last heartbeat reply.
 
     An empty append asks whether all sent entries have arrived; a rejection shows where to resume.
+    An empty chunk does the same for a snapshot. Its wrong checksum keeps it from being stored.
     """
     p = s.progress.get(m.from_)
     if p is None or not is_accepted_by(s, p.id):
@@ -139,10 +141,13 @@ def resend_if_stalled(s: State, m: HeartbeatReply) -> None:
         return
     if p.state is REPLICATE:
         send_append(s, p, empty=True)
-    elif p.sender is not None:
-        silence = s.now - p.sender.moved_tick
-        if silence >= s.config.election_timeout_ticks:
-            p.sender.resume(s.now)
+    elif (sender := p.sender) and s.now - sender.moved_tick >= s.config.election_timeout_ticks:
+        if sender.unanswered_bytes <= REPEAT_BYTES_MAX:
+            sender.resume(s.now)
+        else:
+            sender.probes.append(sender.next)
+            sender.moved_tick = s.now
+            send_chunk(s, p, sender.acked, b"", checksum=1, running=0)
 
 
 # -- snapshots
@@ -152,28 +157,21 @@ def send_chunks(s: State, p: Progress) -> None:
     """Send the next chunks, as many as the window allows."""
     sender = p.sender
     assert sender is not None
-    snapshot = sender.snapshot
     end = min(len(sender.chunks), sender.acked + sender.window)
     while sender.next < end:
-        number = sender.next
-        data, running_checksum = sender.chunk(number)
-        sender.next = number + 1
-        s.send(
-            InstallSnapshot(
-                p.id,
-                s.id,
-                s.term,
-                s.epoch,
-                snapshot.index,
-                snapshot.term,
-                snapshot.configuration,
-                number,
-                len(sender.chunks),
-                data,
-                zlib.crc32(data),
-                running_checksum,
-            )
-        )
+        data, running = sender.chunk(sender.next)
+        send_chunk(s, p, sender.next, data, checksum=zlib.crc32(data), running=running)
+        sender.next += 1
+
+
+def send_chunk(
+    s: State, p: Progress, number: int, data: bytes, *, checksum: int, running: int
+) -> None:
+    """Send one chunk of the follower's snapshot."""
+    assert p.sender is not None
+    snapshot, count = p.sender.snapshot, len(p.sender.chunks)
+    head = p.id, s.id, s.term, s.epoch, snapshot.index, snapshot.term, snapshot.configuration
+    s.send(InstallSnapshot(*head, number, count, data, checksum, running))
 
 
 def on_snapshot_reply(s: State, m: SnapshotReply) -> None:

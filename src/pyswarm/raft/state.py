@@ -86,6 +86,7 @@ class State:
         self.now = 0
         self.election_elapsed: int = 0
         self.election_timeout: int = 0
+        self.leader_heard_tick: int = 0  # when the last whole message of the leader arrived
         self.promised_until: int = 0
         """With leases, this member votes for nobody before this tick. A member starts with such a
         promise, because it may have made a promise before it restarted."""

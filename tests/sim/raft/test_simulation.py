@@ -24,6 +24,13 @@ def test_raft_invariants_hold_under_faults(first: int) -> None:
         run_seed(seed, duration_ms=5_000)
 
 
+def test_raft_invariants_hold_when_all_data_counts_as_large(monkeypatch) -> None:
+    for module in ("leadership", "replication"):
+        monkeypatch.setattr(f"pyswarm.raft.{module}.REPEAT_BYTES_MAX", 0)
+    for seed in range(SEEDS // 10):
+        run_seed(seed, duration_ms=5_000)
+
+
 def test_fault_free_history_makes_progress_with_a_stable_leader() -> None:
     simulation = Simulation(1, faults=Faults(), duration_ms=10_000)
     simulation.run()
