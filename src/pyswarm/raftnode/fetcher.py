@@ -51,6 +51,7 @@ class Download:
         self.source = source
         self.request: Request = Request(new_request_number(), 0, PIECE_BYTES_MIN, wanted)
         self._waiter, self._attempts = Waiter(), 0
+        self.is_arriving: bool = False  # the piece, or a frame before it, has made progress
 
     async def next_piece(self) -> tuple[int, Any]:
         """Return the kind and the content of the next piece. Raises ``Unavailable`` if the supplier
@@ -63,8 +64,11 @@ class Download:
             self._attempts += 1
             self._peers.send(self._address, Frame.FETCH, request, to=self.source)
             self._peers.flush()
-            with trio.move_on_after(REPEAT_SECONDS):
-                await self._waiter.wait()
+            self.is_arriving = True
+            while self.is_arriving and not self._waiter.answered:
+                self.is_arriving = False
+                with trio.move_on_after(REPEAT_SECONDS):
+                    await self._waiter.wait()
         await trio.lowlevel.checkpoint_if_cancelled()  # the machine may have failed meanwhile
         if trio.current_time() - began < PIECE_SECONDS:
             size = min(request.size * 2, PIECE_BYTES_MAX)

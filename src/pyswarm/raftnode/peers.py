@@ -16,11 +16,11 @@ import trio
 
 from pyswarm.errors import SwarmError
 from pyswarm.raft import Configuration, DiskLost, Entry, MemberID, Replica, UpdateMember
-from pyswarm.raft.message import AppendEntries, Message
+from pyswarm.raft.message import AppendEntries, Heartbeat, HeartbeatReply, Message
 from pyswarm.raft.wire import to_form
 from pyswarm.raftnode.addresses import MemberAddresses, is_wildcard
 from pyswarm.raftnode.handshake import FRAME_VERSION, Handshake, Handshakes, Profile
-from pyswarm.raftnode.transport import RaftTransport
+from pyswarm.raftnode.transport import HEAD_BYTES, RaftTransport, TcpTransport
 
 IMMEDIATE_REPLY_PROPOSALS_MAX = 4
 """With at most this many proposals in progress, peers are answered at once. With more proposals, it
@@ -158,6 +158,16 @@ class Peers:
             self._request_handshake(address)
         return None
 
+    def sender_of_partial(self, head: bytearray) -> MemberID | None:
+        """Return the member whose frame begins with ``head``, if that is known."""
+        unpacker = msgpack.Unpacker(max_buffer_size=HEAD_BYTES)
+        unpacker.feed(head)
+        try:
+            unpacker.read_array_header()
+            return self._handshakes.met.get(unpacker.unpack())
+        except (ValueError, TypeError, msgpack.UnpackException):
+            return None
+
     def _take_handshake(self, address: str, handshake: Handshake) -> None:
         """Answer a peer's handshake if it asks for an answer. Then send the frames that were held
         for the peer, unless the peer is refused."""
@@ -195,6 +205,12 @@ class Peers:
                 if message.entries != shared:
                     shared, packed = message.entries, self._pack(message.entries)
                 transport.send(address, self._pack_append(message, packed))
+            elif type(message) in (Heartbeat, HeartbeatReply) and isinstance(
+                transport, TcpTransport
+            ):
+                transport._send_urgent(
+                    address, self._pack((self._address, MESSAGE, to_form(message)))
+                )
             else:
                 transport.send(address, self._pack((self._address, MESSAGE, to_form(message))))
         self.has_unsent = False

@@ -15,6 +15,9 @@ acknowledges incoming data with a single byte, and the sender replaces a connect
 stop. That rule applies only after a connection's first acknowledgement, so a paused peer causes one
 new connection at most, and a peer of release 1.0, which sends none, keeps its connection. The first
 acknowledgement does not wait for data, because a gateway also forgets a connection that had none.
+
+A connection delivers frames in order. While it is congested, copies of the heartbeats therefore
+take a second connection.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable, Sequence
+from math import inf
 from struct import Struct
 from typing import Protocol, runtime_checkable
 
@@ -51,6 +55,7 @@ SEAL_BYTES = 1024 * 1024
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + 4096
 _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
+HEAD_BYTES = 512  # enough of a frame for its sender's address
 RECONNECT_SECONDS = 0.1
 CONNECT_TIMEOUT_SECONDS = 2.0
 ACKNOWLEDGE_SECONDS = 0.5  # the shortest interval between two acknowledgements
@@ -59,11 +64,13 @@ SILENT_INTERVALS = 3
 counted one by one, so that a pause of the sender's own process counts only once."""
 SILENT_INTERVALS_MAX = 48  # the number doubles up to this while new connections fall silent too
 STABLE_SECONDS = 30.0  # a connection that works for this long resets that number
+CONGESTED_SECONDS = 0.1  # how long frames must have been queued for a second connection to open
+_BYPASS = " bypass"  # is added to an address, as the key of that connection
 LINKS_MAX = 256
 """The maximum number of peers to send to. Peers report their own addresses, so the number must be
 bounded."""
 INCOMING_MAX = 256
-"""The maximum number of incoming connections. Each member opens only one connection, so any further
+"""The maximum number of incoming connections. Each member opens at most two, so any further
 connections are stale or from unknown clients."""
 
 
@@ -143,7 +150,15 @@ class MemoryTransport:
 class PeerQueue:
     """The frames that wait for one peer, and the connection to it, if any."""
 
-    __slots__ = ("channel", "frames", "has_sent", "patience", "stuck", "waiting_bytes")
+    __slots__ = (
+        "channel",
+        "frames",
+        "has_sent",
+        "patience",
+        "queued_since",
+        "stuck",
+        "waiting_bytes",
+    )
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []  # length prefixes and frames, alternating
@@ -152,6 +167,7 @@ class PeerQueue:
         """None while there is no connection, or while it cannot accept more data."""
         self.has_sent: bool = False  # since the last acknowledgement
         self.patience: int = SILENT_INTERVALS
+        self.queued_since: float = inf  # since when the kernel has not taken all frames
         self.stuck: trio.Event = trio.Event()
         """Wakes the connection's task when the peer stops reading or the connection fails."""
 
@@ -196,11 +212,14 @@ class PeerQueue:
                 self.channel = channel
                 if self.seal():
                     self.push()
+                if not self.stuck.is_set():
+                    self.queued_since = inf
                 await self.stuck.wait()
+                self.queued_since = min(self.queued_since, trio.current_time())
                 await channel.drain()
                 self.stuck = trio.Event()
         finally:
-            self.channel = None
+            self.channel, self.queued_since = None, inf
             self.stuck = trio.Event()
 
     async def watch(self, channel: Channel, scope: trio.CancelScope) -> None:
@@ -254,6 +273,8 @@ class TcpTransport:
         self._nursery: trio.Nursery | None = None
         # Called with an address that refuses connections, as it does when its process has ended.
         self._on_refused: Callable[[str], None] = lambda address: None
+        # Called with the beginning of an incomplete frame, whenever more of it has arrived.
+        self._on_partial: Callable[[bytearray], None] = lambda head: None
 
     @property
     def address(self) -> str:
@@ -272,10 +293,17 @@ class TcpTransport:
         if link is not None:
             link.add(frame)
 
+    def _send_urgent(self, address: str, frame: bytes) -> None:
+        """Send a frame that may arrive twice, but must not wait behind large ones."""
+        self.send(address, frame)
+        link = self._links.get(address)
+        if link is not None and trio.current_time() > link.queued_since + CONGESTED_SECONDS:
+            self.send(address + _BYPASS, frame)
+
     def _new_link(self, address: str) -> PeerQueue | None:
         """Return the link to ``address``; None if it is invalid, or there are too many."""
         try:
-            host_and_port = split_address(address)
+            host_and_port = split_address(address.removesuffix(_BYPASS))
         except InvalidArgument:
             return None
         if self._nursery is None or len(self._links) >= LINKS_MAX:
@@ -376,6 +404,8 @@ class TcpTransport:
             buffer.extend(chunk)
             if frames := take_frames(buffer):
                 receive(frames)
+            elif buffer:
+                self._on_partial(buffer[_LENGTH_BYTES:HEAD_BYTES])
 
         with contextlib.suppress(OSError, trio.TooSlowError, InvalidArgument):
             self._learn_address(stream)

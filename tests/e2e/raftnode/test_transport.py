@@ -13,6 +13,7 @@ import trio
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.transport import QUEUE_BYTES_MAX, MemoryTransport, TcpTransport
 from pyswarm.storage import FileDirectory, Identity
+from support.gateway import gateway_to
 from support.raft_nodes import Log, tls_contexts, until
 from support.swarms import free_ports
 
@@ -83,6 +84,22 @@ async def test_send_queue_for_a_slow_peer_is_bounded(contexts) -> None:
         one.flush()
         await until(lambda: got[-1] == b"last")
         assert set(got) == {b"first", megabyte, b"last"}
+        nursery.cancel_scope.cancel()
+
+
+async def test_heartbeat_bypasses_a_congested_connection() -> None:
+    here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
+    one, other, got = TcpTransport(here), TcpTransport(there), Mailbox()
+    async with gateway_to(there) as gateway, trio.open_nursery() as nursery:
+        await nursery.start(other.run, got)
+        await nursery.start(one.run, Mailbox())
+        gateway.hold(1)
+        one.send(gateway.addr, bytes(8_000_000))
+        while not got:
+            one._send_urgent(gateway.addr, b"heartbeat")
+            one.flush()
+            await trio.sleep(0.02)
+        assert got[0] == b"heartbeat"
         nursery.cancel_scope.cancel()
 
 
