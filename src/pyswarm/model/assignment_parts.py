@@ -24,8 +24,7 @@ PARTS_FORMAT = 3  # the first format whose agents join parts
 
 PART_BYTES_MAX = 2 * 1024 * 1024
 """The largest estimated size of a part. A single larger item gets a part of its own. A part takes
-some tens of milliseconds to encode, and arrives within a heartbeat's timeout on a link of 5
-Mbit/s."""
+some tens of milliseconds to encode."""
 
 ITEM_BYTES = 256  # an item's ids, addresses and other small fields
 PORT_BYTES = 24

@@ -57,6 +57,7 @@ TUNNEL_LABEL = "pyswarm.overlay.key"
 restarts, in Base64."""
 
 DIGESTS_FORMAT = 9  # the first format in which nodes keep their tables from session to session
+KEPT_FORMAT = 10  # the first format in which they also keep their secrets and configs
 MESH_TABLE = ""  # the name of the routing mesh's table; a network's table has the network's id
 
 
@@ -133,6 +134,8 @@ class Dependency:
     templating: str = ""
     error: str = ""
     first_name: str = attrs.field(default="", metadata=since(6))
+    is_kept: bool = attrs.field(default=False, repr=False, metadata=since(10))
+    """Whether the payload is left out, because the node has it."""
 
 
 @value
@@ -147,6 +150,8 @@ class OpenSession:
     """The name and digest of each table that the node has, so that it only gets the changes."""
     deny_lists: int = attrs.field(default=0, metadata=since(9))
     """The digest of the node's deny lists, for the same purpose."""
+    payloads: tuple[str, ...] = attrs.field(default=(), repr=False, metadata=since(10))
+    """The ids of the secrets and configs that the node has."""
 
 
 @value

@@ -22,6 +22,7 @@ from pyswarm._core.agent.events import (
     NetworksChanged,
     OperationDone,
     SavedTask,
+    SessionDelayed,
     SessionLost,
     SessionMissing,
     Stop,
@@ -61,8 +62,10 @@ class Agent:
     ) -> None:
         self.node_id = node_id
         self._reporter = Reporter()
-        self._session = AgentSession(description, rng.child("session"))
         self._worker = Worker(description, saved or {}, self._reporter)
+        self._session = AgentSession(
+            description, rng.child("session"), self._worker.dependencies.ids
+        )
 
     # -- state for others to read
 
@@ -171,6 +174,9 @@ class Agent:
                 out += self._session.on_managers_known(now, input)
             case SessionLost():
                 out += self._session.on_connection_lost(now, input)
+            case SessionDelayed(seconds, is_incoming):
+                self._session.postpone(now, seconds, is_incoming)
+                self._reporter.postpone(now, seconds)
             case DescriptionChanged(description):
                 self._worker.description = description
                 out += self._session.describe(now, description)
@@ -217,7 +223,10 @@ class Agent:
             return []
         message = self._session.on_assignments(part)
         if message is None:
-            return self._session.send_heartbeat(now)
+            self._worker.dependencies.note_part(part)
+            return self._session.send_description(now) or self._session.send_heartbeat(now)
+        if (message := self._worker.dependencies.completed(message)) is None:
+            return self._session.reopen(now, "secrets or configs are missing")
         if not self._session.advance_tables(message):
             return self._session.reopen(now, "changes of the networks are missing")
         effects: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
@@ -225,7 +234,7 @@ class Agent:
             leader_sends_networks = message.traffic is not None
             effects.append(NetworksChanged(message.networks, message.full, leader_sends_networks))
         self._worker.assign(now, message)
-        return effects
+        return effects + self._session.send_description(now)
 
     def _report(self, now: float) -> list[Effect]:
         session = self._session

@@ -64,6 +64,14 @@ class ManagersKnown:
 
 
 @attrs.frozen
+class SessionDelayed:
+    """Messages from or to the manager have been in transit for further ``seconds``."""
+
+    seconds: float
+    is_incoming: bool
+
+
+@attrs.frozen
 class SessionLost:
     """The connection to a manager broke, or could not be opened. ``untrusted`` means that one end
     does not trust the other's certificate."""
@@ -133,6 +141,7 @@ AgentInput = (
     FromManager
     | ManagersKnown
     | SessionLost
+    | SessionDelayed
     | OperationDone
     | TaskUnhealthy
     | TaskListens

@@ -18,6 +18,7 @@ from pyswarm.model.references import (
     references,
     target_path,
 )
+from pyswarm.model.replace import replace
 from pyswarm.model.session import Assignments, Dependency, Driven
 
 
@@ -26,9 +27,31 @@ class Dependencies:
 
     def __init__(self) -> None:
         self._by_key: dict[tuple[str, str], Dependency] = {}
+        self._arrived: dict[tuple[str, str], Dependency] = {}  # those of incomplete assignments
+
+    def note_part(self, part: Assignments) -> None:
+        """Keep a part's payloads, so that a broken session does not lose them."""
+        self._arrived |= {(one.kind, one.id): one for one in part.dependencies if not one.is_kept}
+
+    def ids(self) -> tuple[str, ...]:
+        """Return the ids of the payloads that the leader need not send again."""
+        return tuple(id for kind, id in self._by_key | self._arrived if kind != "registry")
+
+    def completed(self, message: Assignments) -> Assignments | None:
+        """Add the payloads that the leader has left out. Return None if one is gone, which a
+        delayed request for a session can cause."""
+        if not any(one.is_kept for one in message.dependencies):
+            return message
+        known, dependencies = self._by_key | self._arrived, []
+        for one in message.dependencies:
+            if (source := known.get((one.kind, one.id)) if one.is_kept else one) is None:
+                return None
+            dependencies.append(replace(one, payload=source.payload, is_kept=False))
+        return replace(message, dependencies=tuple(dependencies))
 
     def update(self, message: Assignments) -> None:
         """Apply a full set of assignments, or a difference."""
+        self._arrived.clear()
         if message.full:
             self._by_key.clear()
         for key in message.removed_dependencies:

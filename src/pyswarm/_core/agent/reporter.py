@@ -71,6 +71,11 @@ class Reporter:
             self._in_flight = None
             self.due_at = None
 
+    def postpone(self, now: float, seconds: float) -> None:
+        """Wait longer for the answer to a report."""
+        if self._in_flight is not None and self.due_at is not None:
+            self.due_at = min(self.due_at + seconds, now + RESEND_SECONDS)
+
     def next_report(self, now: float, session_id: str) -> ReportStatus | None:
         """Return the report to send now, new or unanswered; None if there is none."""
         is_due = self.due_at is not None and now >= self.due_at

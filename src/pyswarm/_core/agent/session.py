@@ -15,11 +15,14 @@ in a round, or between rounds.
 An open session depends on heartbeats: the first is sent at once, then one in each period. It ends
 when a heartbeat or the first set of assignments stays unanswered, or when assignments are missing,
 because only a new session brings the full set again. Tasks keep running without a session.
+No timeout counts the time in which the messages of a session are crossing a slow link.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum
+from math import inf
 
 import attrs
 
@@ -35,6 +38,7 @@ from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription
 from pyswarm.model.session import (
     DIGESTS_FORMAT,
+    KEPT_FORMAT,
     Assignments,
     Heartbeat,
     HeartbeatAnswer,
@@ -62,6 +66,7 @@ ROUND_PERIODS = 1.5
 An agent must reach a new leader within 6 periods. Finishing the current round, backing off and
 running another round takes at most 4. Waiting for a heartbeat to time out, backing off and running
 a round takes at most 5.6."""
+TRANSFER_GAP_SECONDS = 1.0  # a transfer that has not advanced for this long has probably ended
 PLAIN_REQUEST_ROUNDS = 8
 """Every so many rounds, the requests have no digests. The managers may have been restored with an
 earlier release, which cannot read them."""
@@ -82,7 +87,12 @@ OPEN = Phase.OPEN  # checked in every step, and enum members are slow to look up
 class AgentSession:
     """The agent's sessions, one after another. Methods return the messages to send."""
 
-    def __init__(self, description: NodeDescription, rng: Rng) -> None:
+    def __init__(
+        self,
+        description: NodeDescription,
+        rng: Rng,
+        payload_ids: Callable[[], tuple[str, ...]] = tuple,
+    ) -> None:
         self.description: NodeDescription = description
         self.remotes: Remotes = Remotes()
         self.phase: Phase = Phase.IDLE
@@ -94,6 +104,9 @@ class AgentSession:
         self.reason: str = ""
         self.outage: Outage = Outage()
         self._rng = rng
+        self._payload_ids = payload_ids
+        self._transfer_ends_at = -inf
+        self._describe_at: float | None = None  # when the leader gets a changed description
         self._failed_rounds = 0  # rounds without success since the last session
         self._period = PERIOD_SECONDS
         self._tried: dict[str, None] = {}
@@ -125,7 +138,7 @@ class AgentSession:
 
     def wake_at(self) -> float | None:
         earliest = self._deadline
-        for at in (self._heartbeat_at, self._answer_deadline):
+        for at in (self._heartbeat_at, self._answer_deadline, self._describe_at):
             if at is not None and (earliest is None or at < earliest):
                 earliest = at
         return earliest
@@ -148,14 +161,34 @@ class AgentSession:
 
     def describe(self, now: float, description: NodeDescription) -> list[Effect]:
         """Change the node's description, which a leader learns through a new session. It is
-        requested at once during a session, otherwise after the requests in progress."""
+        requested after the requests in progress, and after a part of the assignments that is
+        arriving, which would otherwise be sent twice."""
         if description == self.description:
             return []
-        self.description = description
-        return self.reopen(now, "the node's description changed")
+        self.description, self._describe_at = description, self._transfer_ends_at
+        return self.send_description(now) if now >= self._describe_at else []
+
+    def send_description(self, now: float) -> list[Effect]:
+        """Request a new session if the description has changed."""
+        has_changed, self._describe_at = self._describe_at is not None, None
+        return self.reopen(now, "the node's description changed") if has_changed else []
+
+    def postpone(self, now: float, seconds: float, is_incoming: bool) -> None:
+        """Extend the timeouts by the time for which the session's messages were in transit."""
+        latest = now + ANSWER_SECONDS
+        if self._answer_deadline is not None:
+            self._answer_deadline = min(self._answer_deadline + seconds, latest)
+        if self._deadline is not None and self.is_open:
+            self._deadline = min(self._deadline + seconds, latest)
+        if is_incoming:
+            self._was_behind, self._transfer_ends_at = False, now + TRANSFER_GAP_SECONDS
+            if self._describe_at is not None:
+                self._describe_at = self._transfer_ends_at
 
     def on_tick(self, now: float) -> list[Effect]:
         """Act on the timeouts and deadlines that have passed."""
+        if self._describe_at is not None and now >= self._describe_at:
+            return self.send_description(now)
         if self._answer_deadline is not None and now >= self._answer_deadline:
             opening = self.phase is Phase.OPENING
             return self._fail(
@@ -340,13 +373,15 @@ class AgentSession:
         self._tried[manager.addr] = self._requested[manager.addr] = None
         self.outage.on_requested(now, manager.addr)
         self.phase, self.manager = Phase.OPENING, manager
-        self._deadline = self._heartbeat_at = None
+        self._deadline = self._heartbeat_at = self._describe_at = None
         share = ROUND_PERIODS * self._period / max(len(self.remotes), len(self._tried))
         self._answer_deadline = now + min(ANSWER_SECONDS, share)
         request = OpenSession(self.id, introduced(self.description))
         if self.trust.format >= DIGESTS_FORMAT and (self._failed_rounds + 1) % PLAIN_REQUEST_ROUNDS:
             tables, lists = tuple(self._tables.items()), lists_digest(self._received_trust)
             request = attrs.evolve(request, tables=tables, deny_lists=lists)
+            if self.trust.format >= KEPT_FORMAT:
+                request = attrs.evolve(request, payloads=self._payload_ids())
         return [ToManager(manager, request)]
 
     def _fail(self, now: float, reason: str) -> list[Effect]:

@@ -224,6 +224,7 @@ class Dispatcher:
         self._set_deadline(node.id, session.deadline)
         if request is not None and session.format >= DIGESTS_FORMAT:
             session.tables, session.deny_lists = dict(request.tables), request.deny_lists
+            session.kept = frozenset(request.payloads)
         trust, networks = self._trust_for(session, view), self._networks_of(view, node)
         opened = SessionOpened(session.id, period, node, self._managers, trust, networks, FORMAT)
         self._send(session, opened)
@@ -251,6 +252,20 @@ class Dispatcher:
         self._send(session, answer)
         session.confirm(received)
         self._send_assignments(session)
+
+    def on_transfer(self, node_id: str, seconds: float, now: float) -> None:
+        """Extend a node's deadline by the time of a transfer. The opening of its session may wait
+        behind that, and the node sends no heartbeat before."""
+        if (session := self._sessions.get(node_id)) is None:
+            return
+        session.transfer_s += seconds
+        latest = now + GRACE_PERIODS * session.period
+        if (known := self._deadline_of.get(node_id)) and known[0] < latest:
+            self._set_deadline(node_id, min(known[0] + seconds, latest))
+
+    def transfer_times(self) -> dict[str, float]:
+        """Return for how long the messages of each node's session were in transit, if at all."""
+        return {id: one.transfer_s for id, one in self._sessions.items() if one.transfer_s}
 
     def reported(
         self,

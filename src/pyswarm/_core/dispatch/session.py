@@ -23,7 +23,15 @@ from pyswarm.model.formats import FORMAT
 from pyswarm.model.pulls import PULL_SUFFIX
 from pyswarm.model.references import reference_parts, references
 from pyswarm.model.replace import replace
-from pyswarm.model.session import Assignments, Dependency, Driven, NetworkNews, OpenSession, Traffic
+from pyswarm.model.session import (
+    Assignments,
+    Dependency,
+    Driven,
+    NetworkNews,
+    OpenSession,
+    Plain,
+    Traffic,
+)
 from pyswarm.model.specs import Driver
 
 
@@ -86,10 +94,12 @@ class Session:
         "tables",
         "format",
         "id",
+        "kept",
         "node_id",
         "period",
         "sent",
         "sequence",
+        "transfer_s",
     )
 
     def __init__(
@@ -120,6 +130,8 @@ class Session:
         self.is_notice_due: bool = False  # whether another such message is to be sent
         self.deny_lists: int = 0  # the digest of the lists that the node has, if it takes changes
         self.tables: dict[str, int] = {}  # the digests of the tables that the node has
+        self.kept: frozenset[str] = frozenset()  # the payloads that the first message leaves out
+        self.transfer_s: float = 0.0  # the total time for which its messages were in transit
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
         """Task id → its dependencies; empty once the task has ended."""
         self._ref_counts: dict[DependencyKey, int] = {}
@@ -296,6 +308,7 @@ class Session:
             digests=digests,
         )
         self._forget_changes()
+        self.kept = frozenset()
         return message
 
     def _payloads(self, reader: Reader) -> Iterator[Dependency]:
@@ -314,7 +327,11 @@ class Session:
             payload = obj.payload if spec.driver is None else Driven(Driver(spec.driver.name))
             if payload is not None:
                 found = Dependency(kind, id, spec.name, payload, spec.templating, first_name=first)
-                yield found if spec.driver is None else self._driven.add_placeholder(found)
+                if spec.driver is not None:
+                    found = self._driven.add_placeholder(found)
+                elif id in self.kept:
+                    found = replace(found, payload=Plain(b""), is_kept=True)
+                yield found
 
     def _forget_changes(self) -> None:
         self._changed.clear()
