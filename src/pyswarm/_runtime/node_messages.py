@@ -65,6 +65,7 @@ class NodeMessages:
         self.endpoint: Endpoint = network.attach(addr, lambda: node.machine.identity, self._receive)
         if isinstance(self.endpoint, TlsEndpoint):
             self._revocations = Revocations(node.disk, self.endpoint.restrict)
+            self.endpoint.on_transfer = node.driver.post
             self.endpoint.count_nodes = self._count_nodes
             self.endpoint.clones.name_in_session = self._name_in_session
             self.follow_revocations()

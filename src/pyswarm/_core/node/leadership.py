@@ -127,6 +127,9 @@ UNKNOWN_BATCH_BYTES = TURN_BYTES_MAX // 2 + 1
 """The size that is charged for each such batch of nodes, so that a turn contains only one batch and
 still has room for small requests."""
 
+LARGE_TURN_BYTES, SLOW_TURN_S = 64 * 1024, 0.25
+"""A renewal has to wait for the turn in flight. So while large turns are slow, as on a slow link,
+they gather only a few requests."""
 
 FORMING = "the swarm is still forming: too few replicas have joined it to store a write safely"
 _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
@@ -196,7 +199,8 @@ class Leadership:
         self.is_superseded: bool = is_superseded(store, replica)
         self._has_unused_copy = False  # whether that is what the backup location holds
         self._deciding: _PendingDecision | None = None
-        self._was_turn_long = False  # whether the latest turn took several slices
+        self._was_turn_long = False  # whether the latest turn took several slices, or was large
+        self._turn_bytes = TURN_BYTES_MAX
         self._turn: Turn | None = None
         self._chained: deque[Turn] = deque()  # the proposed turns that follow `_turn`
         self._membership_index: int | None = None
@@ -535,8 +539,8 @@ class Leadership:
 
     def _renew_locks(self, now: float) -> None:
         """Decide the waiting renewals in a turn of their own. In a large swarm, rebuilding the
-        reconcilers or a few long turns can take longer than a lease has left. No reconciler reads
-        what a renewal changes."""
+        reconcilers or a few long turns can take longer than a lease has left, and so can large
+        entries on a slow link. No reconciler reads what a renewal changes."""
         replica, members = self._replica, self.members
         if self._turn or self._solitary or self._membership_index or replica.transferee is not None:
             return
@@ -599,6 +603,7 @@ class Leadership:
             return True
         self._turn = turn  # set first, so that `close` answers the callers if `propose` raises
         self._propose(turn, entry)
+        self._was_turn_long |= deciding.reconciles and len(entry) > LARGE_TURN_BYTES
         if self._queue and self._queue[0].applies and not self._supervisor.unbuilt:
             self._chained.extend(chain_turns(self._store, turn, self._queue))
             for chained in self._chained:
@@ -664,7 +669,7 @@ class Leadership:
         size = 0
         while self._queue and len(works) < TURN_CHANGES_MAX // 4:
             size += self._queue[0].size
-            if works and size > TURN_BYTES_MAX:
+            if works and size > self._turn_bytes:
                 break
             works.append(self._queue.popleft())
         if (dispatcher := self.dispatcher) is not None and dispatcher.has_reports:
@@ -719,6 +724,9 @@ class Leadership:
         if self.dispatcher is None and self._store.has_swarm:
             self._start_components(now)
         self._times.transactions.add(now - self._turn_began_at)
+        if turn.tx.size > LARGE_TURN_BYTES:
+            is_slow = now - self._turn_began_at > SLOW_TURN_S
+            self._turn_bytes = 4 * LARGE_TURN_BYTES if is_slow else TURN_BYTES_MAX
         if concerns_reconcilers(commit.changes):  # otherwise no node is affected either
             self._note_changes(commit.changes)
             if self.dispatcher is not None:

@@ -8,7 +8,9 @@ connection.
 
 from __future__ import annotations
 
+import socket
 import ssl
+import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any
@@ -16,6 +18,7 @@ from typing import Any
 import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from pyswarm._core.node.base.lanes import FRAGMENT_BYTES, TransferAdvanced, TransferMeter
 from pyswarm._core.node.members.silence import PROBE_AFTER_S, SILENT_S, SilenceDetector
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.concurrency import BurstHint
@@ -23,7 +26,7 @@ from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.credentials import certificate_of
 from pyswarm._runtime.tls.exchange import Hello, Ping, RootRequest
-from pyswarm._runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue, whole_fragment
+from pyswarm._runtime.tls.frames import FrameReader, SendQueue, whole_fragment
 from pyswarm.ca.certificate import NodeCertificate, load_bundle
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Identity
@@ -41,14 +44,17 @@ TRANSFER_BYTES = 4096
 """A read of this size, or of an incomplete TLS record, is part of a transfer. The peer's probe may
 be waiting behind it."""
 
-STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
+STALL_S = 20.0  # the connection ends if the peer takes longer than this to read one fragment
 IDLE_S = 300.0
 """A connection that carried no message for this long is closed; the next message opens a new
 connection."""
 
 ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and answer included
-RETIRE_S = 1.0  # how long a replaced connection still receives
+RETIRE_S = 1.0  # how long a replaced connection still receives, unless a message is arriving
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
+CHUNKS_PER_TURN = 8  # the writer lets other tasks run after this many, even on a fast link
+_SEPARATE = socket.MSG_EOR if sys.platform == "linux" else 0
+"""Without this flag, Linux appends up to 64 KiB beyond its limit of unsent data."""
 _URGENT, _COMMON = wire.Lane.LOG, wire.Lane.COMMON
 CONNECTION_ERRORS: tuple[type[Exception], type[Exception], type[Exception]] = (
     trio.BrokenResourceError,
@@ -86,6 +92,9 @@ class PeerConnection:
         self.last_sent_at: float = self.opened_at
         self.last_message_at: float = self.opened_at
         self.has_more: bool = False  # whether the message being delivered is followed by others
+        self.on_transfer: Callable[[TransferAdvanced], None] = lambda transfer: None
+        self._incoming = TransferMeter(is_incoming=True)
+        self._outgoing = TransferMeter(is_incoming=False)
         self._has_work = trio.Event()
         self._bursts = BurstHint()
         self._is_writing = False
@@ -160,7 +169,7 @@ class PeerConnection:
         """
         now = trio.current_time() if now is None else now
         is_urgent = lane <= _URGENT or (lane is _COMMON and self._bursts.is_alone(now))
-        if self._is_idle and is_urgent and len(data) <= FRAGMENT_BYTES_MAX:
+        if self._is_idle and is_urgent and len(data) <= FRAGMENT_BYTES:
             self.last_sent_at = now
             if not self.channel.send(whole_fragment(lane, data)):
                 self.wake()
@@ -180,20 +189,35 @@ class PeerConnection:
 
     async def _write_waiting(self) -> None:
         channel = self.channel
-        while (chunk := self._next_chunk()) or channel.pending or channel.failure:
+        while self.queue or channel.pending or channel.failure:
             self._is_writing = True
             with trio.move_on_after(STALL_S) as stalled:
-                channel.send(chunk)
+                self._send_chunks()
                 await channel.drain()
             self._is_writing = False
             if stalled.cancelled_caught:
                 raise trio.BrokenResourceError("the peer does not read any data")
             self.last_sent_at = trio.current_time()
+            if self.queue or self._outgoing.lanes:
+                self._measure(self._outgoing, self.queue.waiting_lanes(), self.last_sent_at)
+
+    def _send_chunks(self) -> None:
+        for _ in range(CHUNKS_PER_TURN):
+            if self.channel.pending or not (chunk := self._next_chunk()):
+                return
+            self.channel.queue(chunk)
+            self.channel.push(_SEPARATE if self.queue else 0)
+
+    def _measure(self, meter: TransferMeter, lanes: list[int], now: float) -> None:
+        if self.identity is not None and (
+            report := meter.advance(self.identity.node_id, lanes, now)
+        ):
+            self.on_transfer(report)
 
     def _next_chunk(self) -> bytes:
         """Return the next bytes to send: several small fragments, or one large fragment."""
         parts, size = [], 0
-        while size < FRAGMENT_BYTES_MAX // 2 and (fragment := self.queue.next_fragment()):
+        while size < FRAGMENT_BYTES and (fragment := self.queue.next_fragment()):
             parts.append(fragment)
             size += len(fragment)
         return b"".join(parts)
@@ -229,6 +253,10 @@ class PeerConnection:
             if is_transfer and now - self.last_sent_at > PROBE_AFTER_S / 2:
                 self.put(Ping())
             messages = self._reader.feed(data)
+            if is_transfer or self._incoming.lanes:
+                # The lane of an incomplete TLS record is unknown, so it is only a sign of life.
+                unknown = [] if data else [wire.Lane.HEARTBEAT]
+                self._measure(self._incoming, [*self._reader.incomplete_lanes(), *unknown], now)
             for number, message in enumerate(messages, 1):
                 self.has_more = number < len(messages)
                 on_message(self, message)
@@ -243,7 +271,9 @@ class PeerConnection:
             await self._write_waiting()
             if self.retired and not self.queue:
                 await trio.sleep(RETIRE_S)
-                return
+                if not self._reader.incomplete_lanes():
+                    return
+                self.wake()
 
     def check(self, now: float, wall: float) -> None:
         """End the connection if it is silent, unused or expired. Otherwise send a ping if due."""

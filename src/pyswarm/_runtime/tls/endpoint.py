@@ -35,6 +35,7 @@ from pyswarm._base.backoff import backoff
 from pyswarm._base.env import Rng, system_entropy
 from pyswarm._core.node import SessionBroken
 from pyswarm._core.node.base.join import REMOVED_CODE
+from pyswarm._core.node.base.lanes import FRAGMENT_BYTES, TransferAdvanced
 from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._core.node.members.rights import Rights
 from pyswarm._core.node.members.silence import CHECK_EVERY_S, PROBE_AFTER_S, Remedy, SilenceDetector
@@ -63,7 +64,7 @@ from pyswarm._runtime.tls.exchange import (
     RootResponse,
 )
 from pyswarm._runtime.tls.external import ExternalCA
-from pyswarm._runtime.tls.frames import FRAGMENT_BYTES_MAX, SendQueue
+from pyswarm._runtime.tls.frames import SendQueue
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Identity
 from pyswarm.model.session import Heartbeat, OpenSession, ReportStatus, SessionRefused
@@ -145,6 +146,7 @@ class TlsEndpoint:
         self.on_trust_changed: Callable[[bool], None] = lambda _: None
         """Called when tunnels must be checked again, with whether this node's own certificate or
         roots have changed."""
+        self.on_transfer: Callable[[TransferAdvanced], None] = lambda transfer: None
         self.on_formation: OnFormation | None = None
         """Answers the peers of a node that ``Cluster.form`` started."""
         self.on_client: Callable[[PeerConnection], Awaitable[None]] | None = None
@@ -551,6 +553,7 @@ class TlsEndpoint:
     async def _run_connection(self, link: PeerLink | None, connection: PeerConnection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
+        connection.on_transfer = self.on_transfer
         self._index_manager(connection)
         try:
             await connection.run(self._on_message)
@@ -778,4 +781,4 @@ def _set_socket_options(tcp: trio.SocketStream) -> None:
     with suppress(OSError):  # macOS refuses options after a reset, which a read reports
         tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if lowat:
-            tcp.setsockopt(socket.IPPROTO_TCP, lowat, 2 * FRAGMENT_BYTES_MAX)
+            tcp.setsockopt(socket.IPPROTO_TCP, lowat, 2 * FRAGMENT_BYTES)

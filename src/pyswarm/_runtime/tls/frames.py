@@ -1,9 +1,9 @@
 """Splits messages into fragments, so that a large message never delays a small message.
 
 A connection carries fragments: eight bytes of header and at most 64 KiB of one message. Messages
-travel in *lanes*, which are priority classes (see ``wire.Lane``). Each lane assembles one message
-at a time, and the sender takes the next fragment from the most urgent lane that has a message. So a
-heartbeat waits for one fragment at most, however large the snapshot being sent is.
+travel in *lanes*, which are priority classes (:mod:`pyswarm._core.node.base.lanes`). Each lane
+assembles one message at a time. So a heartbeat waits for one fragment at most, however large the
+snapshot being sent is.
 
 ::
 
@@ -20,11 +20,12 @@ from __future__ import annotations
 import struct
 from collections import deque
 
+from pyswarm._core.node.base.lanes import FRAGMENT_BYTES, LanePicker, waiting_lanes
 from pyswarm._runtime.tls.wire import MESSAGE_BYTES_MAX, Lane
 from pyswarm.errors import InvalidArgument
 
 FRAME_VERSION = 1
-FRAGMENT_BYTES_MAX = 64 * 1024  # content of one fragment: some 5 ms on a slow link of 100 Mbit/s
+FRAGMENT_BYTES_MAX = 64 * 1024  # the largest content that is accepted, as earlier releases send it
 
 QUEUE_BYTES_MAX = MESSAGE_BYTES_MAX + 16 * 1024 * 1024
 """The limit of queued bytes for one peer. Further messages are dropped."""
@@ -53,6 +54,10 @@ class FrameReader:
         self._buffer = bytearray()
         self._parts: list[bytearray | None] = [None] * _LANES
         self._totals = [0] * _LANES
+
+    def incomplete_lanes(self) -> list[int]:
+        """Return the lanes in which a part of a message has arrived."""
+        return waiting_lanes(self._parts) + list(self._buffer[1:2])
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes. Raises ``InvalidArgument``."""
@@ -128,6 +133,7 @@ class SendQueue:
         self._limit = limit
         self._lanes: list[deque[bytes]] = [deque() for _ in Lane]
         self._sent = [0] * _LANES  # how much of each lane's first message is sent
+        self._picker = LanePicker()
 
     def __bool__(self) -> bool:
         return any(self._lanes)
@@ -143,17 +149,19 @@ class SendQueue:
 
     def next_fragment(self) -> bytes:
         """Return the next fragment to send; b"" if the queue is empty."""
-        for lane, messages in enumerate(self._lanes):
-            if messages:
-                return self._cut_fragment(lane, messages)
-        return b""
+        lane = self._picker.pick(self._lanes) if self else None
+        return b"" if lane is None else self._cut_fragment(lane, self._lanes[lane])
+
+    def waiting_lanes(self) -> list[int]:
+        """Return the lanes that have something to send."""
+        return waiting_lanes(self._lanes)
 
     def _cut_fragment(self, lane: int, messages: deque[bytes]) -> bytes:
         message, start = messages[0], self._sent[lane]
-        if len(message) <= FRAGMENT_BYTES_MAX:
+        if len(message) <= FRAGMENT_BYTES:
             self.waiting_bytes -= len(messages.popleft())
             return whole_fragment(lane, message)
-        content = message[start : start + FRAGMENT_BYTES_MAX]
+        content = message[start : start + FRAGMENT_BYTES]
         end = start + len(content)
         flags = 0
         if start == 0:

@@ -19,6 +19,7 @@ from typing import Any
 import attrs
 import msgpack
 
+from pyswarm._core.node.base.lanes import Lane as Lane, lane_of
 from pyswarm._core.node.base.messages import (
     AttachmentRequest,
     ForwardReply,
@@ -35,7 +36,7 @@ from pyswarm.model import session, wire
 from pyswarm.model.objects import KINDS as OBJECTS
 from pyswarm.model.requests import Request
 from pyswarm.model.shared_rows import packed_pieces
-from pyswarm.raft import message, wire as raft_wire
+from pyswarm.raft import wire as raft_wire
 
 WIRE_VERSION = 1  # the first element of every message; other versions are refused
 
@@ -57,21 +58,6 @@ class Sender(IntEnum):
     ANYONE = 0
     MEMBER = 1
     MANAGER = 2
-
-
-class Lane(IntEnum):
-    """The priority of a message. Messages of one lane stay in order.
-
-    An agent relies on the order within its session, so a whole session uses one lane.
-    """
-
-    HEARTBEAT = 0
-    """Raft's heartbeats, votes and reads. They are small, and a delay can cause an election."""
-    LOG = 1
-    """Entries and their acknowledgements."""
-    COMMON = 2
-    BULK = 3
-    """Snapshots and task logs. They are large, and must not delay heartbeats."""
 
 
 Encode = Callable[[Any], Any]
@@ -102,7 +88,7 @@ def register(
     cls: type,
     sender: Sender,
     *,
-    lane: Lane | Choose = Lane.COMMON,
+    lane: Lane | Choose = lane_of,
     encode: Encode = wire.encode,
     decode: Decode | None = None,
     is_for_managers: bool = False,
@@ -252,13 +238,6 @@ def _decode_request(content: Any) -> ForwardRequest:
     return ForwardRequest(check_plain(number, int), wire.decode(Request, request))
 
 
-def _raft_lane(packet: RaftPacket) -> Lane:
-    if isinstance(packet.message, message.InstallSnapshot):
-        return Lane.BULK
-    is_entries = isinstance(packet.message, (message.AppendEntries, message.AppendReply))
-    return Lane.LOG if is_entries else Lane.HEARTBEAT
-
-
 def _encode_raft(packet: RaftPacket) -> Any:
     data = raft_wire.encode(packet.message)
     return (data, packet.position) if packet.position else data  # a position needs format 6
@@ -269,15 +248,15 @@ def _decode_raft(content: Any) -> RaftPacket:
     return RaftPacket(raft_wire.decode(check_plain(data, bytes)), check_plain(position, str))
 
 
-register(10, RaftPacket, Sender.MANAGER, lane=_raft_lane, encode=_encode_raft, decode=_decode_raft)
+register(10, RaftPacket, Sender.MANAGER, encode=_encode_raft, decode=_decode_raft)
 register(11, ForwardRequest, Sender.MANAGER, encode=_encode_request, decode=_decode_request)
 register(12, ForwardReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_reply)
 register(13, LeaveNotice, Sender.MEMBER)
 register(14, AttachmentRequest, Sender.MEMBER)
 register(15, StopNotice, Sender.MEMBER)
-register(16, ManagerCheck, Sender.MANAGER, lane=Lane.HEARTBEAT)
-register(17, ManagerReport, Sender.MANAGER, lane=Lane.HEARTBEAT)
-register(18, HasLeader, Sender.MANAGER, lane=Lane.HEARTBEAT)
+register(16, ManagerCheck, Sender.MANAGER)
+register(17, ManagerReport, Sender.MANAGER)
+register(18, HasLeader, Sender.MANAGER)
 register(20, session.OpenSession, Sender.MEMBER)
 register(21, session.Heartbeat, Sender.MEMBER)
 register(22, session.ReportStatus, Sender.MEMBER)

@@ -45,3 +45,12 @@ def test_send_queue_is_bounded_but_has_room_for_heartbeats() -> None:
         whole += len(reader.feed(fragment))
     assert whole == taken + beats
     assert queue.waiting_bytes == 0
+
+
+def test_no_lane_starves_behind_a_long_log() -> None:
+    queue, reader = SendQueue(), FrameReader()
+    queue.put(Lane.LOG, bytes(1_000_000))
+    queue.put(Lane.COMMON, b"session")
+    queue.put(Lane.BULK, b"output")
+    arrived = reader.feed(b"".join(queue.next_fragment() for _ in range(8)))
+    assert sorted(arrived) == [b"output", b"session"]

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from pyswarm._core.node.base import lanes
 from pyswarm._core.node.members import silence
 from pyswarm._io.ioutil.net.addresses import split
 from pyswarm._runtime.tls import connection, endpoint
@@ -95,6 +96,16 @@ async def test_part_of_a_tls_record_is_a_sign_of_life_for_both_ends_of_a_slow_li
         await until(lambda: a.door._by_node["b"].silence.is_suspect)
         allowance.release()
         await until(lambda: not a.door._by_node["b"].is_watched)
+
+
+async def test_both_ends_report_the_progress_of_a_large_message(monkeypatch):
+    monkeypatch.setattr(lanes, "REPORT_EVERY_S", 1e-9)
+    async with peers(Peer("a"), Peer("b", Role.WORKER)) as (a, b):
+        reports = []
+        a.door.on_transfer = b.door.on_transfer = reports.append
+        await deliver(a, b.door.addr, b, "x" * 1_000_000)
+    common = [one for one in reports if lanes.Lane.COMMON in one.lanes]
+    assert {(one.node_id, one.is_incoming) for one in common} == {("a", True), ("b", False)}
 
 
 async def test_a_node_that_still_heard_its_peer_learns_that_its_own_messages_were_lost():

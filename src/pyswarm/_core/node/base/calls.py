@@ -151,6 +151,11 @@ class RequestForwarder:
             del self._numbers[call.request_id]
         call.done(value, error)
 
+    def postpone(self, seconds: float) -> None:
+        """Extend the deadlines of all requests."""
+        for call in self.forwarded.values():
+            call.deadline += seconds
+
     def expire(self, now: float) -> None:
         """Fail the requests whose deadline has passed."""
         if now < self.due_at:

@@ -14,6 +14,7 @@ import attrs
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import frozen
 from pyswarm._core.node.base.calls import Barrier
+from pyswarm._core.node.base.lanes import TransferAdvanced
 from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest
 from pyswarm.model import Identity, Request
 from pyswarm.model.session import Dependency, ManagerAddress
@@ -193,6 +194,7 @@ NodeInput = (
     | PayloadsFetched
     | FromExecutor
     | SessionBroken
+    | TransferAdvanced
     | PeersFound
     | PeerSeen
     | RefuseDisk

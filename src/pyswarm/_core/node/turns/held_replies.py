@@ -13,8 +13,10 @@ from math import inf
 from typing import Any, NamedTuple
 
 from pyswarm._core.node.base.calls import Done, has_result
+from pyswarm._core.node.base.lanes import FRAGMENT_BYTES
 from pyswarm._core.store import Store, Transaction
 from pyswarm.errors import SwarmError
+from pyswarm.model.limits import size_of
 from pyswarm.raft import Replica
 
 RESULTS_IN_LOG_FORMAT = 5  # the format from which followers take their results from the log
@@ -41,7 +43,8 @@ class HeldReplies:
     """The leader's replies that a commit notice is expected to replace.
 
     A follower is notified of a commit once it has acknowledged the entry. Its reply is dropped at
-    that point, and is sent if the acknowledgement is late or the leadership ends.
+    that point, and is sent if the acknowledgement is late or the leadership ends. A large reply
+    is never sent, because it would only compete with the entry for a slow link.
     """
 
     def __init__(self, replica: Replica, now: Callable[[], float]) -> None:
@@ -70,6 +73,8 @@ class HeldReplies:
                 and has_result(store, record)
             )
             acknowledged = self._replica.match_index(follower)
+            if is_in_entry and self._would_repeat_log(value, acknowledged, store.version):
+                return
             if not is_in_entry or acknowledged < store.version - 1:
                 reply(value, error)
             elif acknowledged < store.version:
@@ -77,6 +82,13 @@ class HeldReplies:
                 self._held.append(_HeldReply(follower, store.version, due_at, send))
 
         return answer
+
+    def _would_repeat_log(self, value: Any, acknowledged: int, version: int) -> bool:
+        """Return whether a result is large, and on its way to the follower in the log."""
+        replica = self._replica
+        if value is None or replica.log_size(version - 1, version) <= FRAGMENT_BYTES:
+            return False
+        return replica.entry(acknowledged + 1) is not None and size_of(value) > FRAGMENT_BYTES
 
     def on_proposed(self, tx: Transaction) -> None:
         """Let the followers that wait for the turn of ``tx`` commit it early."""

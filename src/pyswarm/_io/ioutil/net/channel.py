@@ -137,11 +137,11 @@ class Channel:
         except ssl.SSLError as failure:
             self.failure = failure
 
-    def push(self) -> bool:
+    def push(self, flags: int = 0) -> bool:
         """Send all that is queued; False if ``drain`` must send the rest or raise an error."""
         data = self.pending + self.outgoing.read()
         try:
-            sent = self.sock.send(data)
+            sent = self.sock.send(data, flags)
         except BlockingIOError:
             sent = 0
         except OSError as failure:
