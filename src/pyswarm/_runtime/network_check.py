@@ -1,7 +1,8 @@
 """Finds the faults in a node's addresses, and in its connections to other nodes.
 
 The routing mesh and the overlay networks probe their own paths. This module adds an address that
-the host has lost, a network that hides real hosts, and the broken links that leave a quorum intact.
+the host has lost, a network that hides real hosts, and the broken or slow links that leave a quorum
+intact.
 """
 
 from __future__ import annotations
@@ -11,13 +12,14 @@ from collections.abc import Iterator
 from ipaddress import ip_interface, ip_network
 
 from pyswarm._core.node.manager import Manager
+from pyswarm._core.node.members.laggards import Laggards
 from pyswarm._io.ioutil.net.addresses import host_addresses, is_local_address, split
 from pyswarm._io.ioutil.net.interfaces import interfaces
 from pyswarm._runtime.location import MOVED_HINT
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.model import NodeState
-from pyswarm.model.faults import LINK, SUBNET_OVERLAP
+from pyswarm.model.faults import LINK, NODE_BEHIND, SUBNET_OVERLAP
 from pyswarm.model.node_addresses import publish_addr_of
 from pyswarm.model.replicas import replica_policy
 
@@ -39,6 +41,7 @@ class NetworkCheck:
         self._checked_at = self._had_session_at = -math.inf
         self._faults: list[tuple[str, str]] = []
         self._subnets: object = None  # all that the overlaps were computed from
+        self._laggards = Laggards()
         self._overlaps: list[str] = []
         # An address that the host lacks from the start belongs to a NAT.
         self._own_hosts = list(filter(is_local_address, self._addresses()))
@@ -53,6 +56,7 @@ class NetworkCheck:
             if (manager := node.machine.manager) is not None and node.halted is None:
                 links = (*self._unreached_voters(manager), *self._cut_off_nodes(manager))
                 self._faults += [(LINK, problem) for problem in links]
+                self._faults += [(NODE_BEHIND, one) for one in self._laggards.check(manager, now)]
         yield from self._faults
         problems = [*node.mesh.problems(), *node.overlay.problems()]
         if node.machine.agent.session_id:

@@ -27,6 +27,7 @@ from pyswarm.model.faults import (
     BACKUP_DIFFERS,
     CLONED,
     LINK,
+    NODE_BEHIND,
     OUTAGE_CODE,
     PORT,
     REJOINING,
@@ -45,7 +46,7 @@ that peer as down by then, so the other nodes do not all report that they cannot
 
 NOTICED_LATE = ("disk", "no-session")  # these follow a timeout, so they wait only half as long
 
-NETWORK_CODES = ("network", LINK, PORT, SUBNET_OVERLAP)
+NETWORK_CODES = ("network", LINK, NODE_BEHIND, PORT, SUBNET_OVERLAP)
 
 ROLLOUT_S = 600.0
 """A disagreement about the backup that lasts longer than a rolling change becomes an error."""

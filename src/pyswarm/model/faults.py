@@ -25,6 +25,7 @@ OUTPUT_DROPPED = "output-lost"
 CLONED = "node-cloned"  # also the code with which the leader refuses the clone a session
 CLONE_RETRY_S = 30.0  # a clone asks rarely, so that it seldom takes the session after an election
 CLONE_ADVICE = "stop the copy, delete its state directory, and let it join as a new node"
+NODE_BEHIND = "node-behind"
 NODE_SICK = "node-sick"
 TASK_STUCK = "task-stuck"
 EXECUTOR_PLUGIN = "the executor"  # its name in the messages with the code "plugin"
@@ -38,6 +39,7 @@ WARNINGS = frozenset(
         SUBNET_OVERLAP,
         DISK_FILLING,
         OUTPUT_DROPPED,
+        NODE_BEHIND,
         NODE_SICK,
         FORWARDING_BLOCKED,
         BACKUP_DIFFERS,
@@ -45,7 +47,9 @@ WARNINGS = frozenset(
         ROTATION_STUCK,
     }
 )
-WARNING_FORMATS = dict.fromkeys((LINK, PORT, SUBNET_OVERLAP, DISK_FILLING, OUTPUT_DROPPED), 10)
+WARNING_FORMATS = dict.fromkeys(
+    (LINK, PORT, SUBNET_OVERLAP, DISK_FILLING, OUTPUT_DROPPED, NODE_BEHIND), 10
+)
 """The format from which nodes report each newer warning. An older manager shows an unknown code as
 an error, which would stop a rolling upgrade."""
 
