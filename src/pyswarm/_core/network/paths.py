@@ -1,8 +1,8 @@
 """Decides which pings a node sends over its overlay networks, and what their replies mean.
 
 A node has up to two *paths* to each peer: plain VXLAN, and WireGuard for encrypted networks. Each
-is pinged on its network with the largest MTU, with a small packet and one of full size. If only the
-small one returns, pings of the usual sizes in between show which MTU would work.
+is pinged on its network with the largest MTU, with a small packet and regularly one of full size.
+If only the small one returns, pings of the usual sizes in between show which MTU would work.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from pyswarm._core.network.topology import NetworksView, NetworkView
 from pyswarm.model.session import NetworkMember, is_loopback
 
 SMALL_PING = 64  # in bytes with the IP header, like all sizes here
+FULL_EVERY_ROUNDS = 10  # a path's MTU rarely changes, and only a report depends on it
 
 USUAL_MTUS = (500, 1000, 1200, 1230, 1280, 1320, 1350, 1370, 1400, 1450, 8000)
 """About what VXLAN leaves of the MTUs of common VPNs, clouds and LANs."""
@@ -42,9 +43,12 @@ class OverlayPaths:
     def __init__(self) -> None:
         self._paths: dict[str, Path] = {}
         self._pinged: dict[str, Path] = {}
+        self._pinged_in_full: dict[str, None] = {}
         self._serving: dict[str, None] = {}  # the paths that lead to running tasks
         self._tracker = ReachabilityTracker()
         self._shortfalls: dict[str, _Shortfall] = {}
+        self._round = 0
+        self._full_due: dict[str, int] = {}  # the round from which a path gets full pings again
 
     def follow(self, view: NetworksView, node_id: str, mtus: Mapping[str, int]) -> None:
         """Take the paths from ``view``. ``mtus`` has the networks that are set up, by id."""
@@ -63,6 +67,7 @@ class OverlayPaths:
         # Each node begins after itself, so that the nodes do not all ping the same peers at once.
         order = sorted(paths, key=lambda key: (key < node_id, key))
         self._paths = {key: paths[key] for key in order}
+        self._full_due = {key: at for key, at in self._full_due.items() if key in paths}
         self._shortfalls = {
             key: shortfall
             for key, shortfall in self._shortfalls.items()
@@ -77,6 +82,10 @@ class OverlayPaths:
             if not (size := replies.get(path.peer.addresses[0], 0)):
                 continue
             answered.append(key)
+            if size >= path.mtu:
+                self._full_due[key] = self._round + FULL_EVERY_ROUNDS
+            elif key not in self._pinged_in_full:
+                continue
             rounds, largest = self._shortfalls.pop(key, _Shortfall())
             if size < path.mtu and key in self._paths:
                 self._shortfalls[key] = _Shortfall(rounds + 1, max(largest, size))
@@ -85,6 +94,8 @@ class OverlayPaths:
         self._tracker.record(answered)
         keys = self._tracker.next_round(self._paths)
         self._pinged = {key: self._paths[key] for key in keys}
+        self._round += 1
+        self._pinged_in_full = {k: None for k in keys if self._full_due.get(k, 0) <= self._round}
         return [
             (path.peer.addresses[0], size)
             for key, path in self._pinged.items()
@@ -92,6 +103,8 @@ class OverlayPaths:
         ]
 
     def _sizes(self, key: str, mtu: int) -> list[int]:
+        if key not in self._pinged_in_full:
+            return [SMALL_PING]
         is_measuring = 0 < self._shortfalls.get(key, _Shortfall()).rounds < CONFIRM_ROUNDS
         between = [size for size in USUAL_MTUS if size < mtu] if is_measuring else []
         return [SMALL_PING, *between, mtu]

@@ -71,6 +71,9 @@ SLEEP_TICKS_MAX = 20
 tick. There are two reasons: the member may become leader at any time and then needs a recent
 wall-clock reading, and the driver measures the event loop's lag from how late the member wakes."""
 
+SOLE_SLEEP_TICKS = 10
+"""A leader without other members sends no heartbeats, so it runs this many ticks per wake-up."""
+
 APPLY_BYTES_MAX = 64 * 1024
 """The bytes of log entries that a member applies in one step while it catches up, as after a
 restart. That takes 10 to 20 ms."""
@@ -274,7 +277,14 @@ class Manager:
     def skip_idle_ticks(self, now: float) -> None:
         """Fast-forward the replica's clock over the elapsed ticks in which it had nothing to do.
         Call this before any input that depends on the time."""
-        if now < self._next_tick or not (idle_ticks := self.replica.quiet_ticks()):
+        if now < self._next_tick:
+            return
+        if self._leads_alone():
+            while self._next_tick <= min(now, self._end_of_sole_sleep()):
+                self._next_tick += self.config.tick_s
+                self.replica.tick()
+            return
+        if not (idle_ticks := self.replica.quiet_ticks()):
             return
         passed = 0
         while passed < idle_ticks and now >= self._next_tick:
@@ -285,6 +295,12 @@ class Manager:
             # A follower that woke late first reads the messages that its leader sent meanwhile.
             self._extend_timeouts(late)
             self._next_tick = now + self.config.tick_s / 2
+
+    def _leads_alone(self) -> bool:
+        return self.leadership is not None and len(self.replica.configuration.members) == 1
+
+    def _end_of_sole_sleep(self) -> float:
+        return self._woken_at + SOLE_SLEEP_TICKS * self.config.tick_s
 
     def advance_time(self, now: float) -> None:
         """Run one Raft tick if it is due, and handle expired deadlines. Missed ticks are not made
@@ -326,6 +342,8 @@ class Manager:
             # Wake one tick early, because ``skip_idle_ticks`` postpones a follower's overdue tick.
             idle_ticks -= 1
         at = self._next_tick + idle_ticks * tick_s
+        if self._leads_alone():
+            at = self._end_of_sole_sleep()
         if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
             at = latest
         if self.checks.due_at < at:

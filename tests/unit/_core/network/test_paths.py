@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm._core.network import NetworksView
-from pyswarm._core.network.paths import OverlayPaths
+from pyswarm._core.network.paths import FULL_EVERY_ROUNDS, SMALL_PING, OverlayPaths
 from pyswarm._core.network.reachability import CONFIRM_ROUNDS, PROBED_MAX, ReachabilityTracker
 from pyswarm.model import Network, NetworkSpec
 from pyswarm.model.session import NetworkMember, NetworkNews
@@ -47,6 +47,14 @@ def test_a_path_that_drops_large_packets_is_reported_until_it_is_repaired():
 @pytest.mark.parametrize("limit", [0, 1000])
 def test_a_few_lost_pings_are_no_problem(limit):
     assert Pinger(network("back")).run({"back/0": limit}, CONFIRM_ROUNDS) == []
+
+
+def test_a_working_path_gets_few_full_pings_and_a_later_fault_is_still_found():
+    pinger = Pinger(network("back"))
+    assert pinger.run({}, FULL_EVERY_ROUNDS) == []
+    assert pinger.pings == [("back/0", SMALL_PING)]
+    (problem,) = pinger.run({"back/0": 1360})
+    assert problem.endswith("mtu=1350")
 
 
 def test_the_network_with_the_largest_mtu_is_pinged():

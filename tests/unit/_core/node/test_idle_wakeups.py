@@ -28,6 +28,12 @@ def test_idle_managers_do_not_wake_for_every_tick() -> None:
     assert longest_nap(cluster, cluster["m2"]) > ELECTION_TICKS / 2
 
 
+def test_a_sole_manager_does_not_wake_for_heartbeats() -> None:
+    cluster = SteppedCluster.formed(1)
+    cluster.wait(1.0)
+    assert longest_nap(cluster, cluster["m1"]) > 5
+
+
 def test_follower_that_wakes_late_reads_heartbeats_before_campaigning() -> None:
     cluster = SteppedCluster.formed(3)
     follower = cluster["m2"]
