@@ -37,6 +37,12 @@ def reported_sickness(description: NodeDescription | None) -> str:
         return faults["plugin"]
     if len(set(re.findall(r"task ([\w-]+)\.", faults.get(TASK_STUCK, "")))) >= SERVICES_MIN:
         return faults[TASK_STUCK]
+    return disk_fault(description)
+
+
+def disk_fault(description: NodeDescription | None) -> str:
+    """Return the fault of a disk that a node reports, or ""."""
+    faults = reported_faults(description) if description is not None else {}
     return faults.get("disk") or faults.get(DISK_FULL, "")
 
 

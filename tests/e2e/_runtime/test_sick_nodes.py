@@ -32,7 +32,7 @@ class Trouble:
     """Has the error with which each node rejects tasks, and counts the rejections."""
 
     def __init__(self):
-        self.errors, self.rejections = {}, 0
+        self.errors, self.rejections, self.kind = {}, 0, TaskRejected
 
     def executor(self, name):
         trouble = self
@@ -41,7 +41,7 @@ class Trouble:
             async def prepare(self, task):
                 if name in trouble.errors:
                     trouble.rejections += 1
-                    raise TaskRejected(trouble.errors[name])
+                    raise trouble.kind(trouble.errors[name])
                 await super().prepare(task)
 
         return Executor({"serve": serve, "work": work, "crash": crash}, own_thread=False, cpus=2)
@@ -166,6 +166,15 @@ async def test_a_job_alone_loses_few_tasks_and_a_relapse_costs_one():
         assert not await on_sick_node(cluster, web) and trouble.rejections == 1
 
 
+async def test_a_node_stays_sick_when_the_report_of_its_failing_executor_expires():
+    async with swarm_of(2) as (cluster, trouble):
+        trouble.errors[SICK], trouble.kind = READ_ONLY, OSError
+        options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 2}
+        await cluster.services.create("job", image="work", replicas=40, **options)
+        await trio.sleep(120)
+        assert trouble.rejections == 2
+
+
 @pytest.mark.parametrize(
     ("code", "message", "is_sick"),
     [
@@ -214,8 +223,8 @@ async def test_runs_with_a_mistake_do_not_make_their_node_sick():
         assert not await reports(cluster)
 
 
-@pytest.mark.parametrize(("pause_s", "most"), [(1, 4), (90, 6)])
-async def test_services_with_one_replica_find_a_sick_node_soon(pause_s, most):
+@pytest.mark.parametrize("pause_s", [1, 8, 90])
+async def test_services_with_one_replica_find_a_sick_node_soon(pause_s):
     async with swarm_of() as (cluster, trouble):
         trouble.errors[SICK] = READ_ONLY
         for name in "one", "two":
@@ -223,4 +232,4 @@ async def test_services_with_one_replica_find_a_sick_node_soon(pause_s, most):
             await cluster.services.create(name, image="serve", affinities=here)
             await trio.sleep(pause_s)
         await trio.sleep(80)
-        assert await reports(cluster) and trouble.rejections <= most
+        assert await reports(cluster) and trouble.rejections <= 4

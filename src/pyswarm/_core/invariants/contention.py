@@ -15,6 +15,7 @@ from pyswarm._core.invariants.policies import is_active, takes_tasks
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, TaskState
+from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.policies import NO_POLICY, Policy, policy_of
 from pyswarm.model.sickness import sickness
 
@@ -229,7 +230,8 @@ class _Decisions:
     def _check_avoids_failures(self, task: Task) -> Iterator[Violation]:
         """Check that a task did not return to a node where it keeps failing, if another had
         room."""
-        if task.takes_over or task.volume_node == task.node_id or self._policy(task).is_gang:
+        has_data = task.volume_node == task.node_id and named_local_volumes(task.spec)
+        if task.takes_over or has_data or self._policy(task).is_gang:
             return
         siblings = self._view.tasks_of_service(task.service_id)
         recorded = {failure for sibling in siblings for failure in sibling.failures}
@@ -241,6 +243,8 @@ class _Decisions:
         if sum(failure.node_id == task.node_id for failure in recent) < FAILURES_AVOIDED:
             return
         suspects = {failure.node_id for failure in recorded} | {other.node_id for other in siblings}
+        if not sickness(self._view.need("node", task.node_id)):  # sickness ranks before failures
+            suspects |= {node.id for node in self._view.nodes() if sickness(node)}
         for node in self._view.nodes():
             is_touched = any(t.id in self._before for t in self._view.tasks_of_node(node.id))
             is_set_aside = any(
@@ -250,7 +254,7 @@ class _Decisions:
             if takes_tasks(node) and not (node.id in suspects or is_touched or is_set_aside):
                 holders = [*self._tasks_on(node.id), *self._ended_early_on(node.id), task]
                 has_room = _cpus(holders) <= self._capacity(node.id)
-                if has_room and node.id not in self._changed and not sickness(node):
+                if has_room and node.id not in self._changed:
                     yield Violation("failing nodes", f"{task.name} returned to where it fails")
                     return
 

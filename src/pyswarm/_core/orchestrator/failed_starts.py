@@ -2,7 +2,7 @@
 
 The tasks themselves cannot show that, because those of ``run`` and ``call`` are deleted at once.
 A failure counts against its node only when another node starts such a task. A node's records end
-when it starts any task, when it returns or recovers from a fault, or after five minutes.
+when it starts any task, when it returns or its disk recovers, or after five minutes.
 A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
 """
 
@@ -23,9 +23,9 @@ from pyswarm.model.replace import replace
 from pyswarm.model.sickness import (
     SERVICES_MIN,
     SICKNESS_FORMAT,
+    disk_fault,
     observed_sickness,
     program_of_run,
-    reported_sickness,
 )
 from pyswarm.model.states import NodeState, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
@@ -34,6 +34,7 @@ from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
 RECENT_S = 60.0  # an older start elsewhere proves nothing, since a shared cause may be newer
 PROBATION, PROBATION_S = "probation", 3600.0  # the `program` and lifetime of its record
+ATTEMPTS_MAX = 3  # with those of a second service, at most five tasks fail before a node is sick
 EXITED = "task: non-zero exit"
 NOT_THE_NODE = re.compile(f"{NO_IMAGE}|{PULL_FAILED}|{DRIVER_ERROR}")
 CANNOT_EXECUTE = (126, 127)
@@ -154,12 +155,14 @@ class FailedStarts:
             self._expiries.discard(node_id)
 
 
-def is_suspect(view: Reader, task: Task) -> bool:
-    """Return whether a task's node could start neither it nor the task of another service."""
+def is_suspect(view: Reader, task: Task, failed: int) -> bool:
+    """Return whether a task's node could not start it, and has either ``failed`` its slot several
+    times, or could not start the task of another service."""
     node = view.node(task.node_id)
     if node is None or _has_started(task) or not _may_blame_node(task):
         return False
-    return any(record.service != task.service_name for record in node.failed_starts)
+    has_others = any(record.service != task.service_name for record in node.failed_starts)
+    return has_others or failed >= ATTEMPTS_MAX
 
 
 def _end_of(record: FailedStart) -> float:
@@ -193,4 +196,5 @@ def _program_of(task: Task) -> str:
 def _may_be_repaired(old: Node, new: Node) -> bool:
     if old.state in (NodeState.DOWN, NodeState.DISCONNECTED):
         return new.state is NodeState.READY
-    return bool(reported_sickness(old.description)) and not reported_sickness(new.description)
+    # An executor's faults also end when it merely gets no tasks, whereas a disk is checked again.
+    return bool(disk_fault(old.description)) and not disk_fault(new.description)

@@ -342,7 +342,8 @@ def _successor(
     )
     if not is_pinned(service):
         failures = failures_to_record(slot.tasks, service.spec_version, now)
-        if {failure.node_id for failure in failures} == {task.node_id} and is_suspect(tx, task):
+        is_only_node = {failure.node_id for failure in failures} == {task.node_id}
+        if is_only_node and is_suspect(tx, task, len(failures)):
             failures = with_penalty(failures, ".suspect")  # a start elsewhere will tell
         successor = replace(successor, failures=failures)
     if is_same_spec:
