@@ -15,6 +15,7 @@ import trio
 from pyswarm.errors import Unavailable
 from pyswarm.executors import ContainerExecutor
 from pyswarm.executors.container.description import Overrides, from_info
+from pyswarm.executors.container.namespaces import HOLDER_NAME
 
 
 class Reply:
@@ -39,6 +40,7 @@ class FakeEngine:
         self.name, self.faults, self.is_away = name, {}, False
         self.containers, self.images, self.listeners = {}, set(), []
         self.networks, self.start_s, self._ready_at = {}, 0, {}
+        self.lacks_holder_image = True
         self.history = [] if history is None else history  # (action, container, time)
         self.info = {"Name": name, "NCPU": 2, "MemTotal": 1 << 32, "Architecture": "amd64"}
         self.info["Plugins"] = {"Log": ["json-file"], "Volume": ["local"], "Network": ["bridge"]}
@@ -82,6 +84,9 @@ class FakeEngine:
                 return Reply(receive)
             case "GET", "images", *_, name, "json":
                 return Reply({"Config": {"Cmd": ["serve"]}}) if name in self.images else missing
+            case "POST", "images", "create" if "fromSrc" in query:
+                self.lacks_holder_image = False
+                return Reply(self.pull(query["repo"]))
             case "POST", "images", "create":
                 name = f"{query['fromImage'].rpartition('/')[2]}:{query['tag']}"
                 if query["tag"] == "refused":
@@ -94,6 +99,12 @@ class FakeEngine:
                 self.networks[network["Name"]] = {"Id": network["Name"], **network}
             case "GET", "networks", name:
                 return Reply(self.networks[name]) if name in self.networks else missing
+            case "DELETE", "networks", name:
+                del self.networks[name]
+            case "POST", "containers", "create" if self.lacks_holder_image and query[
+                "name"
+            ].startswith(HOLDER_NAME):
+                return missing
             case "GET", "containers", "json":
                 return Reply([])
             case "POST", "containers", "create":

@@ -28,32 +28,27 @@ START_TIMEOUT_S = 90.0
 """The built-in executors give up a step of a start after this time. Pulls and health checks have
 limits of their own."""
 
-SLOW_START_S = 900.0  # the extra time for a start that must not fail merely because it is slow
-
 STOPS = ("shutdown", "terminate", "remove")
 
 HANG_S = 20.0
 """A call that should be brief is reported after this time, but it may still finish."""
 
 
-def extra_start_time(task: Task) -> float:
-    """Return how much longer than usual a start may take. Nothing tells a slow start from one that
-    hangs, so it is given up early only once, and only if that costs no more than a restart."""
+def may_give_up_start(task: Task) -> bool:
+    """Return whether a start has a time limit. Nothing tells a slow start from one that hangs, so
+    it is given up only once, and only if that costs no more than a restart."""
     policy = task.spec.restart
     is_limited = policy and (policy.max_attempts or policy.condition is RestartCondition.NONE)
     can_move = (task.slot or task.is_in_replicated_job) and not task.volume_node
     has_hung = any(HUNG_MARK in failure.task_id for failure in task.failures)
-    is_cheap = can_move and not (is_limited or has_hung or task.origin is TaskOrigin.UPDATED)
-    return 0.0 if is_cheap else SLOW_START_S
+    return bool(can_move) and not (is_limited or has_hung or task.origin is TaskOrigin.UPDATED)
 
 
 @contextmanager
-def start_deadline(
-    task: Task, kind: type[TaskRejected | TaskFailed], step: str, *, shield: bool = False
-) -> Iterator[None]:
+def start_deadline(task: Task, kind: type[TaskRejected | TaskFailed], step: str) -> Iterator[None]:
     """Cancel a step of a start that hangs, and raise ``kind``."""
-    limit_s = START_TIMEOUT_S + extra_start_time(task)
-    with trio.move_on_after(limit_s, shield=shield) as scope:
+    limit_s = START_TIMEOUT_S if may_give_up_start(task) else inf
+    with trio.move_on_after(limit_s) as scope:
         yield
     if scope.cancelled_caught:
         raise kind(f"{START_HUNG}: {step} took more than {limit_s:g} s")

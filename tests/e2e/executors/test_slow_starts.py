@@ -1,4 +1,4 @@
-"""A start that is merely slow succeeds, and one that hangs does not wait for ever."""
+"""A start that is merely slow succeeds, however long it takes."""
 
 from contextlib import asynccontextmanager
 
@@ -44,11 +44,10 @@ async def test_a_slow_start_does_not_pause_an_update():
 
 
 @pytest.mark.long
-async def test_a_task_without_a_successor_is_named_soon_and_given_up_late():
-    async with slow_swarm(9999) as (cluster, _):
+async def test_a_task_without_a_successor_is_named_soon_and_may_take_any_time():
+    async with slow_swarm(1500) as (cluster, _):
         web = await cluster.services.create("web", image="app:1", restart_condition="none")
         await trio.sleep(120)
         assert "task-stuck" in [problem.code for problem in (await cluster.health()).problems]
-        await trio.sleep(900)
-        [task] = await web.tasks()
-        assert "given up" in task.err
+        await trio.sleep(1400)
+        assert await web.running()

@@ -5,7 +5,9 @@ memory. Processes are real, and have shorter limits.
 """
 
 import errno
+import fcntl
 import os
+import shutil
 import signal
 import threading
 from collections import defaultdict
@@ -28,6 +30,7 @@ from support.fake_engine import Engines, FakeEngine
 
 HERE, THERE = "node-1", "node-2"
 PROCESS = "pyswarm.executors.process"
+IMPORT_HOLDER, EXECVE = "POST /images/create.fromSrc", "execve"
 
 CALLS = [
     # The call, the step in which it is made, and whether the task can be replaced if it hangs.
@@ -64,6 +67,9 @@ CALLS = [
     ("GET /containers/victim.*/top", "top", False),
     ("GET /containers/victim.*/logs", "logs", False),
     ("GET /containers/victim.*/archive", "copy", False),
+    (IMPORT_HOLDER, "start", True),
+    ("DELETE /networks/front", "stop", False),
+    (EXECVE, "start", True),
 ]
 QUICK = [CALLS[3], CALLS[4], CALLS[5], CALLS[13], CALLS[16]]
 QUERIES = {
@@ -160,6 +166,38 @@ class Processes:
         self.repaired.set()
 
 
+class BlockedProgram(Processes):
+    """The kernel refuses to execute a file that is open for writing, and waits for the holder of a
+    lease on it. Only one node has this file."""
+
+    def __init__(self, monkeypatch, directory):
+        super().__init__(monkeypatch)
+        self.program = directory / HERE / "sleep"
+        self.program.parent.mkdir()
+        shutil.copy(shutil.which("sleep"), self.program)
+        self.env = {"PATH": f"{directory}/{{{{.Node.Hostname}}}}:{os.defpath}"}
+
+    def options(self, name):
+        return super().options(name) | ({"env": self.env} if name == "victim" else {})
+
+    def inject(self, call, how):
+        self.patch("pyswarm.executors.guard.START_TIMEOUT_S", 2)
+        self.file = self.program.open("rb" if how == "hangs" else "ab")
+        if how == "hangs":
+            fcntl.fcntl(self.file, fcntl.F_SETSIG, signal.SIGURG)  # it is ignored, unlike SIGIO
+            fcntl.fcntl(self.file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+
+    async def wait_reached(self):
+        while not any(task.err for task in await self.swarm[HERE].tasks.list()):
+            if fcntl.fcntl(self.file, fcntl.F_GETLEASE) == fcntl.F_RDLCK:
+                break  # the kernel is asking for the lease
+            await trio.sleep(self.poll_s)
+        self.patch("pyswarm.executors.guard.START_TIMEOUT_S", 90)
+
+    def repair(self):
+        self.file.close()
+
+
 @asynccontextmanager
 async def running(backend):
     async with backend.swarm as swarm:
@@ -178,11 +216,17 @@ async def running(backend):
     ],
 )
 async def test_other_tasks_go_on_and_the_stuck_one_is_named(
-    monkeypatch, call, step, is_replaced, how
+    monkeypatch, tmp_path, caplog, call, step, is_replaced, how
 ):
-    if os.geteuid() and (HOLDER_NAME in call or call.endswith(".mount")):
+    has_holder = HOLDER_NAME in call or call == IMPORT_HOLDER
+    if os.geteuid() and (has_holder or call.endswith(".mount")):
         pytest.skip("holders and mounts need root")
-    backend = Processes(monkeypatch) if call.startswith("pyswarm") else Containers()
+    if call == EXECVE:
+        if not hasattr(fcntl, "F_SETLEASE"):
+            pytest.skip("leases need Linux")
+        backend = BlockedProgram(monkeypatch, tmp_path)
+    else:
+        backend = Processes(monkeypatch) if call.startswith("pyswarm") else Containers()
 
     async def until(condition):
         with trio.fail_at(deadline):
@@ -212,7 +256,7 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
     async with running(backend) as cluster, trio.open_nursery() as queries:
         deadline = trio.current_time() + 120
         options = {"affinities": {f"node.hostname=={HERE}": 1}, "restart_delay": 0.1}
-        if HOLDER_NAME in call:
+        if has_holder:
             backend.give_victim_a_holder(monkeypatch.setattr)
         elif call.endswith(".mount"):
             options["mounts"] = [TMPFS]
@@ -254,7 +298,9 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
         if step == "crash" and is_replaced:
             await until(has_successor)
             return
-        if how == "hangs" or step == "start" or isinstance(backend, Containers):
+        if (call, how) == ("DELETE /networks/front", "fails"):  # the task itself is gone
+            assert "the engine keeps the network front" in caplog.text
+        elif how == "hangs" or step == "start" or isinstance(backend, Containers):
             await until(is_named)  # the other faults pass with the next attempt
         if is_replaced:
             await until(victim.running)
@@ -262,6 +308,20 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
             assert how == "fails" or task.node_id == backend.swarm[THERE].node_id
         if isinstance(backend, Containers):
             assert len(backend.engines.times("start", "victim")) == 1
+
+
+@pytest.mark.long
+async def test_a_process_whose_start_has_no_time_limit_is_named_and_can_be_stopped(monkeypatch):
+    async with running(backend := Processes(monkeypatch)) as cluster:
+        backend.inject(f"{PROCESS}.preparation.find_user", "hangs")
+        web = await cluster.services.create("web", command=["true"], restart_condition="none")
+        with trio.fail_after(60):
+            while "task-stuck" not in repr(await cluster.health()):  # noqa: ASYNC110
+                await trio.sleep(backend.poll_s)
+            assert [task.err for task in await web.tasks()] == [""]
+            await web.scale(0)
+            while await web.tasks():  # noqa: ASYNC110
+                await trio.sleep(backend.poll_s)
 
 
 @pytest.mark.parametrize("how", ["away", "hangs"])

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import ParamSpec, TypeVar
 
@@ -53,12 +54,16 @@ class DedicatedThread:
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like :meth:`run`, but abandon the call on cancellation and drop its result."""
+        return await self.run_shielded(0.0, partial(function, *args, **kwargs))
+
+    async def run_shielded(self, seconds: float, function: Callable[[], T]) -> T:
+        """Like :meth:`run` for about ``seconds``, and then like :meth:`run_abandonable`."""
         assert not self._stopped, "the thread was stopped"
         token, done = trio.lowlevel.current_trio_token(), trio.Event()
         results: list[outcome.Outcome[T]] = []
 
         def call() -> None:
-            results.append(outcome.capture(function, *args, **kwargs))
+            results.append(outcome.capture(function))
             with suppress(trio.RunFinishedError):  # the caller's loop has ended
                 token.run_sync_soon(done.set)
 
@@ -66,9 +71,11 @@ class DedicatedThread:
             self._start_thread()
         self._last_done = done
         self._calls.put(call)
+        shielded_until = trio.current_time() + seconds
         while not done.is_set():
             self._replace_stuck_thread()
-            with trio.move_on_after(self._patience_s):
+            left_s = max(shielded_until - trio.current_time(), 0.0)
+            with trio.move_on_after(min(self._patience_s, left_s or inf), shield=left_s > 0):
                 await done.wait()
         return results.pop().unwrap()
 

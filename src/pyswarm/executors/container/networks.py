@@ -6,6 +6,7 @@ the last one. It has the name of the swarm's network, and a label with that netw
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -17,6 +18,8 @@ import trio
 from pyswarm._core.agent import TaskContext
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.model.objects import PREDEFINED_LABEL, Network
+
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NETWORK_LABEL = "org.pyswarm.network.id"
 
@@ -83,11 +86,14 @@ async def ensure_network(client: EngineClient, network: Network) -> None:
 
 async def remove(client: EngineClient, name: str) -> None:
     """Remove the network that :func:`ensure_network` created, unless a container still uses it."""
-    with suppress(EngineRefusal):
+    try:
         existing = await find_network(client, name)
         is_labelled = NETWORK_LABEL in fields(existing, "Labels")
         if is_labelled or fields(existing, "ConfigFrom").get("Network"):
             await client.ask("DELETE", f"/networks/{existing['Id']}")
+    except EngineRefusal as refusal:
+        if refusal.status >= 500:
+            logger.warning("the engine keeps the network %s: %s", name, refusal.message)
 
 
 def with_first_endpoint(body: dict[str, Any], endpoints: Endpoints) -> None:
