@@ -7,6 +7,7 @@ because a program need not expect connections that no client has made.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
@@ -14,13 +15,16 @@ from itertools import islice
 import trio
 
 from pyswarm._core.agent.abilities import ReachesTasks
+from pyswarm._core.network.proxy_protocol import ignored_on_host, version_on_host
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError, exception_text
 from pyswarm.executors.probes import NetworkProbes
-from pyswarm.model import Healthcheck, Task, TaskState
+from pyswarm.model import Healthcheck, PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.faults import PORT
-from pyswarm.model.label_settings import PROXY_LABEL
+from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
 from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
+
+logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 CHECK_EVERY_S = 4.0
 REFUSING_S = 5.0  # how long a task must refuse clients; a single client keeps trying for longer
@@ -33,6 +37,7 @@ class PortCheck:
 
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._node, self._executor = node, executor
+        self._warnings: set[str] = set()  # each is logged once
         self._probes = NetworkProbes(executor, node.overlay.open_socket)
         self._first_refusals: dict[tuple[str, int], float] = {}  # by task and target port
         self._suspects: dict[tuple[str, int], None] = {}
@@ -103,35 +108,43 @@ class PortCheck:
 
     async def _missing_headers(self) -> dict[str, tuple[str, str]]:
         """Return the tasks that expect the PROXY protocol at a port that bypasses this node."""
-        mesh, problems = self._node.mesh, {}
-        labelled = {id for id, frontend in mesh.view.frontends.items() if frontend.proxy_protocol}
-        for task_id, _ in list(self._node.machine.agent.tasks()) if labelled else ():
+        problems, warnings = {}, set[str]()
+        for task_id, _ in list(self._node.machine.agent.tasks()):
             task = self._running(task_id)
-            if task is None or task.service_id not in labelled or self._node.overlay.has(task_id):
+            if task is None or task.endpoint is None:
                 continue
-            with suppress(SwarmError), trio.move_on_after(LOOKUP_S):
-                if port := await self._bypassing_port(task):
+            ports = task.endpoint.ports
+            warnings.update(
+                ignored_on_host(task.service_name, task.service_labels, task.spec, ports)
+            )
+            for port in () if self._node.overlay.has(task_id) else ports:
+                if (label := self._proxy_label(task, port)) and await self._bypasses(task, port):
                     problems[task_id] = (
                         task.service_name,
                         (
-                            f"the label {PROXY_LABEL} has no effect on port {port}, which the "
-                            "task or its engine has opened; remove the label, or publish the "
+                            f"the label {label} has no effect on port {port.target_port}, which "
+                            "the task or its engine has opened; remove the label, or publish the "
                             "port under another number in the routing mesh"
                         ),
                     )
+        for warning in sorted(warnings - self._warnings):
+            logger.warning("%s", warning)
+        self._warnings = warnings
         return problems
 
-    async def _bypassing_port(self, task: Task) -> int:
-        mesh = self._node.mesh
-        for port in task.endpoint.ports if task.endpoint is not None else ():
-            target, protocol = port.target_port, str(port.protocol)
-            if not mesh.wants_header(task, target, protocol):
-                continue
-            if not isinstance(self._executor, ReachesTasks):
-                return target
+    def _proxy_label(self, task: Task, port: PortConfig) -> str:
+        """Return the label that asks for the PROXY protocol at a port, or ""."""
+        if port.publish_mode is PublishMode.HOST:
+            return HOST_PROXY_LABEL if version_on_host(task.spec) == "v2" else ""
+        frontend = self._node.mesh.view.frontends.get(task.service_id)
+        return PROXY_LABEL if frontend is not None and frontend.proxy_protocol else ""
+
+    async def _bypasses(self, task: Task, port: PortConfig) -> bool:
+        if not isinstance(self._executor, ReachesTasks):
+            return True
+        with suppress(SwarmError), trio.move_on_after(LOOKUP_S):
             reached = None
-            if port.published_port == target:
-                reached = await self._executor.reach(task.id, target, protocol)
-            if not mesh.forwards(task, port, reached):
-                return target
-        return 0
+            if port.published_port == port.target_port:
+                reached = await self._executor.reach(task.id, port.target_port, str(port.protocol))
+            return not self._node.mesh.forwards(task, port, reached)
+        return False

@@ -35,6 +35,9 @@ TIME_LIMIT = "pyswarm.time-limit"  # how long each task of a job may run
 PROXY_LABEL = "pyswarm.proxy_protocol"
 """With ``v2``, the service's tasks get the client's address by the PROXY protocol."""
 
+HOST_PROXY_LABEL = "pyswarm.proxy_protocol.host"
+"""The same for ports in ``host`` mode. It is a container label, so a change replaces the tasks."""
+
 OVERLAPS = ("skip", "replace", "allow")
 
 SETTINGS: tuple[str, ...] = (

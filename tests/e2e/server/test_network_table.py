@@ -309,18 +309,21 @@ while True:
 
 
 @on_private_host
-def test_host_mode_shows_a_udp_client_and_follows_the_label_for_the_proxy_protocol():
+def test_host_mode_shows_a_udp_client_and_sends_a_proxy_header_only_with_its_own_label():
     hosts, one, _ = two_hosts()
     node = hosts.start("one", "init", advertise_addr=one)
     command = [sys.executable, "-Sc", ECHO_DATAGRAMS]
-    hosts.serve(node, "dns", "one", command=command, ports=["53:53/udp@host"])
+    labels = {"pyswarm.proxy_protocol": "v2"}
+    hosts.serve(node, "dns", "one", command=command, ports=["53:53/udp@host"], labels=labels)
 
     def ask():
         script = f"exec 3<>/dev/udp/{one}/53; echo -n hi >&3; timeout 2 dd count=1 <&3"
         return sh(f"ip netns exec client bash -c '{script}'", check=False)
 
     assert soon(ask) == f"{hosts.client} b'hi'"
-    node("cluster.services.get('dns').update(labels={'pyswarm.proxy_protocol': 'v2'})")
+    node(
+        "cluster.services.get('dns').update(container_labels={'pyswarm.proxy_protocol.host': 'v2'})"
+    )
     soon(lambda: "QUIT" in ask())
 
 

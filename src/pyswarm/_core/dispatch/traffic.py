@@ -28,15 +28,12 @@ def ingress_ports(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
 
 
 def frontend_of(service: Service | None) -> Frontend | None:
-    """Return the frontend of a service; None if it publishes no ingress port. A service with the
-    PROXY protocol has one for any port, since a change of that label replaces no task."""
+    """Return the frontend of a service; None if it publishes no ingress port."""
     if service is None or service.endpoint is None or not service.endpoint.ports:
         return None
     ports = ingress_ports(service.endpoint.ports)
     wants_address = service.spec.labels.get(PROXY_LABEL) == "v2"
-    if not ports and not wants_address:
-        return None
-    return Frontend(service.id, service.spec.name, ports, wants_address)
+    return Frontend(service.id, service.spec.name, ports, wants_address) if ports else None
 
 
 def backend_of(task: Task | None, view: Reader) -> Backend | None:

@@ -7,10 +7,11 @@ families, the length of what follows, then addresses and ports.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
-from pyswarm.model import PortConfig, PublishMode
+from pyswarm.model import PortConfig, PublishMode, TaskSpec
+from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
 
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 _PROXY = 0x21  # version 2, command PROXY
@@ -39,12 +40,19 @@ def _as_ipv6(packed: bytes) -> bytes:
     return _MAPPED + packed if len(packed) == 4 else packed
 
 
-def gets_header(target: int, protocol: str, ports: Iterable[PortConfig]) -> bool:
-    """Return whether the PROXY protocol of a service with these ports applies to a target port.
+def version_on_host(spec: TaskSpec) -> str | None:
+    """Return the version of the protocol that a task asks for at its ports in ``host`` mode."""
+    return spec.container.labels.get(HOST_PROXY_LABEL) if spec.container is not None else None
 
-    If the service uses the routing mesh, it applies only to the mesh's targets. A further port in
-    ``host`` mode, such as one for metrics, does not expect the header.
-    """
-    ingress = [port for port in ports if port.publish_mode is PublishMode.INGRESS]
-    targets = [(port.target_port, str(port.protocol)) for port in ingress]
-    return not targets or (target, protocol) in targets
+
+def ignored_on_host(
+    name: str, labels: Mapping[str, str], spec: TaskSpec, ports: Iterable[PortConfig]
+) -> Iterator[str]:
+    """Yield a warning for each port of the service ``name`` that its label does not cover."""
+    for port in ports if labels.get(PROXY_LABEL) == "v2" and version_on_host(spec) is None else ():
+        if port.publish_mode is PublishMode.HOST:
+            yield (
+                f"service {name}: the label {PROXY_LABEL} is ignored for port "
+                f"{port.target_port}/{port.protocol} in host mode; if the program expects the "
+                f"header there, add the container label {HOST_PROXY_LABEL}=v2"
+            )

@@ -127,6 +127,7 @@ async def test_only_the_default_pool_avoids_the_hosts_subnet(pool, subnet, monke
         ("v1", ["80"], "only supported version"),
         ("v2", [], "only to published ports"),
         ("v2", ["80", "9100@host"], "9100/tcp in host mode"),
+        ("v2", ["80@host"], "80/tcp in host mode"),
     ],
 )
 async def test_a_proxy_label_without_effect_is_a_warning(version, ports, reason):
@@ -137,6 +138,31 @@ async def test_a_proxy_label_without_effect_is_a_warning(version, ports, reason)
         assert reason in str(web.warnings)
 
 
+@pytest.mark.parametrize(
+    ("keyword", "port", "reason"),
+    [("labels", "80@host", "a container label"), ("container_labels", "80", "in host mode")],
+)
+async def test_a_misplaced_proxy_label_for_host_mode_is_a_warning(keyword, port, reason):
+    async with Cluster.init() as cluster:
+        web = await cluster.services.create(
+            "web", command=SERVER, replicas=0, ports=[port], **{keyword: {f"{PROXY}.host": "v2"}}
+        )
+        assert reason in str(web.warnings)
+
+
+async def test_the_meshs_proxy_label_on_a_host_port_is_logged_and_no_problem(monkeypatch, caplog):
+    async def is_logged():
+        return f"container label {PROXY}.host=v2" in caplog.text
+
+    monkeypatch.setattr(port_check, "CHECK_EVERY_S", 0.1)
+    async with Cluster.init() as cluster:
+        await cluster.services.create(
+            "web", command=SERVER, ports=["80@host"], labels={PROXY: "v2"}
+        )
+        await eventually(is_logged)
+        assert not await port_problems(cluster)
+
+
 async def port_problems(cluster):
     return [one for one in (await cluster.health()).problems if one.code == "port"]
 
@@ -145,10 +171,10 @@ async def test_a_proxy_label_is_reported_if_the_task_binds_its_port(monkeypatch)
     monkeypatch.setattr(port_check, "CHECK_EVERY_S", 0.1)
     async with Cluster.init() as cluster:
         await cluster.services.create(
-            "web", command=SERVER, ports=["80@host"], labels={PROXY: "v2"}
+            "web", command=SERVER, ports=["80@host"], container_labels={f"{PROXY}.host": "v2"}
         )
         (problem,) = await eventually(port_problems, cluster)
-        assert f"service web: the label {PROXY} has no effect" in problem.message
+        assert f"service web: the label {PROXY}.host has no effect" in problem.message
 
 
 async def test_a_task_on_the_wrong_port_is_a_warning_once_clients_fail(monkeypatch):

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from pyswarm._core.network.proxy_protocol import gets_header
+from pyswarm._core.network.proxy_protocol import ignored_on_host, version_on_host
 from pyswarm._core.orchestrator.address_usage import has_custom_ipam
 from pyswarm._core.orchestrator.global_ import wants_task_on
 from pyswarm._core.orchestrator.task import is_wanted
@@ -29,7 +29,7 @@ from pyswarm.model import (
     Service,
     ServiceSpec,
 )
-from pyswarm.model.label_settings import PROXY_LABEL
+from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.resources import NANO
 from pyswarm.scheduler.matching.shape import level_of
@@ -56,21 +56,21 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
 
 
 def _ignored_proxy_protocol(spec: ServiceSpec) -> Iterator[str]:
-    if (version := spec.labels.get(PROXY_LABEL)) is None:
-        return
-    ignored = f"service {spec.name}: the label {PROXY_LABEL} is ignored"
     ports = spec.endpoint.ports if spec.endpoint is not None else ()
-    if version != "v2":
-        yield f"{ignored}, because its value is {version!r}; the only supported version is v2"
-    elif not ports:
-        yield f"{ignored}, because it applies only to published ports"
-    else:
-        for port in ports:
-            if not gets_header(port.target_port, str(port.protocol), ports):
-                yield (
-                    f"{ignored} for port {port.target_port}/{port.protocol} in host mode, because "
-                    "it applies to the service's ports in the routing mesh"
-                )
+    on_host = [port for port in ports if port.publish_mode is PublishMode.HOST]
+    in_mesh, for_host = spec.labels.get(PROXY_LABEL), version_on_host(spec.task)
+    for label, version, has_ports, scope in (
+        (PROXY_LABEL, in_mesh, ports, "published ports"),
+        (HOST_PROXY_LABEL, for_host, on_host, "ports in host mode"),
+    ):
+        ignored = f"service {spec.name}: the label {label} is ignored"
+        if version not in (None, "v2"):
+            yield f"{ignored}, because its value is {version!r}; the only supported version is v2"
+        elif version and not has_ports:
+            yield f"{ignored}, because it applies only to {scope}"
+    if HOST_PROXY_LABEL in spec.labels:
+        yield f"service {spec.name}: {HOST_PROXY_LABEL} is ignored unless it is a container label"
+    yield from ignored_on_host(spec.name, spec.labels, spec.task, ports)
 
 
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
@@ -122,6 +122,8 @@ def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
     """Yield a warning for each setting that has another effect on a Docker swarm. Its managers
     refill a job's failed slot whenever another of its tasks ends, and never count a global job's
     attempts."""
+    if version_on_host(spec.task) is not None:
+        yield f"service {spec.name}: Docker ignores the label {HOST_PROXY_LABEL}"
     for text in unowned_volumes(spec.task.container) if spec.task.container else ():
         yield f"service {spec.name}: Docker {text}"
     for mount in spec.task.container.mounts if spec.task.container else ():

@@ -29,7 +29,7 @@ from pyswarm._core.agent import Agent, Executor
 from pyswarm._core.agent.abilities import ReachesTasks
 from pyswarm._core.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm._core.network.loopback_rules import LoopbackListener, LoopbackRules
-from pyswarm._core.network.proxy_protocol import gets_header
+from pyswarm._core.network.proxy_protocol import version_on_host
 from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connect_address, free_port
 from pyswarm._io.dataplane.mesh.loop import PollLoop
@@ -58,7 +58,6 @@ from pyswarm._io.ioutil.platforms import IS_WINDOWS, WINDOWS_HINT
 from pyswarm.errors import SwarmError, TaskRejected, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
-from pyswarm.model.label_settings import PROXY_LABEL
 from pyswarm.model.node_addresses import publish_addr_of
 from pyswarm.model.session import Traffic
 from pyswarm.model.states import Protocol as Transport
@@ -186,7 +185,6 @@ class Mesh:
         self._reported_at: dict[Port, float] = {}
         # the time and message of each port's latest failure
         self._failures: dict[Port, tuple[float, str]] = {}
-        self._has_view = False  # whether a leader has sent the view since this node's start
         self.probes: PeerProbes = PeerProbes(
             lambda: (*self.rules.values(), *self._loopback_rules.forwards()), self._probe
         )
@@ -205,12 +203,7 @@ class Mesh:
         if not self.is_on:
             return
         touched = self.view.learn(news)
-        self._has_view = True
         self.probes.note_change()
-        for port, forward in self._on_host.items():
-            # A rule of `forward_locally` is no published port, and never has a PROXY header.
-            if forward.keeps_client_address and (news.full or forward.service_id in touched):
-                self._set_host_targets(port, forward, forward.targets)
         if touched and self._loop is not None:
             assert self._tunnels is not None
             self._loop.post(self._tunnels.places.clear)
@@ -332,19 +325,9 @@ class Mesh:
             self._post(self._close, port)
             return
         task = self._agent.task(targets[-1].task_id)
-        has_header = task is not None and self.wants_header(task, targets[-1].port, port.protocol)
+        has_header = task is not None and version_on_host(task.spec) == "v2"
         self._on_host[port] = attrs.evolve(forward, targets=targets, proxy_protocol=has_header)
         self._post(self._apply_rule, port, self._on_host[port], False)
-
-    def wants_header(self, task: Task, target: int, protocol: str) -> bool:
-        """Return whether a task expects the PROXY protocol at a target port."""
-        if self._has_view:
-            frontend = self.view.frontends.get(task.service_id)
-            has_label = frontend is not None and frontend.proxy_protocol
-        else:
-            has_label = task.service_labels.get(PROXY_LABEL) == "v2"
-        ports = task.endpoint.ports if task.endpoint is not None else ()
-        return has_label and gets_header(target, protocol, ports)
 
     async def make_way(self, task: Task) -> None:
         """Close ports for a moment before a task starts, so that the task can bind them. This
