@@ -42,7 +42,7 @@ from pyswarm.model.requests import RequestScope
 T = TypeVar("T")
 
 REQUEST_TIMEOUT_S = 20.0
-"""The default timeout of a request: the same as Docker's."""
+"""The default timeout of a request: the same as Docker's. It excludes the time of transfers."""
 
 RETRY_FIRST_S = 0.05
 RETRY_MAX_S = 0.5
@@ -87,6 +87,11 @@ class NodeCalls:
         """The common prefix of this run's request ids; a number follows it."""
         self._request_numbers = count(1)
         self._concurrency = ConcurrencyHint()
+
+    def waiting_time(self) -> float:
+        """Return the time by which timeouts are measured. It stands still while a transfer that
+        calls may be waiting for advances."""
+        return self._clock.monotonic() - self._machine.transfer_s
 
     async def call(
         self,
@@ -137,14 +142,14 @@ class NodeCalls:
         if self._node.driver.waiting >= INBOX_MAX:
             raise Unavailable(f"{INBOX_MAX} inputs are queued for this node", hint="retry later")
         now = self._clock.monotonic()
-        waiter.deadline, self._waiters[token] = now + wait_s, waiter
+        waiter.deadline, self._waiters[token] = now - self._machine.transfer_s + wait_s, waiter
         # Concurrent callers wait for the driver, so that their requests share a turn.
         if type(waiter) is DirectCall:
             is_concurrent = self._loop.has_queued_calls
         else:
             is_concurrent = self._concurrency.has(id(trio.lowlevel.current_task()), now)
         deliver = self._node.driver.post if is_concurrent else self._node.driver.act
-        deliver(Call(token, body, waiter.deadline))
+        deliver(Call(token, body, now + wait_s))
 
     async def request(
         self,
@@ -225,7 +230,7 @@ class NodeCalls:
     async def _call_with_retries(
         self, body: Any, timeout_s: float, then: Callable[[Any], Any]
     ) -> Any:
-        deadline = self._clock.monotonic() + timeout_s
+        deadline = self.waiting_time() + timeout_s
         started = self._elapsed()
         remaining, retries, is_in_doubt = timeout_s, 0, False
         while True:
@@ -238,7 +243,7 @@ class NodeCalls:
                     if isinstance(found, Answer):
                         break
                     send_by = found
-                    remaining = max(deadline - self._clock.monotonic(), 0.001)
+                    remaining = max(deadline - self.waiting_time(), 0.001)
                 is_sent = True
                 return await self.call(
                     body, timeout_s=timeout_s, remaining_s=remaining, then=then, send_by=send_by
@@ -257,7 +262,7 @@ class NodeCalls:
                 raise
             with suppress(Cancelled):  # if the loop has ended, the next attempt reports that
                 await self._loop.run(self._wait_for_new_term, term, pause)
-            remaining = max(deadline - self._clock.monotonic(), 0.001)
+            remaining = max(deadline - self.waiting_time(), 0.001)
         if found.error is not None:
             raise found.error
         return found.value
@@ -298,7 +303,7 @@ class NodeCalls:
 
     def fail_overdue(self) -> None:
         """Fail the calls whose deadlines have passed."""
-        now = self._clock.monotonic()
+        now = self.waiting_time()
         for token in [token for token, waiter in self._waiters.items() if waiter.deadline <= now]:
             self._waiters.pop(token).answer(None, _CallTimedOut())
 

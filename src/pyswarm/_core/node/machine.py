@@ -36,6 +36,7 @@ from pyswarm._core.agent import (
     Tick,
     ToManager,
 )
+from pyswarm._core.agent.events import SessionDelayed
 from pyswarm._core.node.base.calls import Barrier, Done, HandOver, Leave, RequestForwarder
 from pyswarm._core.node.base.clock import earlier
 from pyswarm._core.node.base.config import NodeConfig, RecoveredLog
@@ -68,6 +69,7 @@ from pyswarm._core.node.base.join import (
     has_other_issuer,
     join_request,
 )
+from pyswarm._core.node.base.lanes import Lane, TransferAdvanced
 from pyswarm._core.node.base.messages import (
     AttachmentRequest,
     ForwardReply,
@@ -144,6 +146,9 @@ class NodeMachine:
         self._now = now
         self._wall_offset = 0.0
         self._forwarder = RequestForwarder(self._out, self._rng.child("calls"))
+        self.transfer_s: float = 0.0
+        """The total time for which transfers have held up calls. Their timeouts exclude it."""
+        self._transfer_counted_at = now
         self._managers = config.managers
         """The managers this node knows of."""
         self._shutdown: Shutdown | None = None
@@ -265,6 +270,8 @@ class NodeMachine:
                 if untrusted and addr in self._starting_peers:  # it has a temporary certificate
                     reason, untrusted = STILL_STARTING, False
                 self._step_agent(SessionLost(addr, reason, untrusted))
+            case TransferAdvanced():
+                self._on_transfer(input)
             case PeersFound(managers, leader_addr, starting):
                 self._starting_peers = starting
                 if self.manager is not None:
@@ -382,6 +389,22 @@ class NodeMachine:
             case _:
                 if identity.role is Role.MANAGER:
                     self._from_leader(peer, message)
+
+    def _on_transfer(self, transfer: TransferAdvanced) -> None:
+        """Pause the timeouts that wait for a transfer, or for something behind it."""
+        manager, leader, now = self.manager, self.agent.manager, self._now
+        # The two directions, and the connections to several peers, report the same seconds.
+        seconds = min(transfer.seconds, now - self._transfer_counted_at)
+        delays_calls = manager is not None and manager.on_transfer(transfer, now)
+        if Lane.COMMON in transfer.lanes and leader and leader.node_id in ("", transfer.node_id):
+            self._step_agent(SessionDelayed(transfer.seconds, transfer.is_incoming))
+            delays_calls = True
+        if delays_calls:
+            self.transfer_s += seconds
+            self._transfer_counted_at = now
+            self._forwarder.postpone(seconds)
+            if manager is not None:
+                manager.postpone(seconds)
 
     def _is_removed(self, refusal: SessionRefused) -> bool:
         """Return whether a manager's refusal means that this node was removed for good."""

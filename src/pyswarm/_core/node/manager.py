@@ -21,6 +21,7 @@ from pyswarm._core.node.base.clock import ClusterClock, Timings
 from pyswarm._core.node.base.config import NodeConfig, RecoveredLog
 from pyswarm._core.node.base.effects import PersistLog, Published, WrapKeys
 from pyswarm._core.node.base.inputs import KeysWrapped, Persisted, SnapshotSaved
+from pyswarm._core.node.base.lanes import Lane, TransferAdvanced
 from pyswarm._core.node.base.log_health import CommitWatch, DiskHealth
 from pyswarm._core.node.base.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm._core.node.base.outbox import Outbox
@@ -248,6 +249,21 @@ class Manager:
             self.replica.suspect_leader()
         else:
             self._check_reads(now)  # its message makes the transport connect again
+
+    def on_transfer(self, transfer: TransferAdvanced, now: float) -> bool:
+        """Take a transfer as a sign of life. Return whether calls may be waiting for it."""
+        lanes, dispatcher = transfer.lanes, self.leadership and self.leadership.dispatcher
+        if dispatcher and Lane.COMMON in lanes:
+            dispatcher.on_transfer(transfer.node_id, transfer.seconds, now)
+        ids = [id for id, peer in self._peers.items() if peer.node_id == transfer.node_id]
+        if not ids:
+            return False
+        if transfer.is_incoming:
+            self.replica.report_receiving(max(ids))
+        if self.replica.leader not in ids:
+            return Lane.LOG in lanes and self.replica.role is LEADER
+        is_snapshot = Lane.BULK in lanes and self.replica.is_receiving_snapshot
+        return is_snapshot or Lane.LOG in lanes or Lane.COMMON in lanes
 
     def receive_check(
         self, peer: ManagerAddress, message: ManagerCheck | ManagerReport, now: float
@@ -744,6 +760,12 @@ class Manager:
         self.has_caught_up |= read is not None and error is None
         for done in read.callers if read is not None else ():
             done(error and copy(error))  # each caller raises it, and adds a traceback
+
+    def postpone(self, seconds: float) -> None:
+        """Extend the deadlines of all reads, and that of the next commit."""
+        self._commits.due_at += seconds
+        for read in self._reads.values():
+            read.deadline += seconds
 
     def _expire_reads(self, now: float) -> None:
         while self._reads:

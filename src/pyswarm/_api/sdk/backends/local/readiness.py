@@ -66,18 +66,15 @@ def _is_upgrade_unknown(node: RunningNode) -> bool:
 
 
 async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
-    """Wait until a joined node has a session and, as a manager, a vote."""
-
-    async def wait() -> None:
-        while not (_is_ready(node) and (role is Role.WORKER or _is_voter(node))):
-            check_alive(node)
-            await trio.sleep(POLL_S)
-
-    def timeout_error() -> SwarmError:
-        suffix = f": {problem}" if (problem := own_problem(node)) else ""
-        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{suffix}")
-
-    await with_timeout(wait, timeout, timeout_error)
+    """Wait until a joined node has a session and, as a manager, a vote. The time in which it
+    receives the swarm's state does not count."""
+    deadline = node.calls.waiting_time() + timeout
+    while not (_is_ready(node) and (role is Role.WORKER or _is_voter(node))):
+        check_alive(node)
+        if node.calls.waiting_time() >= deadline:
+            suffix = f": {problem}" if (problem := own_problem(node)) else ""
+            raise DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{suffix}")
+        await trio.sleep(POLL_S)
 
 
 async def can_reach_leader(node: RunningNode, timeout_s: float = REQUEST_TIMEOUT_S) -> bool:
