@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import fcntl
 import os
+import random
 import select
 import struct
 import subprocess
@@ -55,10 +56,10 @@ def ip(command: str) -> None:
     subprocess.check_call(["ip", *command.split()])
 
 
-def relay(seconds: float) -> None:
-    """Create the device, and return each of its packets after ``seconds``."""
+def relay(seconds: float, name: str = DEVICE, loss: float = 0.0) -> None:
+    """Create a device, and return its packets after ``seconds``, except for the share ``loss``."""
     device = os.open("/dev/net/tun", os.O_RDWR)
-    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), IFF_TUN | IFF_NO_PI))
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TUN | IFF_NO_PI))
     ctypes.CDLL(None).prctl(PR_SET_TIMERSLACK, 1)  # by default, a timer may be 50 µs late
     answer("ready")
     held: deque[tuple[float, bytes]] = deque()
@@ -66,5 +67,7 @@ def relay(seconds: float) -> None:
         timeout = max(held[0][0] - perf_counter(), 0) if held else None
         if select.select([device], [], [], timeout)[0]:
             held.append((perf_counter() + seconds, os.read(device, MTU)))
+            if loss and random.random() < loss:
+                held.pop()
         while held and held[0][0] <= perf_counter():
             os.write(device, held.popleft()[1])
