@@ -1817,7 +1817,8 @@ class ServiceHandle(Handle[Service]):
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         It also raises if this handle's last change was rolled back, and logs a warning if another
-        change has replaced it, unless an earlier wait has reported that change's outcome.
+        change has replaced it, unless an earlier wait has reported that change's outcome. A handle
+        that has read a newer release since the rollback waits for that one, and logs a warning.
         """
     @overload
     def wait_converged(
@@ -1836,7 +1837,8 @@ class ServiceHandle(Handle[Service]):
         With ``check``, any outcome but ``Converged`` raises ``NotConverged``; if there is no
         timeout, so do three rejected tasks in one slot, or after a minute three failed ones.
         It also raises if this handle's last change was rolled back, and logs a warning if another
-        change has replaced it, unless an earlier wait has reported that change's outcome.
+        change has replaced it, unless an earlier wait has reported that change's outcome. A handle
+        that has read a newer release since the rollback waits for that one, and logs a warning.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining

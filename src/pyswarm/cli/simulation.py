@@ -50,7 +50,7 @@ HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of wo
         [
             *("combined", "mixed", "life", "members", "certificates", "rotations"),
             *("stacks", "timers", "placement", "capacity", "policies", "contention"),
-            *("planned", "large", "objects", "locks", "expiry", "replicas", "any"),
+            *("planned", "large", "links", "objects", "locks", "expiry", "replicas", "any"),
         ]
     ),
     default=WORKLOAD_DEFAULT,

@@ -46,6 +46,10 @@ class Faults:
     partition_max_s: float = 6.0
     one_way: float = 0.3
     """Share of partitions that cut one direction only."""
+    throttle_every_s: float = 0.0
+    """The mean time between two events in which some hosts begin to share a slow link."""
+    throttle_max_s: float = 30.0
+    """The longest time until that link is fast again."""
     disk_full_every_s: float = 0.0
     """The mean time between two events in which a disk fills up."""
     disk_full_max_s: float = 8.0

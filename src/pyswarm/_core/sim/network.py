@@ -84,9 +84,13 @@ class SimulatedNetwork:
         """Undo every cut."""
         self._cuts.clear()
 
+    def passes(self, sender: str, to: str) -> bool:
+        """Return whether messages pass in this direction."""
+        return (sender, to) not in self._cuts
+
     def connects(self, one: str, other: str) -> bool:
         """Return whether messages pass between two hosts in both directions."""
-        return (one, other) not in self._cuts and (other, one) not in self._cuts
+        return self.passes(one, other) and self.passes(other, one)
 
     @property
     def is_cut(self) -> bool:

@@ -42,6 +42,7 @@ from pyswarm._core.sim.workloads.contention import ContentionWorkload
 from pyswarm._core.sim.workloads.expiry import ExpiryWorkload
 from pyswarm._core.sim.workloads.large import LargeWorkload
 from pyswarm._core.sim.workloads.lifecycle import LifecycleWorkload
+from pyswarm._core.sim.workloads.links import LinksWorkload
 from pyswarm._core.sim.workloads.locks import LocksWorkload
 from pyswarm._core.sim.workloads.members import MemberWorkload
 from pyswarm._core.sim.workloads.objects import ObjectWorkload
@@ -82,6 +83,9 @@ reconcilers. The seed decides which checks do so, so that many seeds together co
 CONVERGENCE_CHECK_S = 0.25
 """The interval at which convergence is checked."""
 
+LINK_BITS_PER_S = (256e3, 1e6, 2e6, 5e6)
+LINK_QUEUES_S = (0.02, 0.1, 0.3)
+
 VIOLATIONS_MAX = 20
 """A history records no more violations than this."""
 
@@ -106,6 +110,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "contention": ContentionWorkload,
     "planned": PlannedWorkload,
     "large": LargeWorkload,
+    "links": LinksWorkload,
     "locks": LocksWorkload,
     "expiry": ExpiryWorkload,
     "objects": ObjectWorkload,
@@ -263,6 +268,7 @@ class Simulation:
         faults = self.faults
         self._repeat_fault(faults.crash_every_s, "crash", self._crash_one)
         self._repeat_fault(faults.partition_every_s, "partition", self._partition)
+        self._repeat_fault(faults.throttle_every_s, "throttle", self._throttle)
         self._repeat_fault(faults.reset_every_s, "reset", self._reset_connections)
         self._repeat_fault(faults.silence_every_s, "silence", self._silence_connections)
         self._repeat_fault(faults.kill_every_s, "kill", self._kill_one)
@@ -281,6 +287,8 @@ class Simulation:
         world = self.world
         world.network.heal()
         world.gateway.silent.clear()
+        for link in world.slow_links:
+            world.unthrottle(link)
         world.network.faults = world.network.faults.calm
         world.disk_faults = attrs.evolve(world.disk_faults, stall=0.0)
         world.executor_faults = attrs.evolve(
@@ -518,6 +526,15 @@ class Simulation:
         network.partition(one_side, other_side, one_way=self._rng.chance(self.faults.one_way))
         longest = self.faults.partition_max_s * self.world.pace
         self.world.at(longest * self._rng.random(), network.heal)
+
+    def _throttle(self) -> None:
+        world, rng = self.world, self._rng
+        hosts = list(world.hosts.values())
+        rng.shuffle(hosts)
+        del hosts[1 + rng.below(max(1, len(hosts) // 2)) :]
+        link = world.throttle(hosts, rng.choice(LINK_BITS_PER_S), rng.choice(LINK_QUEUES_S))
+        self._note_fault("slow links", " ".join(link.hosts))
+        world.at(self.faults.throttle_max_s * rng.random(), lambda: world.unthrottle(link))
 
     def _kill_one(self) -> None:
         running = [

@@ -8,7 +8,7 @@ and trio is not used.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import count
 from math import inf
@@ -61,6 +61,7 @@ from pyswarm._core.sim.disk import SimulatedDisk
 from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm._core.sim.faults import Decisions
 from pyswarm._core.sim.gateway import Gateway
+from pyswarm._core.sim.links import Bottleneck, End, SlowLink, bottleneck_between
 from pyswarm._core.sim.logdisk import DiskFaults, WriteOutcome
 from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm._core.sim.recording import Recording
@@ -221,6 +222,7 @@ class World:
             lambda delay, action: self.at(delay * self.pace, action),
             self._on_connection_replaced,
         )
+        self.slow_links: list[SlowLink] = []
         self.disk_faults: DiskFaults = disk or DiskFaults()
         self.executor_faults: ExecutorFaults = executor or ExecutorFaults()
         self.steps: int = 0
@@ -510,6 +512,29 @@ class World:
         """Cut a host off from all others, until the network heals."""
         self.network.partition([host.name], [name for name in self.hosts if name != host.name])
 
+    def throttle(
+        self, hosts: Iterable[SimulatedHost], bits_per_s: float, queue_s: float = 0.1
+    ) -> SlowLink:
+        """Put hosts behind one link that they share, until :meth:`unthrottle`."""
+        settings = bits_per_s, queue_s, lambda: self.now, self.at, self._is_connected
+        link = SlowLink([host.name for host in hosts], Bottleneck(*settings), Bottleneck(*settings))
+        self.slow_links.append(link)
+        return link
+
+    def unthrottle(self, link: SlowLink) -> None:
+        """Make a link fast again, also for the messages that wait for it."""
+        link.inward.bits_per_s = link.outward.bits_per_s = inf
+        self.slow_links = [other for other in self.slow_links if other is not link]
+
+    def _end_at(self, host: SimulatedHost) -> End:
+        return End(host.name, host.life, host.node_id, partial(self.send_input, host))
+
+    def _is_connected(self, sender: End, receiver: End) -> bool:
+        return self.network.passes(sender.name, receiver.name) and all(
+            end.name in self.hosts and self.hosts[end.name].life == end.life
+            for end in (sender, receiver)
+        )
+
     def wipe(self, host: SimulatedHost) -> None:
         """Crash a host and delete its state directory, so that it may join again as a new node."""
         self.crash(host)
@@ -716,6 +741,18 @@ class World:
             elif sender.machine is not None and sender.life == life:
                 self.send_input(sender, SessionBroken(addr, refused=is_refused))
 
+        link = (
+            bottleneck_between(self.slow_links, sender.name, to.name) if self.slow_links else None
+        )
+        if link is not None and to.is_up and not is_refused:
+            crossed = partial(self._propagate, sender, to, arrive)
+            link.send(self._end_at(sender), self._end_at(to), message, crossed)
+        else:
+            self._propagate(sender, to, arrive)
+
+    def _propagate(
+        self, sender: SimulatedHost, to: SimulatedHost, arrive: Callable[[], None]
+    ) -> None:
         for delay in self.network.arrivals(sender.name, to.name, self.now):
             heapq.heappush(self._queue, (self.now + delay, next(self._tie_breaker), arrive))
 
