@@ -23,6 +23,7 @@ from pyswarm._runtime.log_broker import (
     CommandRequest,
     LogQuery,
     LogsCancel,
+    LogsProbed,
     LogsRequest,
     LogsResponse,
 )
@@ -85,6 +86,7 @@ MEMBERS: list[Any] = [
     ReportStatus("s", 1, ()),
     SessionRefused("s", "unavailable", "no"),
     LogsResponse(1, 1),
+    LogsProbed(1, -1, True),
     UsageResponse(1, (TaskUsage("task", 1.5),)),
     FromTask(1, read=1),
 ]

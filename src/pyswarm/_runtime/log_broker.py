@@ -6,8 +6,13 @@ request gets the same answer. So the reader sets the pace, a lost message costs 
 and the stream of a reader that disappears times out. Only runtimes exchange these messages; the
 machines do not see them. Nodes answer only requests from managers.
 
+While a response is late or the reader pauses, the manager sends *probes*, which are requests with
+negative numbers. They keep the stream open, and their replies (``LogsProbed``) tell a slow response
+from a lost one. Nodes before 1.3 take a probe for a repetition of the last request.
+
 A command must never run twice. Its first request therefore only opens the stream, and its second
 starts it. A node that has forgotten the stream, as after a restart, refuses all but the first.
+A log then continues on a new stream, after its last line.
 """
 
 from __future__ import annotations
@@ -15,6 +20,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
+from math import inf
 from typing import Any, Protocol, cast
 
 import attrs
@@ -45,11 +52,13 @@ from pyswarm.model import Task
 BATCH_LINES_MAX = 256
 BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
 POLL_S = 5.0  # how long a node waits for lines before it answers with an empty batch
-RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time, the request was lost or the node is gone
-ATTEMPTS_MAX = 3  # attempts at one request before the node counts as gone
-IDLE_S = 30.0  # a node stops reading a log after this long without a further request
+RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time without a new request, a probe is sent
+ATTEMPTS_MAX = 3  # after so many of those periods without a sign of life, the node counts as gone
+IDLE_S = 30.0  # a node stops reading a log after this long without a request or a probe
 STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
 CHUNKS_AHEAD = 16  # how much of a command's output waits for its reader: about one message
+URGENT_ARGUMENTS_MAX = 4096  # a command with more characters must not delay heartbeats
+FORGOTTEN = "stream_forgotten"  # a detail of the error for a stream that its node does not know
 Lines = tuple[LogLine, ...]
 LineSink = Callable[[Lines], Awaitable[None]]
 
@@ -122,6 +131,17 @@ class LogsResponse:
     error: dict[str, Any] | None = None
 
 
+@attrs.frozen
+class LogsProbed:
+    """A reply to the probe with the number ``question``. A node sends two. One overtakes all bulk
+    data, and shows that the stream is open. The other ``is_last``: it travels behind the stream's
+    responses, so a response that has not arrived before it was lost."""
+
+    stream: int
+    question: int
+    is_last: bool
+
+
 class LogSource(Protocol):
     """Fetches the log lines of any task of the swarm."""
 
@@ -165,22 +185,108 @@ class _Served:
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
 
 
+@attrs.define
+class _Reader:
+    """A stream that this node reads."""
+
+    node_id: str
+    send: Callable[[int], bool]  # sends the request or the probe with this number
+    _question: int = 0
+    _response: LogsResponse | None = None
+    _probes: int = 0
+    _earlier_probes: int = 0  # those that were sent before the last request
+    _silent_periods: int = 0
+    _answered: trio.Event = attrs.Factory(trio.Event)
+
+    async def next_response(self) -> LogsResponse | None:
+        """Request the next batch. Return None if the node does not answer."""
+        self._question += 1
+        self._response, self._silent_periods, self._answered = None, 0, trio.Event()
+        is_sent = self._request()
+        while is_sent:
+            with trio.move_on_after(RESPONSE_TIMEOUT_S):
+                await self._answered.wait()
+            self._silent_periods += 1
+            if self._response is not None or self._silent_periods >= ATTEMPTS_MAX:
+                break
+            is_sent = self._probe() if self._silent_periods == 1 else self._request()
+        return self._response
+
+    async def keep_open(self) -> None:
+        """Send probes whenever the reader pauses."""
+        while True:
+            question = self._question
+            await trio.sleep(RESPONSE_TIMEOUT_S)
+            if self._response is not None and self._question == question:
+                self._probe()
+
+    def _request(self) -> bool:
+        self._earlier_probes = self._probes
+        return self.send(self._question)
+
+    def _probe(self) -> bool:
+        self._probes += 1
+        return self.send(-self._probes)
+
+    def receive(self, message: LogsResponse | LogsProbed) -> None:
+        """Handle a message from the stream's node."""
+        if self._response is not None:
+            return
+        if isinstance(message, LogsProbed):
+            if not message.is_last:
+                self._silent_periods = 0
+            elif -message.question > self._earlier_probes:
+                self._request()
+        elif message.question == self._question:
+            self._response = message
+            self._answered.set()
+
+
+@attrs.define
+class _Position:
+    """How much of a log has been delivered, so that a new stream can continue there."""
+
+    query: LogQuery
+    _time: float | None = None  # that of the last line
+    _count: float = 0  # the delivered lines with that time, which a new stream repeats
+    _to_skip: float = 0
+
+    def rest(self) -> LogQuery:
+        """Return the query for a new stream."""
+        self._to_skip = self._count
+        if self._time is None:
+            return self.query
+        return attrs.evolve(self.query, since=self._time, tail=None)
+
+    def advance(self, line: LogLine) -> bool:
+        """Note a line, and return whether it is new."""
+        if self._to_skip and self._time is not None and line.time <= self._time:
+            if line.time == self._time:
+                self._to_skip -= 1
+            return False
+        if line.time != self._time:
+            # A tail may have left out any number of lines with the time of its first one.
+            self._count = inf if self._time is None and self.query.tail else 0
+        self._time, self._count, self._to_skip = line.time, self._count + 1, 0
+        return True
+
+
 class LogBroker(Broker):
     """Sends the logs of this node's tasks, and fetches the logs of tasks on other nodes."""
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
-        super().__init__(node, nursery, LogsRequest, CommandRequest, LogsCancel, LogsResponse)
+        super().__init__(
+            node, nursery, LogsRequest, CommandRequest, LogsCancel, LogsResponse, LogsProbed
+        )
         self._serving: dict[tuple[str, int], _Served] = {}
-        self._reading: dict[int, tuple[str, trio.MemorySendChannel[LogsResponse]]] = {}
-        """For each stream, the id of the node that has the log and the channel for its
-        responses."""
+        self._reading: dict[int, _Reader] = {}
 
-    def _take(self, sender: str, addr: str, message: Request | LogsCancel | LogsResponse) -> None:
-        if isinstance(message, LogsResponse):
-            source_node, reader = self._reading.get(message.stream, ("", None))
-            if reader is not None and source_node == sender:
-                with suppress(trio.WouldBlock):
-                    reader.send_nowait(message)
+    def _take(
+        self, sender: str, addr: str, message: Request | LogsCancel | LogsResponse | LogsProbed
+    ) -> None:
+        if isinstance(message, LogsResponse | LogsProbed):
+            if (reader := self._reading.get(message.stream)) and reader.node_id == sender:
+                reader.receive(message)
             return
         key = (sender, message.stream)
         served = self._serving.get(key)
@@ -190,7 +296,9 @@ class LogBroker(Broker):
         elif served is not None:
             with suppress(trio.WouldBlock):
                 served.requests.send_nowait(message)
-        elif isinstance(message, CommandRequest) and (error := self._refusal(message)):
+        elif message.question < 0:
+            self._node.send(addr, LogsProbed(message.stream, message.question, True), sender)
+        elif error := self._refusal(message):
             response = LogsResponse(message.stream, message.question, (), True, error.to_wire())
             self._node.send(addr, response, sender)
         elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
@@ -199,11 +307,14 @@ class LogBroker(Broker):
             self._serving[key] = _Served(send)
             self._nursery.start_soon(self._serve, key, addr, message.query, requests)
 
-    def _refusal(self, request: CommandRequest) -> SwarmError | None:
+    def _refusal(self, request: Request) -> SwarmError | None:
         """Return why a request cannot open a new stream, if it cannot."""
         if request.question != 1:
-            return Unavailable("the task's node has restarted, or lost contact with the caller")
-        if len(self._serving) >= STREAMS_MAX:
+            return Unavailable(
+                "the task's node has restarted, or lost contact with the caller",
+                details={FORGOTTEN: True},
+            )
+        if isinstance(request, CommandRequest) and len(self._serving) >= STREAMS_MAX:
             return ResourceExhausted(
                 f"the task's node already serves {STREAMS_MAX} logs and commands",
                 hint="run fewer at a time",
@@ -226,7 +337,11 @@ class LogBroker(Broker):
             while request := await _next_request(requests):
                 if request.question > response.question:
                     return request
-                self._node.send(addr, response, key[0])
+                if request.question > 0:
+                    self._node.send(addr, response, key[0])
+                    continue
+                for is_last in (False, True):
+                    self._node.send(addr, LogsProbed(key[1], request.question, is_last), key[0])
             return None
 
         try:
@@ -237,8 +352,6 @@ class LogBroker(Broker):
                     while request is not None:
                         response = await _answer(batches, request)
                         self._node.send(addr, response, key[0])
-                        if response.ended and not is_command:
-                            return  # only a command's last response cannot be produced again
                         request = await next_new_request()
         finally:
             del self._serving[key]
@@ -322,43 +435,47 @@ class LogBroker(Broker):
             if batches.error is not None:
                 raise batches.error
             return
+        if isinstance(query, CommandQuery):
+            await self._read_stream(node_id, addr, query, put)
+            return
+        position = _Position(query)
+
+        async def put_new(lines: Lines) -> None:
+            if new_lines := tuple(filter(position.advance, lines)):
+                await put(new_lines)
+
+        while True:
+            try:
+                await self._read_stream(node_id, addr, position.rest(), put_new)
+                return
+            except Unavailable as error:
+                if FORGOTTEN not in error.details:
+                    raise
+
+    async def _read_stream(
+        self, node_id: str, addr: str, query: LogQuery | CommandQuery, put: LineSink
+    ) -> None:
+        def send(question: int) -> bool:
+            if isinstance(query, LogQuery):
+                return self._node.send(addr, LogsRequest(stream, question, query), node_id)
+            command = query if question == 1 else attrs.evolve(query, argv=())  # the node has them
+            return self._node.send(addr, CommandRequest(stream, question, command), node_id)
+
         stream = next(self._numbers)
-        send, responses = trio.open_memory_channel[LogsResponse](2)
-        self._reading[stream] = node_id, send
+        reader = self._reading[stream] = _Reader(node_id, send)
         try:
-            for number in itertools.count(1):
-                request: Request = (
-                    LogsRequest(stream, number, query)
-                    if isinstance(query, LogQuery)
-                    else CommandRequest(stream, number, query)
-                )
-                response = await self._request_batch(node_id, addr, request, responses)
-                if response.lines:
-                    await put(response.lines)
-                if response.error is not None:
-                    raise from_wire(response.error)
-                if response.ended:
-                    return
+            async with run_alongside(reader.keep_open):
+                while (response := await reader.next_response()) is not None:
+                    if response.lines:
+                        await put(response.lines)
+                    if response.error is not None:
+                        raise from_wire(response.error)
+                    if response.ended:
+                        return
+            raise Unavailable(f"the node at {addr} does not answer")
         finally:
             del self._reading[stream]
             self._node.send(addr, LogsCancel(stream), node_id)
-
-    async def _request_batch(
-        self,
-        node_id: str,
-        addr: str,
-        request: Request,
-        responses: trio.MemoryReceiveChannel[LogsResponse],
-    ) -> LogsResponse:
-        for _ in range(ATTEMPTS_MAX):
-            if not self._node.send(addr, request, node_id):
-                break
-            with trio.move_on_after(RESPONSE_TIMEOUT_S):
-                while True:
-                    response = await responses.receive()
-                    if response.question == request.question:
-                        return response
-        raise Unavailable(f"the node at {addr} does not answer")
 
 
 class _Batches:
@@ -460,10 +577,22 @@ def _encode_request(request: Request) -> Any:
     return (request.stream, request.question, *attrs.astuple(request.query))
 
 
+def _request_lane(request: Request) -> wire.Lane:
+    """Requests and probes overtake bulk data, or the node would forget their stream meanwhile."""
+    size = sum(map(len, request.query.argv)) if isinstance(request, CommandRequest) else 0
+    return wire.Lane.HEARTBEAT if size <= URGENT_ARGUMENTS_MAX else wire.Lane.COMMON
+
+
+_register_request = partial(wire.register, lane=_request_lane, encode=_encode_request)
+_register_request(47, CommandRequest, wire.Sender.MANAGER, decode=_decode_command)
+_register_request(40, LogsRequest, wire.Sender.MANAGER, decode=_decode_request)
 wire.register(
-    47, CommandRequest, wire.Sender.MANAGER, encode=_encode_request, decode=_decode_command
+    48,
+    LogsProbed,
+    wire.Sender.MEMBER,
+    lane=lambda reply: wire.Lane.BULK if reply.is_last else wire.Lane.HEARTBEAT,
+    is_for_managers=True,
 )
-wire.register(40, LogsRequest, wire.Sender.MANAGER, encode=_encode_request, decode=_decode_request)
 wire.register(41, LogsCancel, wire.Sender.MANAGER)
 wire.register(
     42,

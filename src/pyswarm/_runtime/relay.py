@@ -6,6 +6,10 @@ swarm uses, and that transport also tells the manager which node speaks for the 
 
 Messages may be lost, repeated or reordered. So each side sends one chunk at a time, and repeats it
 until the other side has read it. That also keeps a slow reader from filling anyone's memory.
+
+A large chunk may only be slow, so it is repeated without its data. If that empty copy arrives
+alone, the other side asks for the data with the negative sequence number. Nodes before 1.3 do not,
+and the task then connects again.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from pyswarm.model.session import ManagerAddress
 from pyswarm.model.value import value
 
 CHUNK_BYTES = 64 * 1024
+SMALL_BYTES = 1024  # chunks up to this size, such as renewals and heartbeats, overtake bulk data
 REPEAT_FIRST_S, REPEAT_MAX_S = 0.25, 2.0  # the pauses before a chunk is sent again
 STALL_S = 30.0  # a stream breaks if the other side does not read a chunk within this time
 ARRIVALS_MAX = 4096  # the most new streams that wait to be accepted; further ones are closed
@@ -64,6 +69,7 @@ class RelayStream:
         self._relay, self._key, self._addr = relay, key, addr
         self._sent = self._confirmed = self._read = 0
         self._chunk = b""  # the chunk after the last one that was read, once it has arrived
+        self._is_missing = False  # whether the data of the current chunk has to be sent
         self._is_closed = False
         self._changed = trio.lowlevel.ParkingLot()
 
@@ -71,12 +77,15 @@ class RelayStream:
         """Send data. Raises ``trio.BrokenResourceError``."""
         for start in range(0, len(data), CHUNK_BYTES):
             self._sent += 1
+            chunk, self._is_missing = data[start : start + CHUNK_BYTES], True
             deadline = trio.current_time() + STALL_S
             pauses = backoffs(REPEAT_FIRST_S, REPEAT_MAX_S)
             while self._confirmed < self._sent:
                 if self._is_closed or trio.current_time() > deadline:
                     raise trio.BrokenResourceError("the connection through the task's node ended")
-                self._send(self._sent, data[start : start + CHUNK_BYTES])
+                has_data = self._is_missing or len(chunk) <= SMALL_BYTES
+                self._is_missing = False
+                self._send(self._sent, chunk if has_data else b"")
                 with trio.move_on_after(next(pauses)):
                     while self._confirmed < self._sent and not self._is_closed:
                         await self._changed.park()
@@ -111,6 +120,10 @@ class RelayStream:
         self._confirmed = max(self._confirmed, message.read)
         if message.sequence == self._read + 1 and not self._chunk:
             self._chunk = message.data[:CHUNK_BYTES]
+            if not message.data and self._read:  # the first chunk is always small
+                self._send(-message.sequence)
+        elif message.sequence == -self._sent:
+            self._is_missing = True
         elif 0 < message.sequence <= self._read:
             self._send()  # the confirmation was lost
         if message.is_closed:
@@ -172,5 +185,10 @@ class Relay(Broker):
             self._send(sender, addr, reply(message.stream, is_closed=True))
 
 
-wire.register(45, FromTask, wire.Sender.MEMBER, lane=wire.Lane.BULK)
-wire.register(46, ToTask, wire.Sender.MANAGER, lane=wire.Lane.BULK)
+def _lane(message: FromTask | ToTask) -> wire.Lane:
+    is_empty_copy = message.sequence > 0 and not message.data  # it must stay behind its chunk
+    return wire.Lane.BULK if is_empty_copy or len(message.data) > SMALL_BYTES else wire.Lane.LOG
+
+
+wire.register(45, FromTask, wire.Sender.MEMBER, lane=_lane)
+wire.register(46, ToTask, wire.Sender.MANAGER, lane=_lane)

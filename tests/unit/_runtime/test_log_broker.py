@@ -97,3 +97,4 @@ async def test_logs_that_cannot_be_read_are_an_error_of_their_reader_alone() -> 
             await wait_all_tasks_blocked()
         assert node.sent[-1].ended
         assert node.sent[-1].error["message"] == "the log driver cannot read"
+        node.hear(LogsCancel(STREAM))
