@@ -67,7 +67,8 @@ ADDITIONS = {
         volumes.remove
     """,
     10: """
-        configs.rotate:rerun_jobs configs.rotate_together:rerun_jobs secrets.rotate:rerun_jobs
-        secrets.rotate_together:rerun_jobs service.rollback:last_good stack.rollback:only_own
+        code._create_part configs.rotate:rerun_jobs configs.rotate_together:rerun_jobs
+        secrets.rotate:rerun_jobs secrets.rotate_together:rerun_jobs service.rollback:last_good
+        stack.rollback:only_own
     """,
 }

@@ -8,7 +8,7 @@ made, :mod:`pyswarm._api.daemon.shared` as soon as another process has taken ove
 from __future__ import annotations
 
 import os
-from collections import OrderedDict, defaultdict, deque
+from collections import OrderedDict, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from math import inf
@@ -23,8 +23,11 @@ from pyswarm._api.control.frames import (
     ANSWER_BYTES_MAX,
     CALL_BYTES,
     HANDSHAKE_S,
+    HEALTH,
     MAGIC,
+    PIECES_FORMAT,
     RENEWAL,
+    SMALL_BYTES_MAX,
     VERSION,
     BadFrame,
     Frames,
@@ -55,8 +58,8 @@ SCHEME = "unix://"
 CLOCK_DELAY_S = 0.5  # the swarm's time may seem this far behind only because of an answer's delay
 
 STALLED_S = 30.0
-"""A queue of calls is refused once it has not moved for this long, since the calls in progress may
-never end. The timeout of a request is shorter."""
+"""A queue of calls is refused once neither it nor a large frame has moved for this long, since the
+calls in progress may never end. The timeout of a request is shorter."""
 
 CONNECTION_LOST = "the connection to the daemon was lost"
 
@@ -70,7 +73,7 @@ class _PendingCall:
         self.data = data
         self.group = group_of(frame, len(data)) if self.op == Op.CALL else None
         self.is_write = is_write
-        self.is_renewal = tuple(frame[2:4]) == RENEWAL
+        self.is_urgent = tuple(frame[2:4]) in (RENEWAL, HEALTH) and len(data) <= SMALL_BYTES_MAX
         self.sent_at: float | None = None  # when it was first sent, by the boot clock
         self.formats: list[int] = []  # the format of each daemon that it was sent to
         self.is_answered = False
@@ -101,8 +104,9 @@ class Connection:
         # The streams that are open on the current daemon, or will be on the next.
         self._streams: set[int] = set()
         self._next_number = 0
-        self._outgoing: trio.MemorySendChannel[bytes | None] | None = None  # to the current socket
-        self._renewals: deque[bytes] = deque()  # these are sent first; None in `_outgoing` wakes
+        # The calls and notices for the current socket. Urgent ones overtake.
+        self._outgoing: trio.MemorySendChannel[_PendingCall | bytes] | None = None
+        self._urgent: trio.MemorySendChannel[_PendingCall | bytes] | None = None
         self._limits = CallLimits(inf, inf)
         self._queues: dict[Group, OrderedDict[int, _PendingCall]] = defaultdict(OrderedDict)
         self._needs_socket = trio.Event()
@@ -132,7 +136,7 @@ class Connection:
 
     def send_call(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
         """Send a call; :meth:`answer` returns its outcome. The calls of one group arrive in order,
-        and the renewals of leases go first.
+        but renewals and health checks go first.
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
@@ -167,6 +171,8 @@ class Connection:
             self._send(pending)
         else:
             self._queues[pending.group][pending.number] = pending
+            if pending.is_urgent and pending.group == "calls":
+                self._queues["calls"].move_to_end(pending.number, last=False)
             self._send_queued()
 
     def _send_queued(self) -> None:
@@ -179,18 +185,19 @@ class Connection:
                 self._send(queue.pop(pending.number))
 
     def _send(self, pending: _PendingCall) -> None:
-        assert self._outgoing is not None
+        outgoing = self._urgent if pending.is_urgent else self._outgoing
+        assert outgoing is not None
         if pending.sent_at is None:
             pending.sent_at = boot_time()
         pending.formats.append(self.peer_format)
-        if pending.is_renewal:
-            self._renewals.append(pending.data)
-        self._outgoing.send_nowait(None if pending.is_renewal else pending.data)
+        outgoing.send_nowait(pending)
 
-    async def _refuse_stalled_calls(self) -> None:
+    async def _refuse_stalled_calls(self, frames: Frames) -> None:
         while True:
             first = {group: next(iter(queue)) for group, queue in self._queues.items() if queue}
             await trio.sleep(STALLED_S)
+            if frames.advanced_at > trio.current_time() - STALLED_S:
+                continue
             for group, number in first.items():
                 if number in self._queues[group]:
                     error = self._limits.exceeded(group)
@@ -308,29 +315,32 @@ class Connection:
 
     async def _exchange(self, frames: Frames) -> None:
         """Send calls and read answers until the socket closes."""
-        self._outgoing, queued = trio.open_memory_channel[bytes | None](float("inf"))
-        self._renewals.clear()
+        self._outgoing, ordinary = trio.open_memory_channel[_PendingCall | bytes](inf)
+        self._urgent, urgent = trio.open_memory_channel[_PendingCall | bytes](inf)
         for pending in self._pending.values():
             if not pending.is_answered:
                 self._enqueue(pending)
         self.established.set()
 
-        async def send() -> None:
-            async for data in queued:
-                while self._renewals:
-                    await frames.write_packed(self._renewals.popleft())
-                if data is not None:
-                    await frames.write_packed(data)
+        async def send(queued: trio.MemoryReceiveChannel[_PendingCall | bytes]) -> None:
+            async for item in queued:
+                if isinstance(item, bytes):
+                    await frames.write_packed(item)
+                # An upload that was given up would only delay its caller's next attempt.
+                elif len(item.data) <= SMALL_BYTES_MAX or item.number in self._pending:
+                    await frames.write_packed(item.data)
                 # A cancellation makes room only now, or the calls that are cancelled along with
                 # it would be sent one after the other.
                 self._send_queued()
 
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(send)
-                nursery.start_soon(self._refuse_stalled_calls)
+                nursery.start_soon(send, urgent)
+                nursery.start_soon(send, ordinary)
+                nursery.start_soon(frames.send_receipts)
+                nursery.start_soon(self._refuse_stalled_calls, frames)
                 while (frame := await frames.read()) is not None:
-                    self._handle_frame(frame)
+                    self._handle_frame(frame, frames.transfer_s)
                 nursery.cancel_scope.cancel()
         except* (BadFrame, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the waiting callers are notified below
@@ -338,7 +348,7 @@ class Connection:
             self._disconnected()
 
     def _disconnected(self) -> None:
-        self._outgoing = None
+        self._outgoing = self._urgent = None
         self._queues.clear()
         if self.node_info is not None:  # the node is no longer known to be the leader
             self.node_info = [*self.node_info[:3], False, *self.node_info[4:]]
@@ -382,10 +392,10 @@ class Connection:
         self.denial = denial
         self.close()
 
-    def _handle_frame(self, frame: list[Any]) -> None:
+    def _handle_frame(self, frame: list[Any], transfer_s: float) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
-            self.node_info = _with_clock_offset(content[2], self._clock)
+            self.node_info = _with_clock_offset(content[2], self._clock.realtime() - transfer_s)
         if op == Op.HEARTBEAT:
             self.leaderless_heartbeats = 0 if content[0] else self.leaderless_heartbeats + 1
             if len(content) > 1:  # earlier releases do not send them
@@ -434,18 +444,19 @@ class Connection:
                 f"the daemon speaks version {handshake[1]}, this client {VERSION}",
                 hint="use the same version of pyswarm as the daemon",
             )
-        self.node_info = _with_clock_offset(handshake[2], self._clock)
+        self.node_info = _with_clock_offset(handshake[2], self._clock.realtime())
         self.peer_format = peer_format(handshake[3:])
+        frames.sends_pieces = self.peer_format >= PIECES_FORMAT
         # An earlier release does not state its limits, which depend on the kind of server.
         self._limits = CallLimits(*(handshake[4] if len(handshake) > 4 else (inf, inf)))
 
 
-def _with_clock_offset(info: list[Any] | None, clock: SystemClock) -> list[Any] | None:
+def _with_clock_offset(info: list[Any] | None, arrived_at: float) -> list[Any] | None:
     """Replace the swarm's time in a node's description by its lead over this host's clock. Earlier
     releases do not send it. A small difference may be just the delay of the message."""
     if info is None:
         return None
-    offset = info[5] - clock.realtime() if len(info) > 5 else 0.0
+    offset = info[5] - arrived_at if len(info) > 5 else 0.0
     return [*info[:5], offset if not -CLOCK_DELAY_S < offset < 0 else 0.0]
 
 

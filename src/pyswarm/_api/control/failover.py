@@ -2,7 +2,8 @@
 
 The client leaves a replica that closes the connection. It also leaves a replica that is silent or
 has no leader, but only once it has found another replica that has a leader. If no other replica
-answers, it tries a new connection to the silent one, in case a NAT gateway forgot the first.
+answers, it tries a new connection to the silent one, in case a NAT gateway forgot the first. An
+address that is no manager's own may be a load balancer's, and is tried again for another replica.
 :class:`~.client.Connection` then repeats the unanswered calls, and the swarm applies each of them
 once.
 """
@@ -71,6 +72,7 @@ RECONNECT_S = 2.0  # the timeout for a second connection to a silent replica, wh
 # After a silence this long, it closes the connection even if there is no other.
 DISCONNECT_AFTER_S = 10.0
 LEADERLESS_HEARTBEATS = 2  # an ordinary election is over before the second heartbeat
+BALANCER_ATTEMPTS = 3  # the connections per round to a balancer, which may choose the same replica
 
 ELECTION_S = 10.0
 """How long the errors of a replica without a leader stay deferred, counted from the first sign of
@@ -266,6 +268,11 @@ class Failover(ABC):
 
         known = await self._addresses(connection.managers)
         addresses = [address for address in known if address != instead_of]
+        is_indirect = (
+            isinstance(instead_of, HostPort) and str(instead_of) not in connection.managers
+        )
+        if instead_of is not None and is_indirect and not reconnect:
+            addresses += [instead_of] * BALANCER_ATTEMPTS
         try:
             async with trio.open_nursery() as nursery:
                 for address in addresses:

@@ -23,13 +23,18 @@ client that the swarm's time has jumped.
 
 A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. From
 format 7 on, a limited number of ``[ITEMS, n, items]`` may precede the answer, which spares most of
-these requests. A frame that is too large, late or not an array ends the connection.
+these requests. A frame that is too large, stalls or is not an array ends the connection.
+
+From format 10 on, a large frame is sent in pieces, so that urgent frames need not wait for its end.
+Its length has the bit ``IN_PIECES``, and each piece but the first begins with that bit alone. Small
+frames may stand between two pieces. ``WANTS_RECEIPT`` may precede a frame or a piece, and the peer
+answers it with ``RECEIPT`` (:mod:`.send_window`). Both take the place of a length.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
 from math import inf
 from typing import Any, Protocol, runtime_checkable
@@ -37,15 +42,21 @@ from typing import Any, Protocol, runtime_checkable
 import msgpack
 import trio
 
+from pyswarm._api.control.send_window import SendWindow
 from pyswarm._io.ioutil.host.task_identity import ByteStream as ByteStream
+from pyswarm._io.ioutil.waiter import Wakeup
 from pyswarm.errors import SwarmError
 from pyswarm.model.limits import Limit
 
 MAGIC = "pyswarm-control"
 VERSION = 1
 ITEMS_FORMAT = 7  # the first format whose clients know `Op.ITEMS`
+PIECES_FORMAT = 10  # the first format whose peers read frames in pieces
 
 HEAD = struct.Struct(">I")
+IN_PIECES = 1 << 31
+WANTS_RECEIPT, RECEIPT = 0xFFFF_FFFE, 0xFFFF_FFFF
+PIECE_BYTES = 32 * 1024  # a quarter of a second at 1 Mbit/s
 
 REQUEST_BYTES_MAX = 4 * 1024 * 1024
 """The largest frame that a daemon reads; a spec or a secret is far smaller."""
@@ -59,7 +70,7 @@ CALL_BYTES = Limit(
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024
 """The largest frame that a client reads: a list of a few million tasks fits."""
 
-FRAME_S = 30.0  # how long it may take to receive a frame that has begun, or to send one
+FRAME_S = 30.0  # how long a frame that is being sent or received may make no progress
 HANDSHAKE_S = 10.0  # how long the other end may take for its handshake
 HEARTBEAT_S = 1.0
 IDLE_HEARTBEAT_S = 5.0
@@ -71,6 +82,9 @@ CHUNK_BYTES = 64 * 1024
 RENEWAL, RELEASE = ("locks", "_renew"), ("locks", "_release")
 """The targets and methods of the calls that must not wait behind a client's other work."""
 LEASE_CALL_BYTES_MAX = 64 * 1024  # a renewal may list all partitions of its lease
+SMALL_BYTES_MAX = LEASE_CALL_BYTES_MAX  # the largest frame that may overtake another
+HEALTH = ("cluster", "_health")
+"""The call that reports a node as unresponsive if its answer is late."""
 
 
 class Op(IntEnum):
@@ -108,14 +122,24 @@ class BufferedStream(Protocol):
 
 
 class Frames:
-    """Frames over a stream. One reader, one writer at a time."""
+    """Frames over a stream. One task may read. Several may write, but only one of them frames
+    that are larger than ``SMALL_BYTES_MAX``."""
 
     def __init__(self, stream: ByteStream, *, bytes_max: int) -> None:
         self._stream = stream
         self.bytes_max: int = bytes_max  # the size limit of an incoming frame
         self.received_at: float = trio.current_time()  # when bytes last arrived
         self._first_sent_at = inf  # when the first frame since then was sent
-        self._sending_at = inf  # when the frame that is being sent began
+        self._sending_at = inf  # when the piece that is being sent began
+        self.advanced_at: float = -inf  # when a large frame last advanced, in either direction
+        self.transfer_s: float = 0.0  # how long the last frame took from its first byte to its last
+        self.sends_pieces: bool = False  # whether the peer knows pieces and receipts
+        self._window = SendWindow()
+        self._is_reading = True  # otherwise receipts cannot arrive
+        self._owed_receipts, self._owes_receipts = 0, Wakeup()
+        self.sending: trio.Lock = trio.Lock()  # held while no other frame may begin
+        self._pieces: list[bytes] = []  # those of the large frame that is arriving
+        self._large_size, self._large_began_at = 0, 0.0
         self.paced_answers: trio.Lock = trio.Lock()
         """Held while an answer to a rate-limited caller is sent and charged to its limit.
         Heartbeats and the answers to lease calls are sent without this lock, so that throttling
@@ -142,15 +166,37 @@ class Frames:
             handle(self._unpack(data), len(data))
 
     async def _read_packed(self) -> bytes | None:
-        if not self._buffer and not await self._receive_more():
-            return None
-        with trio.move_on_after(FRAME_S):
-            head = await self._read_exactly(HEAD.size)
-            (size,) = HEAD.unpack(head)
-            if size > self.bytes_max:
-                raise BadFrame(f"a frame of {size} bytes; at most {self.bytes_max} are read")
-            return await self._read_body(size)
-        raise BadFrame(f"a frame took more than {FRAME_S:g} s")
+        while True:
+            if not self._buffer and not self._large_size and not await self._receive_more():
+                return None
+            (head,) = HEAD.unpack(await self._read_exactly(HEAD.size))
+            if head == RECEIPT and self._window.outstanding:
+                self._window.on_receipt()
+                continue
+            if head == WANTS_RECEIPT:
+                self._owed_receipts += 1
+                self._owes_receipts.wake()
+                (head,) = HEAD.unpack(await self._read_exactly(HEAD.size))
+            size, began_at = head & ~IN_PIECES, self.received_at
+            limit = min(self.bytes_max, SMALL_BYTES_MAX) if self._large_size else self.bytes_max
+            if size > limit:
+                raise BadFrame(f"a frame of {size} bytes; at most {limit} are read")
+            if not head & IN_PIECES:
+                await self._make_room(size)
+                data = await self._read_exactly(size)
+                self.transfer_s = self.received_at - began_at
+                return data
+            if bool(size) == bool(self._large_size):
+                raise BadFrame("the pieces of a frame are out of order")
+            if size:
+                await self._make_room(size)
+                self._large_size, self._large_began_at = size, began_at
+            missing = self._large_size - len(self._pieces) * PIECE_BYTES
+            self._pieces.append(await self._read_exactly(min(missing, PIECE_BYTES)))
+            if missing <= PIECE_BYTES:
+                pieces, self._pieces, self._large_size = self._pieces, [], 0
+                self.transfer_s = self.received_at - self._large_began_at
+                return b"".join(pieces)
 
     async def write(self, frame: list[Any]) -> int:
         """Send a frame, and return its size. Raises ``trio.BrokenResourceError``, also for a
@@ -160,13 +206,54 @@ class Frames:
 
     async def write_packed(self, data: bytes) -> None:
         """Send a frame that is already encoded; see :meth:`write`."""
-        self._sending_at = trio.current_time()
-        self._first_sent_at = min(self._first_sent_at, self._sending_at)
-        with trio.move_on_after(FRAME_S) as waiting:
-            await self._stream.send_all(HEAD.pack(len(data)) + data)
-        self._sending_at = inf
-        if waiting.cancelled_caught:
-            raise trio.BrokenResourceError(f"the peer did not read a frame within {FRAME_S:g} s")
+        if not self.sends_pieces:
+            await self._send(self._split(HEAD.pack(len(data)) + data))
+        elif len(data) <= SMALL_BYTES_MAX:
+            await self._send_in_window(len(data), data)
+        else:
+            for number, piece in enumerate(self._split(data)):
+                await self._send_in_window(IN_PIECES | (0 if number else len(data)), piece)
+
+    async def send_receipts(self) -> None:
+        """Send the receipts that the peer asks for, until cancelled."""
+        while True:
+            while not self._owed_receipts:
+                await self._owes_receipts.wait()
+            count, self._owed_receipts = self._owed_receipts, 0
+            await self._send([HEAD.pack(RECEIPT) * count])
+
+    async def _send_in_window(self, head: int, data: bytes) -> None:
+        """The wait comes last, so that it never holds back an urgent frame."""
+        request = HEAD.pack(WANTS_RECEIPT) if self._window.count(len(data)) else b""
+        await self._send([request + HEAD.pack(head) + data])
+        if request and self._is_reading:
+            await self._window.wait()
+
+    def _split(self, data: bytes) -> Iterator[bytes]:
+        for start in range(0, len(data), PIECE_BYTES):
+            if start:
+                self.advanced_at = trio.current_time()
+            yield data[start : start + PIECE_BYTES]
+
+    async def _send(self, pieces: Iterable[bytes]) -> None:
+        """Send these bytes without another frame between them."""
+        try:
+            self.sending.acquire_nowait()  # this spares most frames a turn of the event loop
+        except trio.WouldBlock:
+            await self.sending.acquire()
+        try:
+            for piece in pieces:
+                if self._sending_at != inf:
+                    raise trio.BrokenResourceError("an earlier frame was sent only in part")
+                self._sending_at = trio.current_time()
+                self._first_sent_at = min(self._first_sent_at, self._sending_at)
+                with trio.move_on_after(FRAME_S) as waiting:
+                    await self._stream.send_all(piece)
+                if waiting.cancelled_caught:
+                    raise trio.BrokenResourceError(f"the peer has not read for {FRAME_S:g} s")
+                self._sending_at = inf
+        finally:
+            self.sending.release()
 
     async def aclose(self) -> None:
         """Close the connection."""
@@ -174,13 +261,18 @@ class Frames:
             scope.cancel()  # at once, whatever is in progress
             await self._stream.aclose()
 
-    async def _read_body(self, size: int) -> bytes:
-        return await self._read_exactly(size)
+    async def _make_room(self, size: int) -> None:
+        """Wait until a frame of this size may be read."""
 
     async def _read_exactly(self, size: int) -> bytes:
         while len(self._buffer) < size:
-            if not await self._receive_more():
-                raise BadFrame("the connection ended within a frame")
+            with trio.move_on_after(FRAME_S) as waiting:
+                if not await self._receive_more():
+                    raise BadFrame("the connection ended within a frame")
+            if waiting.cancelled_caught:
+                raise BadFrame(f"a frame has made no progress for {FRAME_S:g} s")
+            if self._large_size or size > SMALL_BYTES_MAX:
+                self.advanced_at = self.received_at
         data = bytes(self._buffer[:size])
         del self._buffer[:size]
         return data

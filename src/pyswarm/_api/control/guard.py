@@ -334,15 +334,18 @@ class GuardedFrames(Frames):
         self._add_to_backlog(-self._backlog_bytes)
         await super().aclose()
 
-    async def _read_body(self, size: int) -> bytes:
-        # The backlog of the caller's other connections does not keep out a renewal.
+    async def _make_room(self, size: int) -> None:
+        # The backlog of the caller's other connections does not keep out a renewal. Nor does a
+        # large frame that it interrupts, since that could then never be completed.
+        interrupted = self._large_size and self._large_size + FRAME_OVERHEAD_BYTES
         while self._guard.backlog_bytes > BACKLOG_BYTES_MAX:
-            if self._backlog_bytes + size <= LEASE_CALL_BYTES_MAX:
+            if self._backlog_bytes - interrupted + size <= LEASE_CALL_BYTES_MAX:
                 break
+            self._is_reading = False
             await trio.sleep(BACKLOG_PAUSE_S)
+        self._is_reading = True
         self._add_to_backlog(size + FRAME_OVERHEAD_BYTES)
         await self._guard.leases.spend((size + FRAME_OVERHEAD_BYTES) * COPIED_BYTE_S)
-        return await self._read_exactly(size)
 
     def _add_to_backlog(self, size: int) -> None:
         self._backlog_bytes += size

@@ -1,7 +1,7 @@
 """The server side of the control protocol: it calls methods of the public API for clients.
 
 Limits protect the node from its clients: on the calls and streams of each connection, and on the
-size and time of frames. A disconnected client's calls are cancelled.
+size and pauses of frames. A disconnected client's calls are cancelled.
 """
 
 from __future__ import annotations
@@ -20,11 +20,14 @@ from pyswarm._api.control.codec import Wire, peer_format
 from pyswarm._api.control.frames import (
     HANDSHAKE_S,
     HEAD,
+    HEALTH,
     HEARTBEAT_S,
     IDLE_HEARTBEAT_S,
     ITEMS_FORMAT,
     MAGIC,
+    PIECES_FORMAT,
     REQUEST_BYTES_MAX,
+    SMALL_BYTES_MAX,
     VERSION,
     BadFrame,
     Frames,
@@ -244,7 +247,7 @@ class _ClientSession:
         scope = self._nursery.cancel_scope
 
         async def say_goodbye() -> None:
-            await self._send(last_frame)
+            await self._send(last_frame, is_urgent=True)
             scope.cancel()
 
         if scope.deadline == inf and not scope.cancel_called:
@@ -261,6 +264,7 @@ class _ClientSession:
         if handshake is None or (only_if_known and len(handshake) <= 4) or self._has_retired():
             return
         self._wire.peer_format = peer_format(handshake[2:])
+        self._frames.sends_pieces = self._wire.peer_format >= PIECES_FORMAT
         callers.client_format.set(self._wire.peer_format)
         self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
         if self._guard is not None:
@@ -276,6 +280,7 @@ class _ClientSession:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send_heartbeats, self._manager)
+            nursery.start_soon(self._frames.send_receipts)
             try:
                 await self._frames.dispatch(partial(self._handle_frame, nursery))
             finally:
@@ -300,7 +305,7 @@ class _ClientSession:
             is_busy = self._items_sent_at > now - HEARTBEAT_S / 2  # items are a sign of life too
             if heartbeat != last or not has_leader or not (is_busy or (is_task and is_idle)):
                 sent_at, last = now, heartbeat
-                await self._send(heartbeat)
+                await self._send(heartbeat, is_urgent=True)
 
     def _handle_frame(self, nursery: trio.Nursery, frame: list[Any], size: int) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
@@ -320,8 +325,9 @@ class _ClientSession:
             scope = self._calls[number] = trio.CancelScope()
             self._count(1, size)
             job: Any = self._next_items if op == Op.TAKE else self._call
-            is_urgent = is_lease_call(frame, size)
-            needs_room = op != Op.TAKE and not is_urgent
+            is_for_lease = is_lease_call(frame, size)
+            is_urgent = is_for_lease or tuple(rest[:2]) == HEALTH
+            needs_room = op != Op.TAKE and not is_for_lease
             if rest and isinstance(rest[0], SwarmError):  # the frame was refused
                 job = self._outcome_frame
             elif needs_room and (refusal := self._lack_of_room(frame, size)):
@@ -375,16 +381,23 @@ class _ClientSession:
                 async with self._frames.paced_answers:
                     await self._guard.pay_for_answer(await self._send(answer))
             elif answer:
-                await self._send(answer)
+                await self._send(answer, is_urgent=is_urgent)
         finally:
             if self._guard is not None:
                 self._count(-1, -size)
                 self._guard.note_sent()
 
-    async def _send(self, frame: list[Any]) -> int:
-        """Send a frame, and return its size."""
+    async def _send(self, frame: list[Any], *, is_urgent: bool = False) -> int:
+        """Send a frame, and return its size. An urgent one overtakes the others, if it is small."""
+        is_result = frame[0] == Op.DONE and len(frame) == 4
+        if is_urgent and self._writing.locked():
+            # It has no description, since an older one may arrive after it.
+            data = msgpack.packb([*frame, None] if is_result else frame)
+            if len(data) <= SMALL_BYTES_MAX:
+                await self._frames.write_packed(data)
+                return len(data)
         async with self._writing:
-            if frame[0] == Op.DONE and len(frame) == 4:
+            if is_result:
                 # The description is added last, since its time would be outdated after a wait.
                 frame.append(None if self._has_retired() else self._changed_description())
             return await self._frames.write(frame)
@@ -495,7 +508,8 @@ class _ClientSession:
 
         def send(items: Sequence[Any]) -> bool:
             nonlocal frames, size
-            if not frames or len(items) > ITEMS_MAX or self._writing.locked():
+            is_busy = self._writing.locked() or self._frames.sending.locked()
+            if not frames or len(items) > ITEMS_MAX or is_busy:
                 return False
             data = start + self._server._batches.packed(self._wire, items)
             frames, size = frames - 1, size - len(data)

@@ -7,6 +7,7 @@ import sys
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import cycle
 
 import pytest
 import trio
@@ -183,6 +184,24 @@ async def test_a_client_leaves_a_replica_that_is_cut_off_from_the_others(tmp_pat
         monkeypatch.setattr(endpoint, "_receive", lambda *_: None)
         await client.objects(Counter).create("runs", Counter(1))
         assert client.addr != cut_off
+
+
+async def test_a_client_behind_a_balancer_leaves_a_replica_that_is_cut_off(tmp_path, monkeypatch):
+    async def balance(stream):
+        async with await trio.open_tcp_stream(*next(backends)) as peer:
+            await relay(stream, peer)
+
+    addresses = failover.UrlFailover._addresses
+    monkeypatch.setattr(failover.UrlFailover, "_addresses", lambda self, _: addresses(self, []))
+    async with running(tmp_path, 3) as swarm, server(balance) as balancer:
+        backends = cycle((address.host, address.port) for address in map(split, swarm.addrs))
+        async with connect(balancer) as client:
+            cut_off = client.addr
+            endpoint = swarm.running[swarm.addrs.index(cut_off)]._backend.node.endpoint
+            monkeypatch.setattr(endpoint, "send", lambda *_: False)
+            monkeypatch.setattr(endpoint, "_receive", lambda *_: None)
+            await client.objects(Counter).create("runs", Counter(1))
+            assert client.addr != cut_off
 
 
 async def test_without_a_quorum_a_client_gets_the_status_and_the_replicas_error(tmp_path):

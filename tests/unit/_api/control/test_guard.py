@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from pyswarm._api.control import guard as guards
-from pyswarm._api.control.frames import HEAD, BadFrame, Op
+from pyswarm._api.control.frames import HEAD, BadFrame, Frames, Op
 from pyswarm._api.control.pacing import (
     CALL_S,
     COPIED_BYTE_S,
@@ -316,6 +316,19 @@ async def test_a_full_backlog_stops_all_but_small_frames(guard):
         with trio.move_on_after(0.2) as scope:
             await frames.dispatch(Mock())
         assert scope.cancelled_caught != is_read
+
+
+async def test_a_full_backlog_admits_a_renewal_between_the_pieces_of_a_frame(guard):
+    near, far = trio.testing.lockstep_stream_pair()
+    sender, frames = Frames(far, bytes_max=0), guards.GuardedFrames(near, guard)
+    sender.sends_pieces = True
+    guard.backlog_bytes = guards.BACKLOG_BYTES_MAX
+    async with trio.open_nursery() as nursery:
+        for frame in ["x" * 2**17], call(1, "_renew"):
+            nursery.start_soon(sender.write, frame)
+            await trio.sleep(1)
+        assert await frames.read() == call(1, "_renew")
+        assert await frames.read() == ["x" * 2**17]
 
 
 async def test_a_frame_is_charged_by_bytes_and_values(guard):

@@ -10,9 +10,10 @@ import gzip
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
+import attrs
 import trio
 
 from pyswarm._api.sdk import core
@@ -28,6 +29,11 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model.code import CODE_FORMAT, KEEP_S, is_part_name
+
+if TYPE_CHECKING:
+    from pyswarm._api.sdk.workloads.payloads import ConfigHandle
+
+QUIET_UPLOAD_FORMAT = 10  # earlier servers lack `_create_part`, and send each part back
 
 RENEWED = "pyswarm.renewed"
 """A label whose change renews a part. Its length is fixed, so a full state quota allows that."""
@@ -76,20 +82,32 @@ class CodeParts(ApiObject, target="code"):
         return [name for name, _ in parts]
 
     async def _upload(self, parts: Mapping[str, bytes]) -> None:
-        from pyswarm._api.sdk.workloads.payloads import ConfigHandle, Configs  # slow to import
-
-        configs, compress = Configs(self._backend), partial(gzip.compress, compresslevel=6, mtime=0)
+        is_quiet = self._backend.peer_format >= QUIET_UPLOAD_FORMAT
+        create = self._create_part if is_quiet else self._create_config
+        compress = partial(gzip.compress, compresslevel=6, mtime=0)
         created: list[ConfigHandle] = []
         try:
             for name, part in parts.items():
                 data = await _in_thread(compress, part)
                 with suppress(AlreadyExists):  # another client has uploaded the same part
-                    created.append(await configs.create(name, data, labels={RENEWED: "0"}))
+                    created.append(await create(name, data))
         except ResourceExhausted:
             for config in created:  # they would keep the state quota exhausted for other writers
                 with suppress(InvalidArgument, NotFound):  # another client uses or has removed it
                     await config.remove()
             raise
+
+    async def _create_config(self, name: str, data: bytes) -> ConfigHandle:
+        from pyswarm._api.sdk.workloads.payloads import Configs  # slow to import
+
+        return await Configs(self._backend).create(name, data, labels={RENEWED: "0"})
+
+    @writes
+    async def _create_part(self, name: str, data: bytes) -> ConfigHandle:
+        """Store a part, and return its handle without the payload, which the caller has."""
+        config = await self._create_config(name, data)
+        config.value = attrs.evolve(config.value, payload=None)
+        return config
 
     @writes
     async def _begin_upload(self, names: Sequence[str]) -> Sequence[str]:

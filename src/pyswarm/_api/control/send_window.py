@@ -1,0 +1,53 @@
+"""Limits the data that is on its way to a peer to about what the peer reads in one second.
+
+An urgent frame cannot overtake what has left this process, and a proxy in front of a slow link
+accepts megabytes. So the sender asks for a receipt at regular intervals, and waits for them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+import trio
+
+RECEIPT_BYTES = 32 * 1024  # how much is sent between two requests for a receipt
+OUTSTANDING_MIN = 4  # the window of a new transfer, in receipts
+QUEUE_S = 1.0  # the window grows on every link whose round trip is shorter
+PATIENCE_S = 2.0  # after this time without a receipt, the socket decides whether the peer reads
+
+
+class SendWindow:
+    """The receipts that one connection waits for."""
+
+    def __init__(self) -> None:
+        self.outstanding: int = 0
+        self._bytes = 0  # sent since the last request
+        self._arrivals: deque[float] = deque()  # the times of the recent receipts
+        self._changed = trio.lowlevel.ParkingLot()
+
+    def count(self, size: int) -> bool:
+        """Count bytes that are about to be sent, and return whether to ask for a receipt."""
+        self._bytes += size
+        if self._bytes < RECEIPT_BYTES:
+            return False
+        self._bytes = 0
+        self.outstanding += 1
+        return True
+
+    def on_receipt(self) -> None:
+        """Note that the peer has read up to the oldest outstanding request."""
+        self.outstanding -= 1
+        self._arrivals.append(trio.current_time())
+        if self._has_room():
+            self._changed.unpark_all()
+
+    async def wait(self) -> None:
+        """Wait until more may be sent."""
+        if not self._has_room():
+            with trio.move_on_after(PATIENCE_S):
+                await self._changed.park()
+
+    def _has_room(self) -> bool:
+        while self._arrivals and self._arrivals[0] < trio.current_time() - QUEUE_S:
+            self._arrivals.popleft()
+        return self.outstanding < OUTSTANDING_MIN + len(self._arrivals)
