@@ -24,6 +24,7 @@ from pyswarm.model.node_addresses import publish_addr_of
 from pyswarm.model.replicas import replica_policy
 
 CHECK_EVERY_S = 5.0
+LIST_EVERY_S = 30.0  # listing the interfaces takes milliseconds on a host with many containers
 
 OUTDATED_S = 10.0
 """After this time without a session, a silent peer may have stopped without this node's knowledge.
@@ -38,7 +39,8 @@ class NetworkCheck:
 
     def __init__(self, node: RunningNode) -> None:
         self._node = node
-        self._checked_at = self._had_session_at = -math.inf
+        self._checked_at = self._had_session_at = self._listed_at = -math.inf
+        self._host_addresses: list[str] = []
         self._faults: list[tuple[str, str]] = []
         self._subnets: object = None  # all that the overlaps were computed from
         self._laggards = Laggards()
@@ -52,7 +54,7 @@ class NetworkCheck:
         if now - self._checked_at >= CHECK_EVERY_S:
             self._checked_at = now
             self._faults = [("network", problem) for problem in self._lost_addresses()]
-            self._faults += [(SUBNET_OVERLAP, problem) for problem in self._hidden_hosts()]
+            self._faults += [(SUBNET_OVERLAP, problem) for problem in self._hidden_hosts(now)]
             if (manager := node.machine.manager) is not None and node.halted is None:
                 links = (*self._unreached_voters(manager), *self._cut_off_nodes(manager))
                 self._faults += [(LINK, problem) for problem in links]
@@ -87,7 +89,7 @@ class NetworkCheck:
                 remedy = MOVED_HINT.format(host)
             yield f"its host no longer has the address {host} ({option}); {remedy}"
 
-    def _hidden_hosts(self) -> list[str]:
+    def _hidden_hosts(self, now: float) -> list[str]:
         """Describe the networks of this node's tasks that overlap a subnet of the host, or contain
         another node's address."""
         view = self._node.networks
@@ -95,7 +97,9 @@ class NetworkCheck:
             return []
         networks = [network.network for network in view.networks.values()]
         subnets = {one.subnet: network.spec.name for network in networks for one in network.ipam}
-        hosts = [*host_addresses(), *(node.host for node in view.nodes().values())]
+        if now - self._listed_at >= LIST_EVERY_S:
+            self._listed_at, self._host_addresses = now, host_addresses()
+        hosts = [*self._host_addresses, *(node.host for node in view.nodes().values())]
         if (subnets, hosts) != self._subnets:
             self._subnets, self._overlaps = (subnets, hosts), []
             real = [ip_interface(host).network for host in hosts]
