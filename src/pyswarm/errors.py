@@ -357,7 +357,8 @@ class PeerUnreachable(Unavailable):
 
 
 class DuplicateIdentity(FailedPrecondition):
-    """Another running replica has this replica's node id, address or name."""
+    """Another running replica has this replica's node id, address or name, or a manager was
+    started from a copy of a running manager's state directory."""
 
 
 # -- Starting a node -------------------------------------------------------------------------------

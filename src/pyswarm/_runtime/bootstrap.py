@@ -70,6 +70,7 @@ from pyswarm._runtime.location import (
     Location,
     awaits_certificate,
     check_addresses,
+    check_not_copied,
     check_not_moved,
     first_credentials,
     former_addresses,
@@ -797,6 +798,8 @@ async def resume(
             await location.load_credentials(disk, record, recovered.log)
             if force_new_cluster:
                 recovered = await make_new_cluster(disk, recovered, location.addr)
+            else:
+                await check_not_copied(location, record)
         return await _rebuild_node(restored, disk, recovered, location)
 
 

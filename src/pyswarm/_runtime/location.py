@@ -7,6 +7,7 @@ certificate, which the node keeps in its own state.
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 
 import attrs
 import trio
@@ -20,9 +21,11 @@ from pyswarm._runtime.network import Network
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
 from pyswarm._runtime.tls.cfssl import signing_function
+from pyswarm._runtime.tls.credentials import joining_context
 from pyswarm._runtime.tls.external import SigningFunction, issue
 from pyswarm.errors import (
     CertificateExpired,
+    DuplicateIdentity,
     FailedPrecondition,
     InvalidArgument,
     ManagerMoved,
@@ -35,6 +38,7 @@ NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory netw
 ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
 PUBLISH_ADDR = "publish-addr"  # the name of the blob with that option, once it has been given
 UNSIGNED = "unsigned"  # the name of the blob that marks a restored manager without a certificate
+ORIGINAL_ANSWERS_S = 2.0  # behind a NAT, the search for an original can delay a start this long
 
 
 @attrs.frozen
@@ -200,6 +204,29 @@ def check_not_moved(location: Location, known_addr: str) -> None:
         raise ManagerMoved(
             f"the swarm knows this manager at {known_addr}, and it would be at {location.addr} now",
             hint=MOVED_HINT.format(known_addr),
+        )
+
+
+async def check_not_copied(location: Location, record: NodeRecord) -> None:
+    """Raise ``DuplicateIdentity`` if this manager already runs on the host that has its address.
+
+    The copy must not reach the other managers, which would take the original's disk for outdated.
+    """
+    network, addr = location.network, record.addr
+    if not isinstance(network, NodeNetwork) or network.credentials is None:
+        return
+    if not record.member_id or addresses.is_local_address(addr):
+        return
+    context, here = joining_context(network.credentials.root_pem), ""
+    with suppress(Unavailable, OSError), trio.move_on_after(ORIGINAL_ANSWERS_S):
+        async with joining.connect_to_manager(addr, context) as other:
+            if other.connection.identity == record.identity:
+                here = other.connection.channel.sock.getsockname()[0]
+    if here:
+        raise DuplicateIdentity(
+            f"the state directory on this host ({here}) is a copy of that of the manager "
+            f"{record.identity.node_id}, which runs at {addr}",
+            hint="delete the copy, and let this host join as a new node",
         )
 
 

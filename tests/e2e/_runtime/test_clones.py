@@ -9,6 +9,7 @@ import trio
 
 from pyswarm import Cluster
 from pyswarm._runtime.tls.clones import Clones
+from pyswarm.errors import DuplicateIdentity
 from pyswarm.executors import CallableExecutor
 
 COPY = "copy", "127.0.0.3"
@@ -62,6 +63,22 @@ async def test_a_copy_gets_tasks_only_if_the_original_has_stopped(
             assert starts == {"original" if original_runs else "copy": 2}
             assert bool(await clone_reports(manager)) is original_runs
             nursery.cancel_scope.cancel()
+
+
+async def test_a_copy_of_a_manager_starts_only_if_the_original_has_stopped(tmp_path, monkeypatch):
+    original, copy = tmp_path / "original", tmp_path / "copy"
+    async with Cluster.init(state_dir=original, listen_addr="127.0.0.2:0") as manager:
+        options = {"listen_addr": "127.0.0.3:0", "advertise_addr": manager.addr}
+    shutil.copytree(original, copy)
+    async with Cluster.open(original):
+        monkeypatch.setattr(
+            "pyswarm._io.ioutil.net.addresses._can_listen_at", lambda host: host != "127.0.0.2"
+        )
+        with pytest.raises(DuplicateIdentity, match=rf"host \(127.*runs at {manager.addr}"):
+            async with Cluster.open(copy, **options):
+                pass
+    async with Cluster.open(copy, **options) as moved:
+        assert moved.node_id == manager.node_id
 
 
 @pytest.mark.virtual_time

@@ -58,7 +58,7 @@ class Clones:
 
 def _peer_host(connection: PeerConnection) -> str:
     try:
-        return str(connection.channel.sock.getpeername()[0])
+        return str(connection.channel.sock.getpeername()[0]).removeprefix("::ffff:")
     except OSError:  # it has been closed
         return ""
 
