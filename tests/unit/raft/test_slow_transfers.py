@@ -126,6 +126,15 @@ def test_transfer_to_a_dead_member_is_given_up_and_not_started_again(kind):
     assert group[1].status().followers[1].state is ProgressState.PROBE
 
 
+def test_question_about_a_lost_chunk_keeps_the_chunks_that_have_arrived():
+    group = with_data_for_member_3("snapshot")
+    first, *_ = filter(size_of, held_for_member_3(group, TIMEOUT))
+    group[3].step(first)
+    for question in held_for_member_3(group, 2 * TIMEOUT):
+        group[3].step(question)
+    assert [chunk.chunk for chunk in held_for_member_3(group, 2) if chunk.data] == [1]
+
+
 def test_probes_carry_no_large_entries():
     group = with_data_for_member_3("entries")
     group[1].report_unreachable(3)
