@@ -166,7 +166,12 @@ class _Decisions:
         return node is not None and not sickness(node)
 
     def _passes_over(self, task: Task, node_id: str) -> bool:
-        """Return whether a node is sick, and a task waits for room on a healthy one instead."""
+        """Return whether a task waits for room elsewhere: beside its volume, which its predecessor
+        still uses, or on a healthy node if this one is sick."""
+        if task.volume_node not in ("", node_id):
+            leaving = (task.replaces, task.kept_room.task_id if task.kept_room else "")
+            if any(other.id in leaving for other in self._tasks_on(task.volume_node)):
+                return True
         if self._is_healthy(node_id):
             return False
         awaited = [task.reserved_on, task.kept_room.node_id if task.kept_room else ""]
