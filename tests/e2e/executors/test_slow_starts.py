@@ -51,3 +51,22 @@ async def test_a_task_without_a_successor_is_named_soon_and_may_take_any_time():
         assert "task-stuck" in [problem.code for problem in (await cluster.health()).problems]
         await trio.sleep(1400)
         assert await web.running()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("remedy", ["drain", "force"])
+async def test_an_update_whose_start_hangs_goes_on_after_a_drain_or_when_forced(remedy):
+    async with slow_swarm(0) as (cluster, engines):
+        web = await cluster.services.create("web", image="app:1")
+        await web.wait_converged(timeout=60)
+        for engine in engines.values():
+            engine.start_s = 9999
+        await web.update(env={"VERSION": "2"})
+        await trio.sleep(100)
+        for engine in engines.values():
+            engine.start_s = 0
+        stuck = max(await web.tasks(), key=lambda task: task.value.created_at)
+        node = await cluster.nodes.get(stuck.node_id)
+        await (node.update(availability="drain") if remedy == "drain" else web.update(force=True))
+        await trio.sleep(100)
+        assert len(engines.running("web")) == 1
