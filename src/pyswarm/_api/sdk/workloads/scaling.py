@@ -7,6 +7,8 @@ applies the bounds and the cooldown.
 The autoscalers of a service form a singleton, and the swarm stores when the service was last
 scaled. A Docker swarm has neither, so each autoscaler there starts its cooldown when it sees that
 the number of replicas has changed. Each further block of one cluster has a singleton of its own.
+Replicas may enter their blocks in any order, so a first block stands by while its rule runs as a
+further block elsewhere, and blocks that cannot be told apart gather in one process.
 
 A rule that hangs cannot be told from one that is slow, so it is not cancelled. It is reported as
 stuck, and its lease passes on if another process can use it.
@@ -17,8 +19,8 @@ from __future__ import annotations
 import inspect
 import itertools
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from math import inf
@@ -51,7 +53,7 @@ from pyswarm.errors import (
     Unimplemented,
     exception_text,
 )
-from pyswarm.model import Replicated
+from pyswarm.model import Lock, Replicated
 from pyswarm.model.limits import truncated
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import UpdateService
@@ -67,6 +69,8 @@ FINISH_S = 5.0  # how long the end of the block waits for a change that has been
 TTL_S = 15.0  # how long the autoscaler of a dead process keeps the others waiting
 
 HANGING_S = 120.0  # longer than the usual timeouts of the clients that a rule may use
+
+DISPUTES_MAX = 2  # a rule that opposes so many changes in a row contradicts their author
 
 RETRY_MAX_S = 60.0
 """The longest interval after a failure or a handover. Failures that lie far apart would not count
@@ -93,6 +97,36 @@ class _Candidate(Singleton):
     _call_ended: trio.Event | None = None
     _called_at = inf  # the start of the call in progress
     _last_call_s = 0.0
+    _service_lock = _rule_lock = ""  # the names for a first block, and for a further one like this
+    _other_token = 0  # that of the further block to which this one last left its rule
+
+    async def _runs_elsewhere(self) -> bool:
+        """Return whether this is a first block, whose rule works as another's further block."""
+        if self.name != self._service_lock:
+            return False
+        holder = await self._holder(self._rule_lock)
+        # A rule that fails has a new token each time.
+        last_token, self._other_token = self._other_token, holder.token if holder else 0
+        return holder is not None and not holder.overdue and last_token in (0, holder.token)
+
+    async def _belongs_elsewhere(self) -> bool:
+        """Return whether the process that runs the first of several like blocks waits for this one.
+        They are numbered as they are entered, so two processes could run the same rule."""
+        if self.name in (self._service_lock, self._rule_lock):
+            return False
+        first = await self._holder(self._rule_lock) or await self._holder(self._service_lock)
+        for lock in await self._queue(self.name):
+            if first is not None and (lock.node_id, lock.pid) == (first.node_id, first.pid):
+                return not (lock.is_held or lock.overdue)
+        return False
+
+    async def _holder(self, name: str) -> Lock | None:
+        return next((lock for lock in await self._queue(name) if lock.is_held), None)
+
+    async def _queue(self, name: str) -> Sequence[Lock]:
+        with suppress(Unavailable, DeadlineExceeded):  # the callers ask again
+            return await self._cluster.locks.list(name)
+        return ()
 
     async def _serve(self) -> None:
         with plain_errors():
@@ -131,10 +165,9 @@ class _Candidate(Singleton):
         patience = max(HANGING_S, 2 * self._last_call_s)
         while self._call_ended is not None and not self._call_ended.is_set():
             if trio.current_time() - self._called_at >= patience:
-                with suppress(Unavailable, DeadlineExceeded):  # it asks again
-                    queue = await self._cluster.locks.list(self.name)
-                    if any(not (lock.is_held or lock.overdue) for lock in queue):
-                        raise _HandOver
+                queue = await self._queue(self.name)
+                if any(not (lock.is_held or lock.overdue) for lock in queue):
+                    raise _HandOver
             with trio.move_on_after(TTL_S):
                 await self._call_ended.wait()
 
@@ -177,6 +210,7 @@ class Autoscaler(ApiObject):
         self._due_at = trio.current_time() + every
         self._changed_at = -inf
         self._replicas: int | None = None  # as last seen or set
+        self._disputes = 0  # how many changes by others the rule has opposed in a row
         self._scaling = trio.Lock()  # held while a change is in flight
         self._cpu: dict[str, tuple[float, float]] = {}
         """For each task, the time of its last measurement, and its CPU seconds then."""
@@ -205,13 +239,13 @@ class Autoscaler(ApiObject):
         """Apply the rule during this block, whenever no other autoscaler does."""
         cluster, backend = self._cluster, self._backend
         is_recent = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
-        claim: AbstractContextManager[None]
+        claims = ExitStack()
         if cluster is not None and is_recent and (await cluster.status()).format >= WORK_FORMAT:
-            self._candidate = _Candidate(cluster, self._lock_name(cluster), self._decide, TTL_S)
-            serve, claim = self._candidate._serve, using_lock_name(cluster, self._candidate.name)
+            self._candidate = self._new_candidate(cluster, claims)
+            serve = self._candidate._serve
         else:
-            serve, claim = partial(self._decide, None), nullcontext()
-        with claim:
+            serve = partial(self._decide, None)
+        with claims:
             async with run_alongside(serve):
                 yield
                 # Wait for a change in flight. If it were cancelled, it could still be applied
@@ -220,16 +254,23 @@ class Autoscaler(ApiObject):
                     async with self._scaling:
                         pass
 
-    def _lock_name(self, cluster: Cluster) -> str:
-        """Return a name under which this block does not wait for its own program. A further block
-        is named after its rule and limits, since replicas may enter their blocks in any order."""
+    def _new_candidate(self, cluster: Cluster, claims: ExitStack) -> _Candidate:
+        """Return a candidate that does not wait for its own program, and reserve its names. A
+        further block is named after its rule and limits."""
         rule = self._rule.func if isinstance(self._rule, partial) else self._rule
         rule_name = getattr(rule, "__name__", type(rule).__name__)
         line = inspect.unwrap(rule).__code__.co_firstlineno if rule_name == "<lambda>" else 0
         digest = zlib.crc32(repr((rule_name, line, attrs.astuple(self._limits))).encode())
         first = core.AUTOSCALE_LOCK_PREFIX + self.service.name.lower()
-        names = itertools.chain([first], (f"{first}/{n:08x}" for n in itertools.count(digest)))
-        return next(name for name in names if name not in cluster._origin._lock_names)
+        taken = cluster._origin._lock_names
+        names = (f"{first}/{number:08x}" for number in itertools.count(digest))
+        further = next(name for name in names if name not in taken)
+        candidate = _Candidate(cluster, further if first in taken else first, self._decide, TTL_S)
+        candidate._service_lock = first
+        candidate._rule_lock = f"{first}/{digest:08x}" if first in taken else further
+        for name in (candidate.name, further):
+            claims.enter_context(using_lock_name(cluster, name))
+        return candidate
 
     async def _decide(self, lease: Lease | None) -> None:
         """Apply the rule periodically. Under a ``lease``, a failure is raised, so that the swarm
@@ -240,14 +281,16 @@ class Autoscaler(ApiObject):
             await trio.sleep_until(self._due_at)
             pause = min(self._every, RETRY_MAX_S)
             try:
-                if self._candidate is not None:
-                    await self._candidate._wait_for_rule()
+                if (candidate := self._candidate) is not None:
+                    await candidate._wait_for_rule()
                 load = await self._measure_if_available()
-                if load is None or is_baseline:
+                if load is None or is_baseline or (candidate and await candidate._runs_elsewhere()):
                     self._policy.forget_samples()
                 else:
                     await self._apply_rule(load, lease)
                     pause = self._every
+                    if candidate and await candidate._belongs_elsewhere():
+                        return
                 is_baseline = False
             except _HandOver:
                 self._record_wait("the rule has not returned, so another process takes over")
@@ -288,13 +331,16 @@ class Autoscaler(ApiObject):
 
     async def _apply_rule(self, load: core.Load, lease: Lease | None) -> None:
         await self._mark_service()
-        if lease is None and self._replicas not in (None, load.replicas):
+        others_change = 0 if self._replicas is None else load.replicas - self._replicas
+        if lease is None and others_change:
             self._changed_at = trio.current_time()  # another autoscaler may have changed it
         self._replicas = load.replicas
         name = f"the scaling rule of {self.service.name}"
         call = SupervisedCall(self._backend.log_name, name, slow=SLOW_S)
         ask = partial(call.run, self._rule, load)
         answer = await (ask() if self._candidate is None else self._candidate._call_rule(ask))
+        if others_change:
+            self._note_dispute(load, answer, others_change)
         if chosen := self._policy.choose(load, answer, self._seconds_since_change(load)):
             await self._scale(load, *chosen, lease)
         elif self._has_no_usage and isinstance(self._rule, core.CpuRule):
@@ -308,6 +354,20 @@ class Autoscaler(ApiObject):
             self._log("autoscale.waiting", "warning", reason=reason)
         self._may_need_usage &= answer is None
         self._wait_reason = ""
+
+    def _note_dispute(self, load: core.Load, answer: object, others_change: int) -> None:
+        wanted, _ = self._limits.clamp(load, answer)
+        is_opposed = (wanted - load.replicas) * others_change < 0
+        self._disputes = self._disputes + 1 if is_opposed else 0
+        if self._disputes == DISPUTES_MAX:
+            hint = "another autoscale block or program keeps undoing this rule; remove one of them"
+            self._log(
+                "autoscale.contradicted",
+                "warning",
+                replicas=load.replicas,
+                wanted=wanted,
+                hint=hint,
+            )
 
     def _seconds_since_change(self, load: core.Load) -> float:
         seconds = trio.current_time() - self._changed_at

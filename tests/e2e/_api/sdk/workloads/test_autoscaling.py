@@ -202,7 +202,7 @@ async def test_a_rule_that_waits_for_unmeasured_tasks_is_logged_once(caplog):
 # -- several blocks
 
 
-async def test_one_block_grows_a_service_and_another_shrinks_it():
+async def test_one_block_grows_a_service_and_another_shrinks_it(caplog):
     def grow(load):
         return max(needed, load.replicas)
 
@@ -214,9 +214,20 @@ async def test_one_block_grows_a_service_and_another_shrinks_it():
         cluster.autoscale(web, shrink, max=9, every=1, cooldown=3),
         cluster.with_timeout(9).autoscale(web, grow, max=9, every=1, cooldown=0),
     ):
-        for needed in (4, 1):
+        for needed in (4, 1, 4, 1):
             await swarm.advance(4)
             assert await replicas(web) == needed
+    assert "autoscale.contradicted" not in caplog.text
+
+
+async def test_blocks_that_contradict_each_other_log_a_warning_each(caplog):
+    async with (
+        swarm_with_web() as (swarm, cluster, web),
+        cluster.autoscale(web, lambda load: 2, max=9, every=1, cooldown=0),
+        cluster.autoscale(web, lambda load: 3, max=9, every=1.3, cooldown=0),
+    ):
+        await swarm.advance(6)
+    assert caplog.text.count("autoscale.contradicted") == 2
 
 
 async def test_each_block_decides_in_one_replica():
@@ -234,18 +245,37 @@ async def test_each_block_decides_in_one_replica():
     assert sorted(block for block, _ in callers) == [0, 1, 2]
 
 
-async def test_replicas_may_enter_their_blocks_in_different_orders():
-    called = set()
-    rules = {
-        "grow": lambda load: called.add("grow"),
-        "shrink": lambda load: called.add("shrink"),
-    }
+@pytest.mark.parametrize("shrink_max", [8, 9], ids=["distinct blocks", "like blocks"])
+async def test_each_rule_runs_in_one_replica_whatever_the_order_of_the_blocks(shrink_max):
+    callers = set()
+
+    def block(cluster, name):
+        def rule(load):
+            callers.add((name, cluster.node_id))
+
+        return cluster.autoscale("web", rule, max=9 if name == "grow" else shrink_max, every=1)
+
     async with swarm_with_web(2) as (swarm, _, _), AsyncExitStack() as stack:
         one, other = swarm.managers
         for cluster, name in [(one, "grow"), (other, "shrink"), (other, "grow"), (one, "shrink")]:
-            await stack.enter_async_context(cluster.autoscale("web", rules[name], max=9, every=1))
+            await stack.enter_async_context(block(cluster, name))
             await swarm.advance(1.5)
-    assert called == {"grow", "shrink"}
+        callers.clear()
+        await swarm.advance(3)
+        assert sorted(name for name, _ in callers) == ["grow", "shrink"]
+
+
+async def test_a_first_block_decides_while_its_rule_fails_as_anothers_further_block():
+    def share(workers):
+        return lambda load: 3 // workers
+
+    async with swarm_with_web(2) as (swarm, _, web), AsyncExitStack() as stack:
+        one, other = swarm.managers
+        for cluster, rule in [(one, share(1)), (other, lambda load: None), (other, share(0))]:
+            await stack.enter_async_context(cluster.autoscale("web", rule, max=9, every=1))
+            await swarm.advance(0.2)
+        await swarm.advance(4)
+        assert await replicas(web) == 3
 
 
 async def test_a_block_scales_inside_the_programs_own_singleton_of_the_same_name():
