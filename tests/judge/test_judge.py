@@ -12,12 +12,12 @@ def check(mode, history):
 
 
 @pytest.mark.parametrize("offset", range(1, 8))
-@pytest.mark.seeds("seed", range(6))
+@pytest.mark.seeds("seed", range(6), others=pytest.mark.release)
 def test_a_scheduler_alone_keeps_the_rules(seed, offset):
     check("standalone", history_of("standalone", 8 * seed + offset))
 
 
 @pytest.mark.long
-@pytest.mark.seeds("seed", range(4))
+@pytest.mark.seeds("seed", range(4), others=pytest.mark.release)
 def test_a_swarm_keeps_the_rules(seed):
     check("swarm", history_of("swarm", seed))

@@ -127,6 +127,7 @@ def test_fleet_placement_matches_a_simulated_swarm(first, steps):
     check(first, steps)
 
 
+@pytest.mark.release
 @settings(max_examples=40, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=5, max_size=10))
 def test_fleet_placement_matches_a_simulated_swarm_in_long_histories(first, steps):
@@ -206,6 +207,7 @@ def test_tight_fleet_results_hold_in_a_swarm_with_slow_stops(seed):
     check_tight(seed, 3)
 
 
+@pytest.mark.release
 @pytest.mark.seeds("seed", range(4, 20))
 def test_tight_fleet_results_hold_in_long_histories(seed):
     check_tight(seed, 5)

@@ -202,12 +202,12 @@ def places(store):
     return tuple(sorted((t.service_id, t.node_id) for t in store.tasks() if is_placed(t)))
 
 
-@pytest.mark.seeds("seed", range(6))
+@pytest.mark.seeds("seed", range(6), others=pytest.mark.release)
 def test_bounds_hold_in_every_order(seed):
     check_bounds(seed)
 
 
-@pytest.mark.seeds("seed", range(6, 40))
+@pytest.mark.seeds("seed", range(6, 40), others=pytest.mark.release)
 def test_bounds_and_proved_losses_hold_in_every_order(seed):
     check_bounds(seed)
     check_losses(seed)
@@ -218,7 +218,7 @@ def test_proofs_from_even_spreading_hold_in_every_order(seed):
     check_bounds(seed, round_histories)
 
 
-@pytest.mark.seeds("seed", range(8))
+@pytest.mark.seeds("seed", range(8), others=pytest.mark.release)
 def test_the_search_skips_no_result(seed, monkeypatch):
     check_search(seed, monkeypatch)
 

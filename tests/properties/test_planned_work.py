@@ -190,7 +190,7 @@ def short_searches(monkeypatch):
 
 
 @pytest.mark.virtual_time
-@pytest.mark.seeds("seed", range(4))
+@pytest.mark.seeds("seed", range(4), others=pytest.mark.release)
 async def test_zones_that_pass_assert_drains_can_be_maintained_in_turn(seed):
     rng = random.Random(seed)
     nodes, services, fleet = random_fleet(rng)
@@ -211,7 +211,7 @@ async def test_zones_that_pass_assert_drains_can_be_maintained_in_turn(seed):
 
 
 @pytest.mark.virtual_time
-@pytest.mark.seeds("seed", range(8))
+@pytest.mark.seeds("seed", range(8), others=pytest.mark.release)
 async def test_overlapping_planned_work_keeps_every_budget_and_finishes(seed):
     rng = random.Random(-seed - 1)
     nodes, services, _ = random_fleet(rng)

@@ -109,6 +109,7 @@ def test_a_rebuilt_scheduler_decides_the_same(seed):
     check(seed)
 
 
+@pytest.mark.release
 @pytest.mark.seeds("seed", range(8, 100))
 def test_a_rebuilt_scheduler_decides_the_same_in_many_histories(seed):
     check(seed)

@@ -24,7 +24,7 @@ def play(seed: int, seconds: float = 30.0) -> Simulation:
     return simulation
 
 
-@pytest.mark.seeds("seed", range(1, 4))
+@pytest.mark.seeds("seed", range(1, 4), others=pytest.mark.release)
 def test_combined_histories_have_no_violations(seed: int) -> None:
     play(seed, 20.0)
 

@@ -7,7 +7,7 @@ from sim.disk_histories import run_history
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.seeds("seed", range(20))
+@pytest.mark.seeds("seed", range(20), others=pytest.mark.release)
 def test_a_history_has_no_violation(seed):
     history = run_history(seed)
     assert not history.violations

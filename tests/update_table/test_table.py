@@ -23,7 +23,14 @@ CHANGED = {
 """The outcomes that have changed, although those of 1.2 violated no rule."""
 
 
-@pytest.mark.parametrize("case", SAMPLE, ids="-".join)
+@pytest.mark.parametrize(
+    "case",
+    [
+        pytest.param(case, marks=pytest.mark.release if at % 2 else ())
+        for at, case in enumerate(SAMPLE)
+    ],
+    ids="-".join,
+)
 async def test_a_case_keeps_the_rules_and_its_released_outcome(case):
     outcome, violations = await run_case(case)
     assert not violations

@@ -59,23 +59,33 @@ async def test_a_slow_pull_causes_no_downtime_and_changes_no_placement(kind):
     assert placements[0] == placements[1]
 
 
-@every_service
+STATES = {"pause": "paused", "rollback": "rollback_completed", "continue": "updating"}
+
+
 @pytest.mark.parametrize(
-    ("action", "state"),
-    [("pause", "paused"), ("rollback", "rollback_completed"), ("continue", "updating")],
+    ("kind", "action"),
+    [
+        pytest.param(kind, action, marks=() if kind == "plain" else mark)
+        for kind in SERVICES
+        for action, mark in [
+            ("rollback", pytest.mark.long),
+            ("pause", pytest.mark.release),
+            ("continue", pytest.mark.release),
+        ]
+    ],
 )
-async def test_a_failed_pull_stops_no_task(kind, action, state):
+async def test_a_failed_pull_stops_no_task(kind, action):
     async with serving(kind, update_failure_action=action) as (_, web, engines):
         await web.update(image="app:refused")
         await trio.sleep(40)
         await web.refresh()
-        assert str(web.value.update_status.state) == state and not engines.history
+        assert str(web.value.update_status.state) == STATES[action] and not engines.history
         assert any("cannot pull image app:refused" in task.err for task in await web.tasks())
         await web.update(image="app:2")
         await web.wait_converged(timeout=100)
 
 
-@pytest.mark.parametrize("kind", ["plain", "full nodes"])
+@pytest.mark.parametrize("kind", [pytest.param("plain", marks=pytest.mark.release), "full nodes"])
 @pytest.mark.parametrize("event", ["settings", "new spec", "rollback", "election", "crash"])
 async def test_the_old_task_serves_through_other_events_during_the_pull(kind, event):
     async with serving(kind, managers=3 if event == "election" else 1) as (swarm, web, engines):

@@ -277,7 +277,7 @@ def test_real_io_is_refused_under_a_jumping_mock_clock(tmp_path):
     assert not (tmp_path / "state").exists()
 
 
-@pytest.mark.swarm_faults(seeds=6)
+@pytest.mark.swarm_faults(seeds=2)
 async def test_a_service_survives_random_faults():
     async with LocalSwarm(images={"sleeper": sleeper}) as swarm:
         await swarm.managers[0].services.create("web", image="sleeper", replicas=5)

@@ -352,7 +352,7 @@ def random_chain(rng):
 
 
 @pytest.mark.long
-@pytest.mark.seeds("seed", range(6))
+@pytest.mark.seeds("seed", range(6), others=pytest.mark.release)
 def test_generated_chains_get_the_verdict_of_openssl(seed):
     rng = Random(seed)
     refused = [bool(verdict(*random_chain(rng))) for _ in range(40)]

@@ -277,7 +277,7 @@ class ReplicatedHistory(History):
         self.now += 1
 
 
-@pytest.mark.seeds("first", range(0, 50, 10))
+@pytest.mark.seeds("first", range(0, 50, 10), others=pytest.mark.release)
 def test_a_loaded_scheduler_decides_exactly_as_the_original(first):
     for number in range(first, first + 10):
         ReplicatedHistory(number).play(

@@ -117,7 +117,7 @@ def tight_fleet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.seeds("seed", range(10))
+@pytest.mark.seeds("seed", range(10), others=pytest.mark.release)
 def test_what_following_the_strategy_proves_holds_in_every_order(seed):
     fleet = tight_fleet(seed)
     if (bounds := fleet._step.bounds()) is None:
@@ -191,7 +191,7 @@ def test_fleets_and_plan_files_show_a_graceful_drain(tmp_path):
         parse_plan(document).run()
 
 
-@pytest.mark.seeds("seed", range(4))
+@pytest.mark.seeds("seed", range(4), others=pytest.mark.release)
 def test_skipping_full_zones_places_tasks_as_a_scan_of_all_nodes_does(seed, monkeypatch):
     def placements():
         rng = random.Random(seed)

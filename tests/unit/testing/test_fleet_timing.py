@@ -338,7 +338,7 @@ def running_in_a_swarm(fleet, name, seed):
     return trio.run(main)
 
 
-@pytest.mark.seeds("seed", range(3, 6))
+@pytest.mark.seeds("seed", range(3, 6), others=pytest.mark.release)
 def test_a_global_service_is_updated_in_the_order_of_the_host_names(seed):
     """If b were updated first, `free` would take the room that only `fixed` needs."""
     services = [

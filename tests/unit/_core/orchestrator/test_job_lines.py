@@ -85,7 +85,7 @@ RULES = {  # the plug-ins, and the options of the jobs
 @pytest.mark.parametrize("rules", RULES)
 @pytest.mark.parametrize(
     "priorities",
-    [pytest.param([0], marks=pytest.mark.long), [0, 0, 5]],
+    [pytest.param([0], marks=pytest.mark.release), [0, 0, 5]],
     ids=["equal", "preempting"],
 )
 @pytest.mark.seeds("seed", range(4, 10), others=pytest.mark.release)

@@ -10,7 +10,7 @@ from pyswarm._core.store import Store
 from pyswarm.model import Resource, ResourceSpec, replace
 
 
-@pytest.mark.seeds("seed", range(10))
+@pytest.mark.seeds("seed", range(10), others=pytest.mark.release)
 def test_clearing_objects_in_steps_misses_no_waiting_object(seed):
     rng, store = random.Random(seed), Store()
 
