@@ -134,13 +134,24 @@ def test_vxlan_ids_wrap_and_end() -> None:
     assert ids.allocate() == 9999
 
 
-def test_a_lease_records_its_holder_and_who_chose_the_port() -> None:
+def test_a_lease_records_who_chose_the_port() -> None:
     ports = PortAllocator()
     for port in (1, 0, 65535):
         ports.allocate("tcp", port, holder="web")
     assert [(one.port, one.dynamic) for one in ports] == [(1, False), (30000, True), (65535, False)]
+
+
+def test_a_name_stands_for_a_holder() -> None:
+    ports = PortAllocator()
+    ports.allocate("tcp", 1, holder="web")
     assert ports.holder_of("tcp", 1) == Holder("web", "web")
-    assert ("tcp", 1) in ports and ("udp", 1) not in ports
+
+
+def test_a_port_is_held_only_for_its_protocol() -> None:
+    ports = PortAllocator()
+    ports.allocate("tcp", 1, holder="web")
+    assert ("tcp", 1) in ports
+    assert ("udp", 1) not in ports
 
 
 def test_the_search_for_a_port_continues_after_a_given_one() -> None:

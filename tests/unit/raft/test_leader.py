@@ -142,22 +142,48 @@ def test_a_late_answer_of_a_slow_follower_does_not_hold_up_a_commit():
     assert member.commit_index == 3 and member.match_index(2) == 3
 
 
-def test_followers_sole_voters_and_early_commits_wait_for_the_disk():
+def test_a_follower_waits_for_its_disk():
+    assert follower().awaits_disk
+
+
+def test_a_sole_voter_waits_for_its_disk():
+    assert leader("1", group("1")).awaits_disk
+
+
+def test_an_early_commit_waits_for_the_leaders_disk():
     member = leader()
     member.propose(b"x")
     member.allow_early_commit(2)
-    assert member.awaits_disk and follower().awaits_disk and leader("1", group("1")).awaits_disk
+    assert member.awaits_disk
     member.flush()
     assert not member.awaits_disk
 
 
-def test_held_commit_notices_delay_neither_the_leader_nor_the_exempt_follower():
+def holding_commit_notices():
+    """Return a leader with two new entries, which tells only member 3 of commits at once."""
     member = leader()
     member.holds_commit_notices = True
     member.always_notify(3)
     member.write(2)
-    assert member.receive(ack(3), ack(4)) == [] and member.applied_index == 4
-    assert member.receive(ack(4, 3)) == [to(3, Heartbeat, 4)] and member.has_commit_notice
+    return member
+
+
+def test_held_commit_notices_do_not_delay_the_leader():
+    member = holding_commit_notices()
+    assert member.receive(ack(3), ack(4)) == []
+    assert member.applied_index == 4
+
+
+def test_held_commit_notices_do_not_delay_the_exempt_follower():
+    member = holding_commit_notices()
+    member.receive(ack(3), ack(4))
+    assert member.receive(ack(4, 3)) == [to(3, Heartbeat, 4)]
+
+
+def test_a_leader_that_steps_down_drops_its_held_commit_notices():
+    member = holding_commit_notices()
+    member.receive(ack(3), ack(4), ack(4, 3))
+    assert member.has_commit_notice
     member.step_down()
     assert not member.has_commit_notice
 
@@ -317,10 +343,15 @@ def test_leadership_goes_only_to_a_voter_that_has_answered_recently():
     assert member.transferee == 3
 
 
-def test_a_transfer_probes_its_target_at_once_and_is_not_prolonged_by_asking_again():
+def test_a_transfer_probes_its_target_at_once():
     member = leader(acks=[3])
     member.transfer_leadership(2)
     assert appends(member.flush()) == [(1, 1)]
+
+
+def test_a_transfer_is_not_prolonged_by_asking_again():
+    member = leader(acks=[3])
+    member.transfer_leadership(2)
     member.wait(TIMEOUT - 1, alive(3))
     member.transfer_leadership(2)
     member.wait(1)

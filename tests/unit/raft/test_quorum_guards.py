@@ -118,6 +118,11 @@ def test_a_batched_learner_gets_its_entries_at_once_when_they_are_awaited(hurry)
     assert member.write() == []
     hurry(member)
     assert only(AppendEntries, member.flush(), 2)
+
+
+def test_a_former_leader_expedites_nothing():
+    member = leader("1", group("1", "2"), batch_learners=True)
+    member.write()
     member.step_down()
     member.expedite(2)
     assert member.flush() == []

@@ -66,10 +66,22 @@ def test_a_commit_does_not_make_a_read_wait_for_another_round():
     assert member.so_far("reads") == [("read", 2)]
 
 
-def test_a_read_waits_for_the_open_round_and_its_own_omits_batched_learners():
+def test_periodic_rounds_include_batched_learners():
     member = leader("1", group("123", "4"), batch_learners=True)
     assert [one.to for one in member.wait(2 * HEARTBEAT) if one.round] == [2, 3, 4] * 2
-    assert read(member) == member.receive(answer(2, 1)) == []
+
+
+def test_a_read_waits_for_the_open_round():
+    member = leader("1", group("123", "4"), batch_learners=True)
+    member.wait(2 * HEARTBEAT)
+    assert read(member) == []
+    assert member.receive(answer(2, 1)) == []
+
+
+def test_the_round_of_a_read_omits_batched_learners():
+    member = leader("1", group("123", "4"), batch_learners=True)
+    member.wait(2 * HEARTBEAT)
+    read(member)
     assert [one.to for one in member.receive(answer(2, 2))] == [2, 3]
 
 

@@ -75,18 +75,31 @@ def test_an_unknown_candidate_gets_time_to_object():
     assert accept(member, STRANGER).receive(request) == [to(STRANGER, VoteReply, True)]
 
 
-def test_a_disk_without_a_count_gets_one_and_waits_for_nobody():
+def test_a_disk_without_a_count_gets_one():
     member = follower(starts=Starts(known=KNOWN))
     assert member.readies[0].hard_state.starts.own == 1
+
+
+def test_a_disk_without_a_count_votes_without_waiting():
+    member = follower(starts=Starts(known=KNOWN))
     member.receive(by(2, Started, 5, 50, term=0))
     assert member.wait(1, by(2, VoteRequest, 1, 1)) == [to(2, VoteReply, True)]
 
 
-def test_a_peer_that_has_not_accepted_the_start_gives_no_vote_and_gets_no_entries():
+def candidate_with_an_early_vote():
+    """Return a candidate with the vote of member 3, which has not accepted its start."""
     member = accept(restarted(term=TERM - 1, check_quorum=False), 2)
     member.wait(TIMEOUT, by(2, Heartbeat, 0, term=TERM - 1))
     member.receive(by(2, TimeoutNow, term=TERM - 1), by(3, VoteReply, True))
-    assert member.role is Role.CANDIDATE
+    return member
+
+
+def test_the_vote_of_a_peer_that_has_not_accepted_the_start_does_not_count():
+    assert candidate_with_an_early_vote().role is Role.CANDIDATE
+
+
+def test_a_peer_that_has_not_accepted_the_start_gets_announcements_instead_of_entries():
+    member = candidate_with_an_early_vote()
     assert [one.to for one in member.receive(by(2, VoteReply, True))] == [2]
     assert [type(one) for one in member.receive(by(3, HeartbeatReply, 0))] == [Started]
     assert only(Started, member.wait(TIMEOUT), 3)
@@ -181,12 +194,28 @@ def test_a_peers_outdated_disk_is_reported_once_and_holds_up_nothing():
 
 
 @pytest.mark.parametrize(("reason", "told"), [("outdated", [2, 3]), ("forked", [])])
-def test_a_member_that_refuses_its_disk_withdraws_for_good(reason, told):
+def test_a_leader_that_refuses_its_disk_withdraws(reason, told):
     member = leader()
     member.refuse_disk(reason)
     assert member.flush() == [to(id, Started, 0, 0, term=0) for id in told]
     assert member.role is Role.FOLLOWER
+
+
+@pytest.mark.parametrize("reason", ["outdated", "forked"])
+def test_the_refusal_of_a_disk_outlasts_a_restart(reason):
+    member = leader()
+    member.refuse_disk(reason)
+    member.flush()
     again = LoneReplica(member.config, Rng(2), hard_state=member.readies[-1].hard_state)
-    assert again.has_outdated_disk and again.disk_refusal == reason
+    assert again.has_outdated_disk
+    assert again.disk_refusal == reason
+
+
+@pytest.mark.parametrize("reason", ["outdated", "forked"])
+def test_a_member_that_has_refused_its_disk_ignores_the_next_leader(reason):
+    member = leader()
+    member.refuse_disk(reason)
+    member.flush()
     assert member.receive(append(2, 5, "6", 3, term=6), by(2, Heartbeat, 0, 1, term=6)) == []
-    assert member.so_far("entries")[-1].index == member.so_far("committed")[-1].index == 2
+    assert member.so_far("entries")[-1].index == 2
+    assert member.so_far("committed")[-1].index == 2

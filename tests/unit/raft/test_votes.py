@@ -102,12 +102,16 @@ def test_a_stored_vote_of_an_earlier_term_does_not_count_for_the_next():
     assert member.role is Role.LEADER and member.status().elections == 2
 
 
-def test_a_candidate_forgets_its_leader_but_a_follower_that_steps_down_does_not():
+def test_a_follower_that_steps_down_keeps_its_leader():
     member = follower()
     member.receive(LEADER)
     member.step_down()
     assert member.leader == 2
-    member.receive(by(2, TimeoutNow))
+
+
+def test_a_candidate_forgets_its_leader():
+    member = follower()
+    member.receive(LEADER, by(2, TimeoutNow))
     assert member.leader is None
 
 

@@ -162,22 +162,36 @@ async def test_a_leadership_transfer_waits_for_its_result():
         await until(lambda: follower.node.is_leader)
 
 
-async def test_a_request_in_progress_is_not_begun_again_and_old_answers_are_dropped(monkeypatch):
-    monkeypatch.setattr("pyswarm.raftnode.changes.ANSWERS_MAX", 1)
+async def test_a_request_in_progress_is_not_begun_again():
     async with disk_group(2) as group:
-        leader, follower = await group.roles()
+        _, follower = await group.roles()
         follower.write_seconds = 0.6  # the request is repeated meanwhile
         await follower.node.change(AddMember(b"x"))
         assert (await follower.node.change(AddMember(b"y"))).learners == (3, 4)
-        assert (len(leader.node._changes._answers), follower.node._changes.waiting) == (1, {})
+
+
+async def test_finished_changes_are_forgotten_beyond_a_limit(monkeypatch):
+    monkeypatch.setattr("pyswarm.raftnode.changes.ANSWERS_MAX", 1)
+    async with disk_group(2) as group:
+        leader, follower = await group.roles()
+        for context in (b"x", b"y"):
+            await follower.node.change(AddMember(context))
+        assert len(leader.node._changes._answers) == 1
+        assert follower.node._changes.waiting == {}
 
 
 async def test_a_removal_needs_the_remaining_voters_to_answer_now():
     async with disk_group() as group:
-        leader, follower, third = await group.roles()
+        _, follower, third = await group.roles()
         third.crash()
         with pytest.raises(FailedPrecondition, match="too few voters answer"):
             await follower.node.change(RemoveMember(follower.id))
+
+
+async def test_promoting_a_voter_returns_at_once():
+    async with disk_group() as group:
+        leader, follower, third = await group.roles()
+        third.crash()
         with trio.fail_after(0.1):
             await leader.node.promote(follower.id)
 

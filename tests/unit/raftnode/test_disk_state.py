@@ -31,21 +31,45 @@ def test_a_refused_command_may_store_its_index_and_is_passed_on(stored):
     disk.on_command.assert_called_once_with(5, b"x")
 
 
-@pytest.mark.parametrize(("index", "is_restored"), [(2, True), (7, True), (8, False)])
-def test_a_full_snapshot_voids_the_index_of_an_older_state(index, is_restored):
+@pytest.mark.parametrize("index", [2, 7])
+def test_a_full_snapshot_voids_the_index_of_an_older_state(index):
     disk, machine = state_at(index)
     disk.restore(Snapshot(8, 1, MEMBERS, (b"state",)))
     disk.sync()
-    assert machine.restore.called == disk.on_replaced.called == (disk.index == 0) == is_restored
+    assert machine.restore.called and disk.on_replaced.called
+    assert disk.index == 0
     assert not disk.is_missing
 
 
-def test_a_copy_is_synced_brings_its_index_and_ends_outgoing_transfers():
+def test_a_full_snapshot_leaves_a_state_alone_that_has_its_index():
+    disk, machine = state_at(8)
+    disk.restore(Snapshot(8, 1, MEMBERS, (b"state",)))
+    disk.sync()
+    assert not machine.restore.called and not disk.on_replaced.called
+    assert disk.index == 8
+    assert not disk.is_missing
+
+
+def restored_from_a_copy():
     disk, machine = state_at(0)
     disk.full_index, machine.index = 5, 9
     disk.restore_from(None, 8)
+    return disk, machine
+
+
+def test_a_restored_copy_brings_its_index():
+    disk, _ = restored_from_a_copy()
     assert (disk.index, disk.full_index) == (9, 0)
-    assert machine.sync.called and disk.on_replaced.called
+
+
+def test_a_restored_copy_is_synced():
+    _, machine = restored_from_a_copy()
+    assert machine.sync.called
+
+
+def test_a_restored_copy_ends_outgoing_transfers():
+    disk, _ = restored_from_a_copy()
+    assert disk.on_replaced.called
 
 
 @pytest.mark.parametrize(

@@ -406,20 +406,28 @@ async def test_every_start_is_counted_so_that_an_old_disk_is_recognized():
         assert len(counted) == 3 and founder.node.replica.restart_counters.own
 
 
-@pytest.mark.virtual_time
-async def test_a_forced_recovery_that_cannot_be_written_stops_the_member():
+async def recovering_on_a_disk_that_raises(error):
     disk = FailingDisk()
     async with run_raft(alone_on(disk)) as node:
         await node.propose(b"1")
-    disk.error = DiskFull("full")
-    node = RaftNode(Log(), disk, MemoryTransport({}, "a"), id=1, force_new_cluster=True)
+    disk.error = error
+    return RaftNode(Log(), disk, MemoryTransport({}, "a"), id=1, force_new_cluster=True)
+
+
+@pytest.mark.virtual_time
+async def test_a_forced_recovery_that_cannot_be_written_stops_the_member():
+    node = await recovering_on_a_disk_that_raises(DiskFull("full"))
     with pytest.raises(DiskFull):
         await node.drive()
     with pytest.raises(Unavailable, match="has stopped: full"):
         await node.read()
-    disk.error = OSError("unexpected")
+
+
+@pytest.mark.virtual_time
+async def test_a_forced_recovery_raises_an_unexpected_error_of_the_storage():
+    node = await recovering_on_a_disk_that_raises(OSError("unexpected"))
     with pytest.raises(OSError, match="unexpected"):
-        await RaftNode(Log(), disk, node.transport, id=1, force_new_cluster=True).drive()
+        await node.drive()
 
 
 @pytest.mark.virtual_time

@@ -95,6 +95,14 @@ async def test_a_postponed_checkpoint_follows_a_sync(caplog):
     assert "state.missing" not in caplog.text
 
 
+async def after_a_transfer(index=0, full_index=0):
+    """Return a member that was sent a copy at index 7, and the commands 8 and 9."""
+    pieces = (Piece.COPIED, 7), (Piece.COMMANDS, [(8, b"")]), (Piece.LAST_COMMANDS, [(9, b"")])
+    member = Member(*pieces, index=index, full_index=full_index)
+    await member.run(0.1)
+    return member
+
+
 @pytest.mark.parametrize(
     ("index", "full_index", "is_restored", "applied"),
     [
@@ -106,13 +114,28 @@ async def test_a_postponed_checkpoint_follows_a_sync(caplog):
         (0, 11, False, []),
     ],
 )
-async def test_only_what_the_machine_lacks_is_used(index, full_index, is_restored, applied, caplog):
-    pieces = (Piece.COPIED, 7), (Piece.COMMANDS, [(8, b"")]), (Piece.LAST_COMMANDS, [(9, b"")])
-    member = Member(*pieces, index=index, full_index=full_index)
-    await member.run(0.1)
-    assert member.disk.restore_from.called == member.notify.called == is_restored
+async def test_only_what_the_machine_lacks_is_used(index, full_index, is_restored, applied):
+    member = await after_a_transfer(index, full_index)
+    assert member.disk.restore_from.called == is_restored
+    assert member.notify.called == is_restored
     assert [call.args[1] for call in member.disk.apply.call_args_list] == applied
-    assert member.request.wanted == max(10, full_index) and "state.missing" in caplog.text
+
+
+@pytest.mark.parametrize(("full_index", "wanted"), [(0, 10), (8, 10), (11, 11)])
+async def test_the_requested_state_is_no_older_than_a_full_snapshot(full_index, wanted):
+    member = await after_a_transfer(full_index=full_index)
+    assert member.request.wanted == wanted
+
+
+@pytest.mark.parametrize("index", [0, 8])
+async def test_a_missing_state_is_logged(index, caplog):
+    await after_a_transfer(index)
+    assert "state.missing" in caplog.text
+
+
+@pytest.mark.parametrize("index", [0, 8])
+async def test_a_downloaded_copy_is_synced(index):
+    member = await after_a_transfer(index)
     assert member.workspace.run_blocking.call_args.args[0].__name__ == "sync_tree"
 
 
@@ -139,13 +162,19 @@ async def test_requests_are_repeated(pieces, has_log, seconds, expected):
     assert member.asked_at == expected
 
 
-async def test_pieces_have_a_maximum_size_and_a_failure_has_the_suppliers_reason():
-    member = Member(*[(Piece.FILES, ())] * 8, FAILED)
+async def test_pieces_grow_to_a_maximum_size():
+    member = Member(*[(Piece.FILES, ())] * 9)
+    download = member.fetcher.download = Download(member, 2, "peer", 1)
+    for _ in range(9):
+        await download.next_piece()
+    assert member.request[1:3] == (8, PIECE_BYTES_MAX)
+
+
+async def test_a_failed_download_has_the_suppliers_reason():
+    member = Member(FAILED)
     download = member.fetcher.download = Download(member, 2, "peer", 1)
     with pytest.raises(Unavailable, match="no room"):
-        for _ in range(9):
-            await download.next_piece()
-    assert member.request[1:3] == (8, PIECE_BYTES_MAX)
+        await download.next_piece()
 
 
 async def test_a_piece_is_dropped_if_the_member_stops_right_after_it_has_arrived():

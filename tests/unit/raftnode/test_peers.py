@@ -39,25 +39,50 @@ def connected(address="a", given=()):
     ],
 )
 async def test_a_handshake_is_answered_in_a_form_that_its_sender_reads(received, answers, is_met):
+    def form(content):
+        version, wants_answer, *_ = content
+        return type(version), wants_answer, len(content)
+
     peers, sent = connected("0.0.0.0:7")
-    with pytest.raises(InvalidArgument):
-        peers.sender_of(7, Frame.HANDSHAKE, received)
     peers.sender_of("b", Frame.HANDSHAKE, received)
-    assert [(type(c[0]), c[1], len(c)) for _, source, _, c in sent if source == "a"] == answers
-    assert peers.has_met(2) == is_met and peers.has_unsent
+    assert [form(content) for _, source, _, content in sent if source == "a"] == answers
+    assert peers.has_met(2) == is_met
+    assert peers.has_unsent
 
 
-async def test_frames_wait_for_a_handshake_that_is_repeated_at_both_addresses():
+async def test_a_handshake_whose_source_is_no_address_is_refused():
+    peers, _ = connected("0.0.0.0:7")
+    with pytest.raises(InvalidArgument):
+        peers.sender_of(7, Frame.HANDSHAKE, (1, True, 2, b""))
+
+
+async def with_three_frames_for_a_moved_peer():
     peers, sent = connected("0.0.0.0:7", {2: "moved"})
     for number, pause in enumerate((0.1, 0.1, 0)):
         peers.send("b", Frame.ANSWER, number, to=2)
         await trio.sleep(pause)
+    return peers, sent
+
+
+async def test_a_handshake_is_repeated_at_both_addresses_of_a_peer():
+    _, sent = await with_three_frames_for_a_moved_peer()
     assert [(to, len(content)) for to, _, _, content in sent] == [("b", 4), ("moved", 4)] * 2
+
+
+async def test_waiting_frames_follow_the_handshake_in_order():
+    peers, sent = await with_three_frames_for_a_moved_peer()
+    sent.clear()
+    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b""))
+    peers.send("alias", Frame.ANSWER, 3, to=2)
+    assert [frame[1:] for frame in sent] == [("a", Frame.ANSWER, n) for n in range(4)]
+
+
+async def test_frames_count_as_unsent_until_a_flush():
+    peers, _ = await with_three_frames_for_a_moved_peer()
     peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b""))
     peers.flush()
     assert peers._transport.flush.called and not peers.has_unsent
     peers.send("alias", Frame.ANSWER, 3, to=2)
-    assert [frame[1:] for frame in sent[4:]] == [("a", Frame.ANSWER, n) for n in range(4)]
     assert peers.has_unsent
 
 
@@ -118,5 +143,11 @@ async def test_every_table_of_peers_is_limited(monkeypatch):
         known.take(address, (1, False, id, b"disk"))
         known.take(address * 2, (2, False))
     assert {len(table) for table in vars(known).values() if isinstance(table, dict)} == {2}
+
+
+async def test_frames_for_a_peer_that_changes_to_another_version_are_dropped():
+    known = Handshakes(1, b"own")
+    known.hold("c", b"")
+    known.take("c", (1, False, 2, b"disk"))
     known.take("c", (2, False))
     assert not list(known.release("c"))

@@ -48,18 +48,48 @@ async def supplying(root):
 
 
 async def test_each_piece_can_be_requested_again_until_the_next(tmp_path):
-    async with supplying(tmp_path) as (disk, ask):
-        assert await ask(0, size=PIECE_BYTES_MAX) == await ask(0) == [FILES]
-        disk.on_command(6, b"a")
+    async with supplying(tmp_path) as (_, ask):
+        assert await ask(0, size=PIECE_BYTES_MAX) == [FILES]
+        assert await ask(0) == [FILES]
+        await ask(1)
+        assert await ask(0) == []
+
+
+async def test_a_repeated_request_is_told_to_wait_while_its_piece_is_prepared(tmp_path):
+    async with supplying(tmp_path) as (_, ask):
+        await ask(0)
         assert await ask(1, seconds=0) == []
         assert await ask(1) == [(Piece.WAIT, None), COPIED]
-        assert await ask(0) == os.listdir(tmp_path) == []
+
+
+async def test_the_files_of_a_copy_are_removed_once_they_are_sent(tmp_path):
+    async with supplying(tmp_path) as (_, ask):
+        await ask(0)
+        await ask(1)
+        assert os.listdir(tmp_path) == []
+
+
+async def test_commands_that_are_applied_during_a_transfer_follow_the_copy(tmp_path):
+    async with supplying(tmp_path) as (disk, ask):
+        await ask(0)
+        disk.on_command(6, b"a")
+        await ask(1)
         disk.on_command(7, b"b")
         assert await ask(2) == [(Piece.COMMANDS, ((6, b"a"),))]
-        for seconds in (1, 60):
-            assert await ask(3, seconds=seconds) == [(Piece.LAST_COMMANDS, ((7, b"b"),))]
-            disk.on_command(8, b"c")
-        assert await ask(3) == [INTERRUPTED]
+        assert await ask(3) == [(Piece.LAST_COMMANDS, ((7, b"b"),))]
+
+
+async def test_the_last_piece_stays_the_same_until_the_transfer_expires(tmp_path):
+    async with supplying(tmp_path) as (disk, ask):
+        await ask(0)
+        await ask(1)
+        disk.on_command(6, b"a")
+        last_piece = [(Piece.LAST_COMMANDS, ((6, b"a"),))]
+        assert await ask(2) == last_piece
+        disk.on_command(7, b"b")
+        assert await ask(2, seconds=60) == last_piece
+        disk.on_command(8, b"c")
+        assert await ask(2) == [INTERRUPTED]
 
 
 async def test_a_new_transfer_replaces_the_peers_previous_one(tmp_path):

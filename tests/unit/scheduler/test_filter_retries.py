@@ -237,16 +237,22 @@ def test_a_loaded_scheduler_follows_the_labels_of_a_waiting_service(first_read, 
     assert [one.placed for one in decide(scheduler)] == [True]
 
 
-def test_a_global_task_follows_a_placement_and_the_labels_of_another_service():
-    def after_open_database(node, group):
-        labels = map(group.cluster.service_labels, group.cluster.tasks_of("db"))
-        return group.service_name == "db" or {} in labels
+def after_open_database(node, group):
+    labels = map(group.cluster.service_labels, group.cluster.tasks_of("db"))
+    return group.service_name == "db" or {} in labels
 
+
+def test_a_global_task_follows_the_placement_of_another_service():
     db, web = placement.service("db"), placement.service("web")
     scheduler = scheduler_with(after_open_database, db)
     decide(scheduler, task_of(web, 1, node_id="n1", slot=0))
     assert [one.new.node_id for one in decide(scheduler, task_of(db, 2))] == ["n0", "n1"]
-    scheduler.remove_task("t1")
+
+
+def test_a_global_task_follows_the_labels_of_another_service():
+    db, web = placement.service("db"), placement.service("web")
+    scheduler = scheduler_with(after_open_database, db)
+    decide(scheduler, task_of(db, 2))
     scheduler.upsert_service(placement.service("db", labels={"closed": "true"}))
     assert not decide(scheduler, task_of(web, 3, node_id="n1", slot=0))[0].placed
     scheduler.upsert_service(db)

@@ -184,3 +184,8 @@ def test_tasks_are_counted_by_an_engine_label():
 )
 def test_a_job_has_as_many_tasks_as_may_run_at_once(mode, count):
     assert len(plan(NODES, [ServiceSpec("job", TaskSpec(), mode=mode)]).assignments) == count
+
+
+def test_a_job_without_a_concurrency_limit_is_planned_whole():
+    spec = replace(service("job"), mode=ReplicatedJob(max_concurrent=0, total_completions=3))
+    assert len(plan([node("a")], [spec]).assignments) == 3

@@ -1,13 +1,11 @@
-"""The groups, scores, preferences, failures and expected room that decide a placement."""
+"""The groups, scores, preferences, failures and demand that decide a placement."""
 
 from fractions import Fraction
 
-from pyswarm import plan
-from pyswarm.model import GenericResource, ReplicatedJob, Task, TaskSpec, replace
+from pyswarm.model import GenericResource, Task, TaskSpec, replace
 from pyswarm.scheduler.matching.group import group_key
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS, Failures
 from pyswarm.scheduler.ranking.plugins import mistake_in_score
-from pyswarm.testing.placement import node, service
 from support.scheduler_harness import SchedulerHarness
 
 
@@ -46,21 +44,6 @@ def test_a_limit_on_the_first_spread_label_keeps_the_second_preference():
     preferences = ["spread=node.labels.zone", "spread=node.labels.rack"]
     swarm.add("web", replicas=2, preferences=preferences, max_replicas_per={"zone": 9})
     assert sorted(swarm.where("web")) == ["a", "c"]
-
-
-def test_a_job_without_a_concurrency_limit_is_planned_whole():
-    spec = replace(service("job"), mode=ReplicatedJob(max_concurrent=0, total_completions=3))
-    assert len(plan([node("a")], [spec]).assignments) == 3
-
-
-def test_a_growing_task_reserves_its_kept_room_and_that_of_a_job():
-    swarm = SchedulerHarness(a=2)
-    swarm.job("batch", 1, on="a")
-    swarm.add("web", 1, on="a")
-    swarm.service("web", 2)
-    swarm.update("web.1")
-    swarm.end("web.1")
-    assert swarm.where("web") == "(a)"
 
 
 def test_a_task_that_holds_no_units_creates_no_demand():

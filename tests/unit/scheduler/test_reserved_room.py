@@ -386,19 +386,20 @@ def test_all_services_with_the_same_needs_get_a_reason_and_later_a_node():
 
 
 @pytest.mark.parametrize(
-    "fields",
-    [{"created_at": 1.0, "queued_at": 5000.0}, {"replaces": "web.1"}],
+    ("name", "fields"),
+    [("second", {"created_at": 1.0, "queued_at": 5000.0}), ("web", {"replaces": "web.1"})],
     ids=["older", "successor"],
 )
-def test_a_refusal_does_not_apply_to_a_task_with_a_claim_of_its_own(fields):
+def test_a_refusal_does_not_apply_to_a_task_with_a_claim_of_its_own(name, fields):
     swarm = SchedulerHarness(a=1, b=0.5)
     swarm.job("unrelated", 0.5, on="b")
     swarm.add("web", 1)
     with swarm.batch():
         swarm.add("refused", 1)
-        swarm.service(name := "web" if "replaces" in fields else "second", 1)
+        swarm.service(name, 1)
         swarm.task(name, **fields)
-    assert swarm.where("refused") == "-" and swarm.where(name).endswith("(a)")
+    assert swarm.where("refused") == "-"
+    assert swarm.where(name).endswith("(a)")
 
 
 def test_each_task_of_a_global_job_reserves_its_own_node():
@@ -748,3 +749,13 @@ def test_a_gang_of_two_specs_is_served_as_a_whole_and_leaves_nothing_waiting():
     swarm.scheduler.upsert_network(Network("net", NetworkSpec("net")))
     swarm.node("c", cpus=1)
     assert swarm.where("later") == "c"
+
+
+def test_a_growing_task_reserves_its_kept_room_and_that_of_a_job():
+    swarm = SchedulerHarness(a=2)
+    swarm.job("batch", 1, on="a")
+    swarm.add("web", 1, on="a")
+    swarm.service("web", 2)
+    swarm.update("web.1")
+    swarm.end("web.1")
+    assert swarm.where("web") == "(a)"

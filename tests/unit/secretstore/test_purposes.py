@@ -52,22 +52,32 @@ def test_a_dump_of_format_1_loads_unless_authentication_is_required(data):
         SecretStore.load(saved, sealer, require_authenticated=True)
 
 
-def test_a_dump_of_a_later_format_or_with_stray_characters_is_refused():
+def test_a_dump_of_a_later_format_is_refused():
+    store = SecretStore()
+    form = json.loads(store.dump()) | {"format": 4}
+    with pytest.raises(InvalidArgument, match="has format 4"):
+        SecretStore.load(json.dumps(form).encode(), store.sealer)
+
+
+def test_a_dump_with_stray_characters_is_refused():
     store = SecretStore()
     form = json.loads(store.dump())
-    with pytest.raises(InvalidArgument, match="has format 4"):
-        SecretStore.load(json.dumps(form | {"format": 4}).encode(), store.sealer)
     form["sealed"][2] += "!"
     with pytest.raises(InvalidArgument, match="not a dump"):
         SecretStore.load(json.dumps(form).encode(), store.sealer)
 
 
-def test_a_payload_without_a_purpose_keeps_its_released_context_and_must_have_its_length():
+def open_as_released(data):
+    """Open data that an early release has sealed as a payload of four bytes."""
     key, nonce = bytes(32), bytes(12)
+    ciphertext = AESGCM(key).encrypt(nonce, data, b"pyswarm payload 1 1 4")
+    return Sealer(key).open(Sealed(1, nonce, ciphertext, 4, b""))
 
-    def sealed(data):
-        return Sealed(1, nonce, AESGCM(key).encrypt(nonce, data, b"pyswarm payload 1 1 4"), 4, b"")
 
-    assert Sealer(key).open(sealed(b"data")) == b"data"
+def test_a_payload_without_a_purpose_keeps_its_released_context():
+    assert open_as_released(b"data") == b"data"
+
+
+def test_a_payload_must_have_its_stated_length():
     with pytest.raises(PayloadDamaged):
-        Sealer(key).open(sealed(b"longer"))
+        open_as_released(b"longer")

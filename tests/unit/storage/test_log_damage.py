@@ -365,18 +365,22 @@ def test_a_torn_write_that_fills_the_segment_is_cut_off(tmp_path) -> None:
     assert Log(tmp_path, sealed=False).recovered.entries == entries(1, 2)
 
 
-@pytest.mark.parametrize(("segment_bytes", "tail"), [(0, b"x" * 99), (9999, b"x" + bytes(98))])
-def test_a_torn_write_of_an_older_version_ends_in_zeros_or_with_its_segment(
-    tmp_path, segment_bytes, tail
-):
-    (path,) = forge(tmp_path, [state(), FIRST])
+def torn_by_an_older_version(directory, tail):
+    """Write a segment that states no size and ends with ``tail``, and return its size."""
+    (path,) = forge(directory, [state(), FIRST])
     data = path.read_bytes()[:-TRAILER_BYTES] + tail
-    path.write_bytes(
-        attrs.evolve(decode_header(data, SEGMENT, ""), reserved=0).encode() + data[HEADER_BYTES:]
-    )
-    assert Log(
-        tmp_path, sealed=False, segment_bytes=segment_bytes or len(data)
-    ).recovered.entries == (entry(1),)
+    header = attrs.evolve(decode_header(data, SEGMENT, ""), reserved=0)
+    return path.write_bytes(header.encode() + data[HEADER_BYTES:])
+
+
+def test_a_torn_write_of_an_older_version_may_end_in_zeros(tmp_path):
+    torn_by_an_older_version(tmp_path, b"x" + bytes(98))
+    assert Log(tmp_path, sealed=False, segment_bytes=9999).recovered.entries == (entry(1),)
+
+
+def test_a_torn_write_of_an_older_version_may_end_with_its_segment(tmp_path):
+    size = torn_by_an_older_version(tmp_path, b"x" * 99)
+    assert Log(tmp_path, sealed=False, segment_bytes=size).recovered.entries == (entry(1),)
 
 
 def test_a_segment_that_a_crash_has_left_after_a_snapshot_is_removed(tmp_path) -> None:

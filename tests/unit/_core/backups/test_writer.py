@@ -1,6 +1,5 @@
 """The records and snapshots that a leader writes, and what it does about failures."""
 
-from contextlib import nullcontext
 from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -692,16 +691,25 @@ def test_an_incomplete_record_keeps_the_former_description(had_data, monkeypatch
     assert (there.head.node_id, there.head.has_data) == ("former", had_data)
 
 
-@pytest.mark.parametrize("keys_version", [0, 1])
-def test_the_key_of_early_releases_is_trusted_only_until_a_rotation(keys_version):
+def backed_up_by_an_early_release(keys_version):
     leader, there = backed_up(keys_version=keys_version)
-    there[name(1)] = there.codec(b"former").encode(
-        there.head, layout.backup_key(leader.store.swarm)
-    )
+    early_key = layout.backup_key(leader.store.swarm)
+    there[name(1)] = there.codec(b"former").encode(there.head, early_key)
     leader.elect()
-    with pytest.raises(WrongSecret) if keys_version else nullcontext():
+    return leader, there
+
+
+def test_the_key_of_early_releases_is_trusted_before_a_rotation():
+    leader, there = backed_up_by_an_early_release(keys_version=0)
+    leader.append()
+    assert there.numbers() == [1, 2]
+
+
+def test_the_key_of_early_releases_is_refused_after_a_rotation():
+    leader, there = backed_up_by_an_early_release(keys_version=1)
+    with pytest.raises(WrongSecret):
         leader.append()
-    assert len(there.numbers()) == 2 - keys_version
+    assert there.numbers() == [1]
 
 
 def test_an_upload_is_dropped_if_another_owner_may_have_removed_its_parts():
@@ -716,10 +724,15 @@ def test_an_upload_is_dropped_if_another_owner_may_have_removed_its_parts():
     assert second.sync().is_backed_up()
 
 
-def test_a_snapshot_states_its_size_and_needs_no_unlock_key_without_autolock():
+def test_a_snapshot_states_its_size():
+    _, there = backed_up()
+    chunks = there.restore().restored.state.snapshot.chunks
+    assert there.head.snapshot.size == sum(map(len, chunks))
+
+
+def test_a_snapshot_needs_no_unlock_key_without_autolock():
     leader, there = backed_up()
-    snapshot, state = there.head.snapshot, there.restore().restored.state
-    assert (snapshot.size, snapshot.lock) == (sum(map(len, state.snapshot.chunks)), "")
+    assert there.head.snapshot.lock == ""
     assert leader.is_backed_up(unlock_key=b"unused")
 
 

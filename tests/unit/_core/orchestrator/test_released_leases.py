@@ -190,11 +190,16 @@ def test_the_address_that_was_kept_for_a_removed_node_goes_to_a_task():
     assert not swarm.live(web, TaskState.NEW)
 
 
-@pytest.mark.parametrize("ports", [[], ["30009:80"], None])
+@pytest.mark.parametrize("ports", [[], ["30009:80"]])
 def test_the_search_for_a_port_ignores_a_service_that_has_given_up_its_chosen_port(ports):
     swarm = ReconcilerHarness(0)
-    web = swarm.create(spec(ports=[80]))
-    swarm.remove(web) if ports is None else swarm.update(web, spec(ports=ports))
+    swarm.update(swarm.create(spec(ports=[80])), spec(ports=ports))
+    assert ports_of(swarm, swarm.create(spec("other", ports=[80]))) == [30000]
+
+
+def test_the_search_for_a_port_ignores_a_removed_service():
+    swarm = ReconcilerHarness(0)
+    swarm.remove(swarm.create(spec(ports=[80])))
     assert ports_of(swarm, swarm.create(spec("other", ports=[80]))) == [30000]
 
 

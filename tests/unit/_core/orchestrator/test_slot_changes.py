@@ -500,12 +500,14 @@ def test_a_drain_takes_the_next_step_that_the_budget_allows(keys, tasks, expecte
     assert Scene(keys, tasks).run(Moves).result == expected
 
 
-@table(
-    (FIRST, ["1 drained running"], "CREATED"),
-    (GANG | BUDGET | UPDATING, [new("1 drained starting"), "2 a running"], "UPDATED"),
-)
-def test_a_move_is_no_restart_and_an_update_awaits_it_if_its_task_never_ran(keys, tasks, expected):
-    assert Scene(keys, tasks).run(Moves).created[0].origin.name == expected
+def test_a_move_is_no_restart():
+    scene = Scene(FIRST, ["1 drained running"])
+    assert scene.run(Moves).created[0].origin.name == "CREATED"
+
+
+def test_an_update_awaits_the_move_of_a_new_task_that_never_ran():
+    scene = Scene(GANG | BUDGET | UPDATING, [new("1 drained starting"), "2 a running"])
+    assert scene.run(Moves).created[0].origin.name == "UPDATED"
 
 
 def marked(text="1 a running"):
@@ -750,17 +752,16 @@ def test_the_newest_tasks_that_exceed_a_node_are_unfit(keys):
     assert [task.slot for task in unfit_tasks(store, store.node("a"))] == [6]
 
 
-@table(
-    (
-        {},
-        [task(f"{slot} a running", assigned_generic=(GenericResource("gpu", 2),)) for slot in "12"],
-        [2],
-    ),
-    (COMPLETED | {"constraints": ["node.id==b"]}, [old("1 a running", spec=TaskSpec())], [1]),
-)
-def test_units_or_the_constraints_of_its_service_alone_can_make_a_task_unfit(keys, tasks, expected):
-    store = Scene(keys, tasks).store
-    assert [task.slot for task in unfit_tasks(store, store.node("a"))] == expected
+def test_a_lack_of_units_alone_makes_a_task_unfit():
+    gpus = (GenericResource("gpu", 2),)
+    store = Scene({}, [task(f"{slot} a running", assigned_generic=gpus) for slot in (1, 2)]).store
+    assert [one.slot for one in unfit_tasks(store, store.node("a"))] == [2]
+
+
+def test_the_constraints_of_its_service_alone_make_a_task_unfit():
+    keys = COMPLETED | {"constraints": ["node.id==b"]}
+    store = Scene(keys, [old("1 a running", spec=TaskSpec())]).store
+    assert [one.slot for one in unfit_tasks(store, store.node("a"))] == [1]
 
 
 CHECKED = {"healthcheck": {"test": ["CMD", "true"]}}

@@ -270,14 +270,20 @@ async def test_an_inner_lease_needs_the_outer_one_for_writes_but_not_for_its_rel
         assert await tokens(cluster) == []
 
 
-def test_blocking_code_waits_for_the_loss_and_can_release(link):
-    link.plan(RenewLock, then=lost)
+def test_blocking_code_can_release_a_lock_early():
     with blocking.Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
         cluster = swarm.leader()
         with cluster.lock("door") as lease:
             lease.release()
             cluster.lock("door", timeout=0).start().release()
-        with pytest.raises(LeaseLost), cluster.lock("door", timeout=0) as lease:
+        with cluster.lock("door", timeout=0) as lease:
+            assert lease.is_held
+
+
+def test_blocking_code_can_wait_for_the_loss_of_a_lease(link):
+    link.plan(RenewLock, then=lost)
+    with blocking.Block(LocalSwarm(1, 0, virtual_time=True)) as swarm:
+        with pytest.raises(LeaseLost), swarm.leader().lock("door", timeout=0) as lease:
             answers = [lease.wait_lost(8), lease.wait_lost(8)]
         assert answers == [False, True]
 
@@ -494,24 +500,47 @@ async def test_a_block_that_fails_waits_for_its_release(link):
 # -- singletons, controllers and partitions
 
 
+def with_older_swarm(monkeypatch, format):
+    monkeypatch.setattr(locks, "has_format", lambda _, needed: needed <= format)
+
+
+def with_older_daemon(monkeypatch, format):
+    monkeypatch.setattr(Member, "peer_format", format)
+
+
 @pytest.mark.parametrize(("format", "rank"), [(4, 0), (5, 3), (6, 3), (7, 3)])
-@pytest.mark.parametrize("older", ["swarm", "daemon"])
-async def test_a_request_has_only_the_fields_that_its_readers_know(
-    link, monkeypatch, older, format, rank
+@pytest.mark.parametrize("make_older", [with_older_swarm, with_older_daemon])
+async def test_a_rank_is_sent_only_to_readers_that_know_it(
+    link, monkeypatch, make_older, format, rank
 ):
     async with link.cluster() as cluster:
-        if older == "swarm":
-            monkeypatch.setattr(locks, "has_format", lambda _, needed: needed <= format)
-        else:
-            monkeypatch.setattr(Member, "peer_format", format)
-        async with locks.hold_lock(cluster, "door", 1, None, rank=3, overdue=lambda: (2,)) as lease:
+        make_older(monkeypatch, format)
+        async with locks.hold_lock(cluster, "door", 1, None, rank=3):
+            assert link.last[AcquireLock].rank == rank
+
+
+@pytest.mark.parametrize(("format", "is_sent"), [(4, False), (5, False), (6, False), (7, True)])
+@pytest.mark.parametrize("make_older", [with_older_swarm, with_older_daemon])
+async def test_a_singletons_state_is_sent_only_to_readers_that_know_it(
+    link, monkeypatch, make_older, format, is_sent
+):
+    async with link.cluster() as cluster:
+        make_older(monkeypatch, format)
+        async with locks.hold_lock(cluster, "door", 1, None, overdue=lambda: (2,)):
             await trio.sleep(0.3)
-            await cluster.locks._release_partitions(lease._id, (), (), "boom", ((0, "boom"),))
-        acquire, renew = link.last[AcquireLock], link.last[RenewLock]
-        assert acquire.rank == rank
-        assert acquire.is_singleton == renew.is_singleton == bool(renew.overdue) == (format == 7)
-        if older == "swarm":
-            assert bool(link.last[ReleasePartitions].failures) == (format == 7)
+        assert link.last[AcquireLock].is_singleton == is_sent
+        assert link.last[RenewLock].is_singleton == is_sent
+        assert bool(link.last[RenewLock].overdue) == is_sent
+
+
+@pytest.mark.parametrize(("format", "is_sent"), [(4, False), (5, False), (6, False), (7, True)])
+async def test_failures_of_partitions_are_sent_only_to_a_swarm_that_knows_them(
+    link, monkeypatch, format, is_sent
+):
+    async with link.cluster() as cluster, cluster.lock("door") as lease:
+        with_older_swarm(monkeypatch, format)
+        await cluster.locks._release_partitions(lease._id, (), (), "boom", ((0, "boom"),))
+        assert bool(link.last[ReleasePartitions].failures) == is_sent
 
 
 async def test_a_plain_lock_needs_no_option_that_the_oldest_daemons_lack(link, monkeypatch):
@@ -530,15 +559,30 @@ async def test_a_controller_gives_way_only_to_a_higher_rank(link, rank, is_outra
         assert waiting.cancelled_caught != is_outranked
 
 
-async def test_a_holder_of_partitions_is_woken_by_a_new_share_and_by_its_removal(link):
+async def first_share(cluster):
+    """Return the lock and the count of a holder of two partitions, while others want three."""
+    for id, count in [("holder", 2), ("waiter", 3), ("second waiter", 3)]:
+        await cluster.locks._acquire(id, "door", 10, 1, True, partitions=count)
+    return await cluster.locks._wait_share("holder", None)
+
+
+async def test_a_holder_of_partitions_learns_its_share_and_the_count_in_use(link):
     async with link.cluster() as cluster:
-        for id, count in [("holder", 2), ("waiter", 3), ("second waiter", 3)]:
-            await cluster.locks._acquire(id, "door", 10, 1, True, partitions=count)
-        known, count = await cluster.locks._wait_share("holder", None)
+        known, count = await first_share(cluster)
         assert len(known.owned) == count == 2
+
+
+async def test_a_renewal_does_not_wake_a_holder_of_partitions(link):
+    async with link.cluster() as cluster:
+        known, _ = await first_share(cluster)
         await cluster.locks._renew("holder")
         with pytest.raises(trio.TooSlowError), trio.fail_after(1):
             await cluster.locks._wait_share("holder", known)
+
+
+async def test_its_removal_wakes_a_holder_of_partitions(link):
+    async with link.cluster() as cluster:
+        known, _ = await first_share(cluster)
         await cluster.locks.release("door")
         assert await cluster.locks._wait_share("holder", known) == (None, 0)
 
@@ -567,12 +611,16 @@ async def test_a_lagging_manager_catches_up_before_it_judges_a_lease():
             await lagging.locks._wait_outranked("door", 2)
 
 
-async def test_a_manager_without_a_leader_reports_problems_and_keeps_a_controllers_rank():
+async def test_a_manager_without_a_leader_still_lists_the_problems_of_locks():
     async with LocalSwarm(3, 0, virtual_time=True) as swarm:
         follower = next(one for one in swarm.managers if not one.is_leader)
         swarm.network.isolate(follower.addr)
         assert await follower.locks._problems() == []
-        swarm.network.heal()
+
+
+async def test_a_manager_that_is_starting_keeps_a_controllers_rank():
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+        follower = next(one for one in swarm.managers if not one.is_leader)
         starting = await swarm.restart(await swarm.crash(follower), wait=False)
         assert (await starting.locks._acquire("a", "door", 10, 1, True, rank=3)).rank == 3
 

@@ -253,7 +253,13 @@ def test_a_token_is_not_reused_after_a_release_in_the_turn_of_its_grant(format):
 
 def test_a_token_is_not_reused_when_its_time_is_rounded():
     door, tokens = Door(token_floor=2.2e9), []  # from 2038 on, a float can lose a microsecond
-    door.turn(*[lambda tx: tokens.append(acquire("a")(tx).token), release("a")] * 20)
+
+    def acquire_repeatedly(tx):
+        for _ in range(20):
+            tokens.append(acquire("a")(tx).token)
+            release("a")(tx)
+
+    door.turn(acquire_repeatedly)
     assert tokens == sorted(set(tokens))
 
 
