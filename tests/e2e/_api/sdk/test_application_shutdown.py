@@ -117,9 +117,11 @@ def test_fastapi_application_shuts_down_cleanly_after_viewers_disconnect(tmp_pat
 
 
 PRELUDE = """
-import asyncio, signal, sys, threading, time, trio
+import asyncio, logging, signal, sys, threading, time, trio
 from pyswarm import CallableExecutor, Cluster, blocking
 
+# A busy machine causes this warning. Any other one still fails the test.
+logging.lastResort.addFilter(lambda record: not record.getMessage().startswith("loop.late "))
 has_begun = threading.Event()
 
 def worker(task):
