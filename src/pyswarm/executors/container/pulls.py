@@ -5,7 +5,9 @@ started the pull is cancelled, a waiting task takes over. A task with other cred
 registry again, which is quick, since the layers exist.
 
 A pull is given up when it makes no progress. Two kinds of silence are normal: an engine says little
-while it unpacks a layer, and nothing while a layer waits behind its other downloads.
+while it unpacks a layer, and nothing while a layer waits behind its other downloads. A mirror
+may also be silent until it has fetched a layer, so the next attempt at a missing image waits
+longer.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ swarm a write."""
 
 REGISTRY_SILENCE_S = 30.0  # how long a registry may be silent before the local image is used
 STALL_S = 90.0  # the same without a local image
+STALLED_MAX = 64  # the number of images whose stalled pulls are remembered
 MB = 1_000_000
 UNPACKED_PER_S = MB / 2  # far slower than any working disk
 
@@ -102,6 +105,7 @@ class Pulls:
     def __init__(self, client: EngineClient) -> None:
         self._client = client
         self._in_progress: dict[str, _Pull] = {}
+        self._patience_s: dict[str, float] = {}  # for missing images whose last pull has stalled
 
     async def pull(
         self, image: ImageReference, auth: str, report: Callable[[str], None], *, is_present: bool
@@ -120,9 +124,15 @@ class Pulls:
         pull = self._in_progress[name] = _Pull(auth, PullProgress(name))
         try:
             async with _reporting(report, pull.progress):
-                pull.problem = await self._pull(
-                    image, pull, REGISTRY_SILENCE_S if is_present else STALL_S
+                silence_s = (
+                    REGISTRY_SILENCE_S if is_present else self._patience_s.get(name, STALL_S)
                 )
+                pull.problem = await self._pull(image, pull, silence_s)
+            self._patience_s.pop(name, None)
+            if pull.silence.cancelled_caught and not is_present:
+                self._patience_s[name] = 2 * silence_s
+                if len(self._patience_s) > STALLED_MAX:
+                    del self._patience_s[next(iter(self._patience_s))]
             pull.is_over = True
         finally:
             del self._in_progress[name]

@@ -73,3 +73,19 @@ async def test_a_pull_is_given_up_only_without_progress(messages, beside, succee
         nursery.start_soon(pull, "other:1")
         problem = await pull("app:1")
     assert problem == "" if succeeds else "no progress" in problem
+
+
+@pytest.mark.virtual_time
+async def test_a_mirror_that_is_always_silent_for_minutes_delivers_at_a_later_attempt() -> None:
+    async def stream(name):
+        await trio.sleep(200)
+        yield line("Pull complete", "a")
+
+    engine, image = FakeEngine("node"), ImageReference.parse("app:1")
+    engine.pull, pulls = stream, Pulls(engine.executor.client)
+    problems = [await pulls.pull(image, "", lambda _: None, is_present=False) for _ in range(3)]
+    assert problems == [
+        "the pull made no progress for 90 s",
+        "the pull made no progress for 180 s",
+        "",
+    ]
