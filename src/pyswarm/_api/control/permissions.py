@@ -288,7 +288,8 @@ def _seen_events(access: Access, events: Sequence[Event]) -> list[Event]:
 _HIDDEN_PROBLEMS = {
     "object-stuck": "an object is stuck",
     "work-failing": "a singleton, partition or controller keeps failing",
-    "work-stuck": "a singleton, partition or controller still runs after its cancellation",
+    "work-stuck": "a singleton, partition or controller still runs after its cancellation, "
+    "or a scaling rule hangs",
     "work-unowned": "nobody runs a singleton, partition or controller",
 }
 

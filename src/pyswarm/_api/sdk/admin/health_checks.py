@@ -233,7 +233,7 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *_node_problems(status, contents.nodes),
         *_service_problems(contents),
         *(_problem("object-stuck", text) for text in contents.stuck_objects),
-        *(_problem(code, text) for code, text in contents.work_problems),
+        *(_work_problem(code, text) for code, text in contents.work_problems),
         *_quota_problems(status),
         *_voter_warnings(contents.nodes),
         *_option_warnings(status),
@@ -247,6 +247,12 @@ def _problem(code: str, *parts: str, advice: str = "") -> Problem:
     message, advice = ": ".join(filter(None, parts)), advice or ADVICE.get(code, "")
     message = f"{message}; {advice}" if advice else message
     return Problem(code, "warning" if code in WARNINGS else "error", message)
+
+
+def _work_problem(code: str, text: str) -> Problem:
+    is_rule = code == "work-stuck" and text.startswith("autoscaler ")  # it is never cancelled
+    advice = "give the rule's calls a timeout, or restart that process" if is_rule else ""
+    return _problem(code, text, advice=advice)
 
 
 def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:

@@ -327,6 +327,7 @@ async def test_the_slow_rule_of_a_single_replica_is_reported_and_still_takes_eff
     ):
         await swarm.advance(150)
         assert await problems(cluster) == ["autoscaler web: its rule hangs"]
+        assert "cancelled" not in (await cluster.health()).problems[0].message
         await swarm.advance(75)
         assert await replicas(web) == 3
         assert await problems(cluster) == []
