@@ -207,7 +207,8 @@ def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
     old to keep."""
     if task.desired_state is TaskState.REMOVE:
         return False
-    if not has_ended(task):
+    # A task that was rejected while it waited for its start still keeps room for a restart.
+    if not has_ended(task) or task.desired_state is TaskState.READY:
         return not overlaps
     return (task.job_iteration or 0) <= iteration - RUNS_KEPT
 

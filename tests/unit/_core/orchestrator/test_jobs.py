@@ -248,3 +248,16 @@ def test_a_new_leader_skips_a_finished_job_until_it_loses_a_completion() -> None
     world.turn(lambda tx: tx.delete("task", lost.id, Reason("test")))
     world.run(5)
     assert completed(world, service_id) == [0, 1]
+
+
+def test_a_new_run_retires_a_task_that_was_rejected_during_its_restart_delay() -> None:
+    world = ReconcilerHarness()
+    service_id = job(world, ReplicatedJob())
+    world.run(0.5)
+    world.report(*world.live(service_id), TaskState.FAILED)
+    waiting = world.tasks(service_id)[-1]
+    world.report(waiting, TaskState.REJECTED)
+    world.change(service_id)
+    world.run(60)
+    assert completed(world, service_id, 1) == [0]
+    assert TaskState.READY not in [task.desired_state for task in world.tasks(service_id)]
