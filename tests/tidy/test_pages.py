@@ -79,6 +79,7 @@ def test_commands_have_the_options_that_are_shown() -> None:
     for page in (ROOT / "README.md", *PAGES):
         for line in re.findall(r"\bpyswarm ([a-z]+(?: [^`\n]*)?)[`\n]", page.read_text()):
             own = line.partition(" -- ")[0]  # the rest belongs to the command that it runs
+            own = re.sub(r"--args '[^']*'", "--args", own)
             shown = set(re.findall(r"(?<![^ \[])--?[a-zA-Z][\w-]*", own))
             assert shown <= options_of(line.split()), f"{page.name}: pyswarm {line}"
             found += bool(shown)

@@ -391,7 +391,7 @@ class Rollout:
         task, status = slot.incumbent, self.service.update_status
         if status is None or self.settings.failure_action is FailureAction.CONTINUE:
             return None
-        if task is None or self.has_created(task) or not self._is_new(task):
+        if task is None or not self._is_new(task) or self._has_started(task, slot):
             return None
         earlier = list(filter(self._is_new, slot.tasks[: slot.tasks.index(task)]))
         for old, new in pairwise([*earlier, task]):
