@@ -68,6 +68,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.spec_history import has_same_template, known_specs, towards_working
+from pyswarm.model.states import SpecVerdict
 from pyswarm.secretstore import version_of
 
 KINDS: dict[type, str] = {RemoveNetwork: "network", RemoveSecret: "secret", RemoveConfig: "config"}
@@ -306,9 +307,9 @@ def _earlier_release(view: Reader, service: Service, recorded: ServiceSpec) -> S
     place. The rotation stays, unless it may be the reason why the service fails."""
     spec, digest = recorded, template_digest(view, service.spec)
     if template_digest(view, recorded) != digest:
-        good = (one.spec for one in known_specs(service) if one.verdict.is_good)
+        specs = (one.spec for one in known_specs(service) if one.verdict is not SpecVerdict.FAILED)
         # A removed version has another digest than its successor, unless it was the first.
-        usable = (with_surviving_versions(view, one) for one in good)
+        usable = (with_surviving_versions(view, one) for one in specs)
         spec = next((one for one in usable if template_digest(view, one) != digest), recorded)
         spec = attrs.evolve(spec, mode=service.spec.mode)
     if phase_of(service) is Phase.FAILED:

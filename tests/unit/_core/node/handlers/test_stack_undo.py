@@ -306,14 +306,18 @@ def test_a_new_label_of_a_secret_is_no_rotation(shop):
     assert step.rollback and shop.release() == ("v2", "key")
 
 
-def test_an_undo_after_a_rotation_skips_a_previous_spec_that_has_not_worked(shop):
-    shop.deploy("web", "bad")
+@pytest.mark.parametrize(
+    ("verdict", "image"), [(SpecVerdict.UNKNOWN, "previous"), (SpecVerdict.FAILED, "v1")]
+)
+def test_an_undo_after_a_rotation_skips_the_previous_spec_only_if_it_failed(shop, verdict, image):
+    shop.deploy("web", "previous")
+    shop.judge_web(verdict)
     own = shop.deploy("web", "v2")
     shop.add_version()
     # An update that awaits approval keeps its previous spec through a rotation.
     shop.put(evolve(shop["web"], spec=shop.step("web", "v2", "key_v2").spec))
     shop.undo(own)
-    assert shop.release() == ("v1", "key_v2")
+    assert shop.release() == (image, "key_v2")
 
 
 def test_an_overtaken_deployment_is_undone_by_a_rollback_to_the_spec_before_it(shop):
