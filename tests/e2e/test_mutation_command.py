@@ -177,8 +177,15 @@ def test_bad_arguments_are_usage_errors(project, monkeypatch, capsys, folder, ar
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("kill", ["kill", "killpg"])
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(
+    ("kill", "number"),
+    [
+        ("kill", signal.SIGTERM),
+        ("killpg", signal.SIGINT),
+        pytest.param("kill", signal.SIGINT, marks=pytest.mark.release),
+        pytest.param("killpg", signal.SIGTERM, marks=pytest.mark.release),
+    ],
+)
 def test_an_interrupted_run_leaves_no_process_and_no_file(project, kill, number):
     began, temporary = project / "began", project / ".tmp"
     temporary.mkdir()

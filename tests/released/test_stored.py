@@ -61,6 +61,18 @@ async def goes_on(cluster: Cluster, secret: str) -> None:
     assert [line.text async for line in service.logs()] == [f"/run/secrets/password={secret}"]
 
 
+EXTREME_COMMITS = (min(FORMATS, key=FORMATS.get), max(FORMATS, key=FORMATS.get))
+mainly_oldest_and_newest = pytest.mark.parametrize(
+    "commit",
+    [
+        pytest.param(one, marks=() if one in EXTREME_COMMITS else pytest.mark.release)
+        for one in FORMATS
+    ],
+)
+"""For rules of the upgrade itself, which do not depend on what was stored."""
+
+
+@mainly_oldest_and_newest
 async def test_the_first_call_after_upgrading_the_only_manager_may_use_new_features(stored) -> None:
     async with opened(stored / "manager", MANAGER, wait=False) as manager:
         budget = {"pyswarm.max-unavailable": "1"}
@@ -68,6 +80,7 @@ async def test_the_first_call_after_upgrading_the_only_manager_may_use_new_featu
         assert policy_of(service.spec).budget
 
 
+@mainly_oldest_and_newest
 async def test_a_quota_can_be_set_at_once_after_an_upgrade(stored, commit) -> None:
     if FORMATS[commit] >= 7:
         pytest.skip("this release had a quota already")
@@ -80,6 +93,7 @@ async def test_a_quota_can_be_set_at_once_after_an_upgrade(stored, commit) -> No
         assert (status.format, status.state_quota) == (FORMAT - 1, 2**30)
 
 
+@mainly_oldest_and_newest
 async def test_a_feature_of_the_previous_release_leaves_the_undo_window_open(stored) -> None:
     async with opened(stored / "manager", MANAGER, wait=False) as manager:
         await manager.rotate_keys(wait=False)

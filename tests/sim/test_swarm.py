@@ -37,7 +37,7 @@ def test_mixed_workload_has_no_violations(first: int) -> None:
     assert summary["virtual_s"] > CHUNK * 60.0
 
 
-@pytest.mark.seeds("first", range(0, 50, 25))
+@pytest.mark.seeds("first", range(0, 50, 25), others=pytest.mark.release)
 def test_short_histories_of_every_workload_have_no_violations(first: int) -> None:
     found = [(seed, SHORT.play(seed).violations) for seed in range(first, first + 25)]
     assert not [one for one in found if one[1]], f"{SHORT}.play(seed)"

@@ -43,7 +43,7 @@ def test_a_stale_patch_does_not_count_as_a_found_bug(stale) -> None:
         hunt(bug)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.seeds("seed", range(5), others=pytest.mark.release)
 def test_frequent_handovers_are_linearizable_without_a_planted_bug(seed) -> None:
     history = RaftSimulation(seed, faults=HANDOVERS, lease_reads=True)
     history.run()
