@@ -9,6 +9,7 @@ from pyswarm._core.node.handlers import control
 from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm._core.sim.campaign import Plan
 from pyswarm.model.requests import MoveTasks
+from pyswarm.scheduler.matching.reservation import Reservation
 from pyswarm.testing.placement import fleet, node, requests, service
 
 pytestmark = pytest.mark.long
@@ -60,6 +61,20 @@ def test_a_planted_bug_violates_its_invariant(invariant, before, actions, bug, m
     assert violated(before, actions) == set()
     monkeypatch.setattr(*bug)
     assert invariant in violated(before, actions)
+
+
+def test_no_service_may_overtake_a_reservation_that_waits_only_for_a_job(monkeypatch):
+    job = service("batch", reserve_cpu=2, mode="replicated-job")
+    before = fleet([A], [job, service("web", reserve_cpu=1)])
+    actions = [
+        deploy(service("large", reserve_cpu=3)),
+        deploy(service("bystander")),
+        deploy(service("web", reserve_cpu=1, replicas=2)),
+    ]
+    assert violated(before, actions) == set()
+    always = property(lambda self: True, lambda self, value: None)
+    monkeypatch.setattr(Reservation, "is_tentative", always, raising=False)
+    assert violated(before, actions) == {"reservations"}
 
 
 @pytest.mark.release

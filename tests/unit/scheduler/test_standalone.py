@@ -174,6 +174,78 @@ def test_a_subclass_can_assign_the_members_that_belong_to_parts():
     assert (ByShape().by_shape, Scheduler().by_shape) == (True, False)
 
 
+def test_an_unreported_service_loses_its_priority_when_its_latest_task_has_none():
+    scheduler = with_node(2)
+    submit(scheduler, "batch", 1)
+    urgent = service_spec("web", image="work", reserve_cpu=1, priority=5)
+    scheduler.upsert_task(pending_task(urgent, 1, now=1))
+    scheduler.schedule(1)
+    ordinary = service_spec("web", image="work", reserve_cpu=1)
+    scheduler.upsert_task(pending_task(ordinary, 2, now=2))
+    assert evicted(scheduler, 2) == []
+
+
+def test_a_successor_may_take_its_incumbents_node_among_services_of_many_sizes():
+    scheduler = with_node(4)
+    submit(scheduler, "web", 1)
+    scheduler.schedule(0)
+    scheduler.upsert_node(ready_node("b", cpus=16))
+    for number in range(1, 10):
+        submit(scheduler, f"other-{number}", number / 10, constraints=["node.id==b"])
+    scheduler.schedule(1)
+
+    def successor_node(cpus):
+        task = pending_task(service_spec("web", image="work", reserve_cpu=cpus), 1, now=2)
+        scheduler.upsert_task(replace(task, id="new", incumbent="web.1", queued_at=1.0))
+        given = nodes_given(scheduler, 2)
+        scheduler.remove_task("new")
+        return given["new"]
+
+    assert successor_node(cpus=3) == "a"
+    assert successor_node(cpus=4) == "b"
+
+
+def test_a_reservation_never_satisfies_a_filter_that_looks_at_the_whole_cluster():
+    def needs_db(node, group):
+        names = [task.service_name for one in group.cluster.nodes for task in one.tasks.values()]
+        return group.service_name != "web" or "db" in names
+
+    scheduler = with_node(1, filters=[needs_db])
+    submit(scheduler, "batch", 1, now=1, mode="replicated-job")
+    submit(scheduler, "db", 1, now=2)
+    submit(scheduler, "other", 0, now=3)
+    submit(scheduler, "web", 0, now=4)
+    assert placed(scheduler, 4) == ["batch.1", "other.1"]
+
+
+def test_a_node_whose_score_is_no_number_ranks_last():
+    class Careless:
+        name = "careless"
+
+        def score(self, node, group):
+            return (None,) if node.id == "a" else (1,)
+
+    scheduler = with_node(1, strategy=Careless())
+    scheduler.upsert_node(ready_node("b", cpus=1))
+    submit(scheduler, "web", 1)
+    assert nodes_given(scheduler, 0) == {"web.1": "b"}
+
+
+def test_a_task_that_finds_no_room_does_not_hold_up_a_smaller_one():
+    scheduler, job = with_node(4), {"mode": "replicated-job"}
+    for now, cpus in enumerate([2, 5, 6, 1]):
+        submit(scheduler, f"needs-{cpus}", cpus, now=now, **job)
+    assert placed(scheduler, 4) == ["needs-2.1", "needs-1.1"]
+
+
+def test_a_larger_job_reserves_room_although_a_smaller_one_follows_an_equal_job():
+    scheduler, job = with_node(4), {"mode": "replicated-job"}
+    for now, (name, cpus) in enumerate({"running": 4, "first": 1, "equal": 1, "larger": 2}.items()):
+        submit(scheduler, name, cpus, now=now, **job)
+    reserving = [one.new.id for one in scheduler.schedule(4) if one.new.reserved_on]
+    assert reserving == ["first.1", "larger.1"]
+
+
 def test_the_guarded_filters_can_be_assigned():
     scheduler = Scheduler(filters=[lambda node, group: False])
     scheduler.guarded_filters = ()
