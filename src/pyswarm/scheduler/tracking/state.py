@@ -150,6 +150,7 @@ class ClusterState:
         self.cluster._reserved = self.reservations.in_force
         self._have_run: dict[str, None] = {}  # reported services of which a task has stopped
         self.stopping: dict[str, None] = {}  # the placed tasks that are being shut down
+        self._stopping_by_service: dict[str, dict[str, None]] = {}
         self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
         self.ended_jobs: list[str] = []
         """The service of each task in ``jobs`` that has left its node since the last decision."""
@@ -297,8 +298,7 @@ class ClusterState:
 
     def _slots_of(self, service_id: str) -> SlotIndex:
         if service_id not in self._slots:
-            tasks = map(self.tasks.__getitem__, self.stopping)
-            stopping = [task for task in tasks if task.service_id == service_id]
+            stopping = [self.tasks[id] for id in self._stopping_by_service.get(service_id, ())]
             self._slots[service_id] = SlotIndex((*self.active_tasks_of(service_id), *stopping))
         return self._slots[service_id]
 
@@ -642,7 +642,7 @@ class ClusterState:
         if task.desired_state <= COMPLETE:
             self._count_active(info, task.service_id)
         else:
-            self.stopping[task.id] = None
+            self._add_stopping(task)
         if self._logs_load:  # saves a call for each task
             self._note_load_change(info)
         if self._plugins.watches_load:  # a custom filter may depend on a node's other tasks
@@ -663,7 +663,17 @@ class ClusterState:
         if task.desired_state <= COMPLETE:
             self._uncount_active(info, task.service_id)
         else:
-            del self.stopping[task.id]
+            self._remove_stopping(task)
+
+    def _add_stopping(self, task: Task) -> None:
+        self.stopping[task.id] = None
+        self._stopping_by_service.setdefault(task.service_id, {})[task.id] = None
+
+    def _remove_stopping(self, task: Task) -> None:
+        of_service = self._stopping_by_service[task.service_id]
+        del self.stopping[task.id], of_service[task.id]
+        if not of_service:
+            del self._stopping_by_service[task.service_id]
 
     def _touch_neighbours(self, info: NodeInfo) -> None:
         """Note that a node's tasks changed, so a neighbour may now fit there, or no longer."""
@@ -687,11 +697,11 @@ class ClusterState:
         if self.on_neighbours:
             self._touch_neighbours(info)
         if task.desired_state <= COMPLETE:
-            del self.stopping[task.id]
+            self._remove_stopping(task)
             info.active_tasks += 1
             self._count_active(info, task.service_id)
         else:
-            self.stopping[task.id] = None
+            self._add_stopping(task)
             info.active_tasks -= 1
             self.touch_freed(info)
             self._uncount_active(info, task.service_id)
