@@ -343,11 +343,14 @@ def _towards_target(tx: Transaction, service: Service, request: UpdateService) -
     """Return the service with the spec that a rollback asks for as its previous spec."""
     if not request.last_good and not request.reason:
         return service
-    service = reviewed(tx, service, tx.now)
+    stored, service = service, reviewed(tx, service, tx.now)
     if request.last_good and is_good_now(tx, service):
         version = service.spec_version
         return replace(service, previous_spec=service.spec, previous_spec_version=version)
-    target = towards_last_good(service) if request.last_good else towards_working(service)
+    if request.last_good:
+        target = towards_last_good(service)
+    else:  # a release that has proven itself keeps no older spec, but its deployment has failed
+        target = towards_working(service) or towards_working(stored)
     if target is None or target.previous_spec is None:
         raise FailedPrecondition(
             f"no spec of service {service.spec.name} is known to have worked",

@@ -54,6 +54,7 @@ async def deploy(world, name, seconds, **more):
         ("stack-bad-deferred label rotate", "5v1"),
         ("stack-bad-updating count label", "5v1"),
         ("stack-bad-updating up same", "5v1"),
+        ("stack-bad-migration resume up", "6v1"),
         ("stack-bad-deferred broken same", "5v1"),
     ],
 )
