@@ -1,5 +1,5 @@
 """Every state of an update against every pair of actions, for a service and for an ordered stack.
 
 The scenarios use only the public API, and judge by what the tasks run. ``release_1_2.txt`` has the
-recorded outcomes of release 1.2, and ``test_table.py`` explains each one that differs now.
+recorded outcomes of release 1.2, and ``changed.txt`` explains each one that differs now.
 """

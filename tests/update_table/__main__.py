@@ -7,7 +7,7 @@ from itertools import product
 
 import trio
 
-from update_table.cases import RECORDED_SEED, STATES, run_case
+from update_table.cases import RECORDED_SEED, STATES, expected_outcomes, run_case
 from update_table.world import ACTIONS
 
 
@@ -19,6 +19,8 @@ def main(seed=RECORDED_SEED, *states):
         row = []
         for second in ACTIONS:
             outcome, violations = trio.run(run_case, case := (state, first, second), int(seed))
+            if int(seed) == RECORDED_SEED and outcome != expected_outcomes().get(case, outcome):
+                violations.append("the outcome has changed without an explanation")
             row.append(outcome + "*" * bool(violations))
             if violations:
                 print(*case, outcome, violations, file=sys.stderr)

@@ -1,5 +1,6 @@
 """The cases of both tables, and the outcomes that release 1.2 had."""
 
+from functools import cache
 from itertools import product
 from pathlib import Path
 
@@ -10,6 +11,7 @@ STATES = [*services.STATES, *stacks.STATES]
 CASES = [*product(STATES, ACTIONS, ACTIONS)]
 SAMPLE = CASES[::29]  # five cases of each state, each with another pair of actions
 RECORD = Path(__file__).with_name("release_1_2.txt")
+CHANGED = RECORD.with_name("changed.txt")
 RECORDED_SEED = 1
 
 
@@ -26,11 +28,21 @@ async def run_case(case, seed=RECORDED_SEED):
 
 def read_table(path=RECORD):
     """Read the command's output. A line has a state, a first action, and the outcome for each
-    second action, with "*" if it violates a rule. A case with "?" was not run."""
+    second action, with "*" if it violates a rule."""
     rows = map(str.split, path.read_text().splitlines())
     return {
         (state, first, second): outcome
         for state, first, *outcomes in rows
         for second, outcome in zip(ACTIONS, outcomes, strict=True)
-        if outcome != "?"
     }
+
+
+@cache
+def expected_outcomes():
+    """Return the outcomes of 1.2 that violated no rule, with the explained changes."""
+    expected = {case: one for case, one in read_table().items() if not one.endswith("*")}
+    for line in CHANGED.read_text().splitlines():
+        if line and not line.startswith("#"):
+            state, outcome, *pairs = line.split()
+            expected |= {(state, *pair.split("-")): outcome for pair in pairs}
+    return expected
