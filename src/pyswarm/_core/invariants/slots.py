@@ -50,7 +50,8 @@ def _may_replace_tasks(change: Change) -> bool:
     if change.kind == "service" and change.old is not None and change.new is not None:
         # An update with an equal spec starts a paused update again, under a new version.
         old, new = change.old, change.new
-        return bool(old.spec_version != new.spec_version or old.spec != new.spec)
+        is_resumed = change.because.code == "resume-service"  # it retries the failed slots at once
+        return bool(is_resumed or old.spec_version != new.spec_version or old.spec != new.spec)
     # A gang's update creates its waiting tasks again after each restart of any member.
     return change.kind in ("node", "service", "swarm") or change.because.code == "gang-restored"
 
