@@ -206,6 +206,12 @@ class Updates:
                 self._forget(service_id)
                 return True
             touched = {slot_key(task): None for task in tasks}
+        if is_updating(service) and _has_pulled(tx, service, touched):
+            # A failure in the same turn may roll the update back, and so spare the old task.
+            if (rollout := self._current_rollout(tx, service, touched, now)) is None:
+                self._rollouts.pop(service_id, None)
+            elif not _count_failures(tx, rollout, touched, self._admit):
+                return True
         self._settle_candidates(tx, service, touched)
         rollout = self._current_rollout(tx, service, touched, now)
         if rollout is None:
@@ -372,6 +378,15 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
         return False
     wanted = [slot_key(task) for task in tasks if is_wanted(task)]
     return len(set(wanted)) == len(wanted)
+
+
+def _has_pulled(view: Reader, service: Service, keys: dict[Key, None]) -> bool:
+    """Return whether the pull for which an old task kept running has ended in one of the slots."""
+    tasks = (task for key in keys for task in view.tasks_of_slot(service.id, *key))
+    pulling = (
+        task for task in tasks if task.pull_node and task.spec_version == service.spec_version
+    )
+    return any(is_wanted(task) and not (has_ended(task) or awaits_image(task)) for task in pulling)
 
 
 def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:

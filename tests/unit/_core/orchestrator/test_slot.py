@@ -7,6 +7,7 @@ from pyswarm._core.orchestrator.slot import Slot, change_slot
 from pyswarm._core.orchestrator.task import new_task
 from pyswarm.model import (
     Availability,
+    FailureAction,
     NodeState,
     TaskState,
     UpdateConfig,
@@ -15,8 +16,9 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.budgets import Budget, available_slots
+from pyswarm.model.pulls import PULLS_LABEL
 from pyswarm.model.specs import Placement
-from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec, reported
 
 WEB = "service-web"
 
@@ -60,6 +62,31 @@ def test_a_withdrawn_candidate_is_not_mistaken_for_an_incumbent_that_was_lost(fo
     world.node(old.node_id, state=NodeState.DOWN)
     world.run(60)
     assert world.status(WEB).state is UpdateState.COMPLETED
+
+
+def test_a_pull_that_ends_together_with_a_failure_of_the_update_stops_no_old_task():
+    world = ReconcilerHarness(1)
+
+    def enable_pulls(tx):
+        [node] = tx.nodes()
+        description = replace(node.description, engine_labels={PULLS_LABEL: "1"})
+        tx.update(replace(node, description=description), WHY)
+        tx.update(replace(tx.swarm, format=10), WHY)
+
+    def end_pulls(tx):
+        pulled, refused = (task for task in world.tasks(WEB) if task.pull_node)
+        tx.update(reported(pulled, TaskState.READY, tx.now), WHY)
+        tx.update(reported(refused, TaskState.REJECTED, tx.now, err="no space left"), WHY)
+
+    world.turn(enable_pulls)
+    update = UpdateConfig(parallelism=2, failure_action=FailureAction.ROLLBACK)
+    world.create(make_spec(replicas=2, update=update))
+    world.run(10)
+    before = world.live(WEB)
+    world.change(WEB, image="app:2")
+    world.turn(end_pulls)
+    world.run(30)
+    assert [task.id for task in world.live(WEB)] == [task.id for task in before]
 
 
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
