@@ -73,7 +73,9 @@ async def download_backup(
     backend: Backend, path: str | os.PathLike[str], *, stale: bool = False
 ) -> core.Backup:
     """Write a backup of the manager behind ``backend`` to ``path`` on this host."""
-    target = core.backup_target(path)
+    # A client first has to import the storage code, which must not hold up its renewals.
+    target = await run_blocking(lambda: core.backup_target(path))
     async with Rescue(backend)._backup_parts(stale) as stream:
-        image = core.backup_transfer.decode_image([part async for part in stream])
+        parts = [part async for part in stream]
+    image = await run_blocking(lambda: core.backup_transfer.decode_image(parts))
     return await run_blocking(partial(core.write_image, image, target, wall_time()))
