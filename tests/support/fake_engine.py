@@ -36,7 +36,7 @@ class FakeEngine:
     """``faults`` maps a pattern of ``METHOD target`` to "hangs" or "fails". A container's id is its
     task's name. An image with the tag ``slow`` takes a minute, and ``refused`` cannot be pulled."""
 
-    def __init__(self, name, history=None):
+    def __init__(self, name, history=None, **options):
         self.name, self.faults, self.is_away = name, {}, False
         self.containers, self.images, self.listeners = {}, set(), []
         self.networks, self.start_s, self._ready_at = {}, 0, {}
@@ -44,7 +44,7 @@ class FakeEngine:
         self.history = [] if history is None else history  # (action, container, time)
         self.info = {"Name": name, "NCPU": 2, "MemTotal": 1 << 32, "Architecture": "amd64"}
         self.info["Plugins"] = {"Log": ["json-file"], "Volume": ["local"], "Network": ["bridge"]}
-        self.executor = ContainerExecutor("unix:///nonexistent/engine.sock")
+        self.executor = ContainerExecutor("unix:///nonexistent/engine.sock", **options)
         self.executor.client._open = self._open
         self.executor._description = from_info(self.info, Overrides())
 

@@ -235,6 +235,11 @@ def demo() -> None:
     "requests outside swarm mode are forwarded to it.",
 )
 @click.option(
+    "--pull-idle-timeout",
+    metavar="DURATION",
+    help="With --engine, give up a pull that makes no progress for this long (default: 90s).",
+)
+@click.option(
     "--plugin-services",
     is_flag=True,
     help="With --engine, let the swarm install Docker plug-ins, which have the host's privileges.",

@@ -146,10 +146,13 @@ def executor_maker(
     cpus: float | None = None,
     memory_bytes: int | None = None,
     plugin_services: bool = False,
+    pull_idle_timeout: str | None = None,
 ) -> Callable[[], Executor]:
     """Return a function that creates the executor of each of the daemon's nodes."""
     if plugin_services and not engine:
         raise click.UsageError("--plugin-services installs Docker plug-ins, so it needs --engine")
+    if pull_idle_timeout and not engine:
+        raise click.UsageError("--pull-idle-timeout applies to images, so it needs --engine")
     if engine and live_restore:
         raise click.UsageError(
             "--live-restore applies only to process tasks, so it cannot be used with --engine"
@@ -157,14 +160,16 @@ def executor_maker(
     if engine:
         from pyswarm._io.docker_client import find_engine
         from pyswarm.executors.container import ContainerExecutor
+        from pyswarm.executors.container.pulls import STALL_S, stall_seconds
 
-        address = find_engine(engine)
+        address, stall_s = find_engine(engine), stall_seconds(pull_idle_timeout or STALL_S)
         return lambda: ContainerExecutor(
             address,
             cpus=cpus,
             memory_bytes=memory_bytes,
             generic=generic,
             plugin_services=plugin_services,
+            pull_idle_timeout=stall_s,
         )
 
     def make() -> Executor:
@@ -210,6 +215,7 @@ def run(options: dict[str, Any]) -> None:
             options["live_restore"],
             *capacity(options),
             options["plugin_services"],
+            options["pull_idle_timeout"],
         ),
         name=name,
         labels=pairs(options["label"], "--label"),

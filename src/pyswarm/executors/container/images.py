@@ -39,9 +39,9 @@ NOT_ABOUT_THE_NAME = re.compile(
 class EngineImages:
     """The engine's images, by the names that services used."""
 
-    def __init__(self, client: EngineClient) -> None:
+    def __init__(self, client: EngineClient, stall_s: float) -> None:
         self._client = client
-        self._pulls = Pulls(client)
+        self._pulls = Pulls(client, stall_s)
         self.known: dict[str, Image] = {}
 
     async def ensure(
@@ -62,6 +62,9 @@ class EngineImages:
             problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
             if image is None or not problem:
                 image = await self._find(reference)
+        if image is None and STALLED in problem:
+            advice = "if the registry is only slow to answer, raise pull_idle_timeout"
+            logger.warning("%s could not be pulled: %s; %s", name, problem, advice)
         if image is None and NOT_ABOUT_THE_NAME.search(problem):
             raise TaskRejected(f"{PULL_FAILED} {name}: {problem}")
         if image is None:

@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
+from datetime import timedelta
+from math import inf
 from typing import Any
 
 import attrs
@@ -21,6 +23,8 @@ import trio
 
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, streamed_error
 from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.images import ImageReference
 from pyswarm.model.stored_texts import STALLED
 
@@ -29,13 +33,21 @@ PROGRESS_INTERVAL_S = 2.0
 swarm a write."""
 
 REGISTRY_SILENCE_S = 30.0  # how long a registry may be silent before the local image is used
-STALL_S = 90.0  # the same without a local image
+STALL_S = 90.0  # the default for the same, without a local image
 STALLED_MAX = 64  # the number of images whose stalled pulls are remembered
 MB = 1_000_000
 UNPACKED_PER_S = MB / 2  # far slower than any working disk
 
 DOWNLOADED = ("Download complete", "Extracting", "Pull complete")
 LAYER = ("Pulling fs layer", "Waiting", "Downloading", "Verifying Checksum", *DOWNLOADED)
+
+
+def stall_seconds(pull_idle_timeout: float | str | timedelta | None) -> float:
+    """Return the option in seconds. Raises ``InvalidArgument``."""
+    if (seconds := optional_timeout(pull_idle_timeout)) == 0:
+        hint = 'pass a duration such as "10m"'
+        raise InvalidArgument("pull_idle_timeout must be longer than 0 s", hint=hint)
+    return seconds or inf
 
 
 class PullProgress:
@@ -58,7 +70,8 @@ class PullProgress:
         packed = [layer for layer in self._complete_layers if statuses[layer] != "Pull complete"]
         is_downloaded = len(self._complete_layers) == len(statuses)
         if packed and (is_downloaded or "Extracting" in statuses.values()):
-            return STALL_S + sum(self._bytes[layer] for layer in packed) / UNPACKED_PER_S
+            size = sum(self._bytes[layer] for layer in packed)
+            return max(usual_s, STALL_S) + size / UNPACKED_PER_S
         return usual_s
 
     def note(self, message: Mapping[str, Any]) -> bool:
@@ -102,8 +115,8 @@ class _Pull:
 class Pulls:
     """The pulls of one engine."""
 
-    def __init__(self, client: EngineClient) -> None:
-        self._client = client
+    def __init__(self, client: EngineClient, stall_s: float = STALL_S) -> None:
+        self._client, self._stall_s = client, stall_s
         self._in_progress: dict[str, _Pull] = {}
         self._patience_s: dict[str, float] = {}  # for missing images whose last pull has stalled
 
@@ -125,7 +138,7 @@ class Pulls:
         try:
             async with _reporting(report, pull.progress):
                 silence_s = (
-                    REGISTRY_SILENCE_S if is_present else self._patience_s.get(name, STALL_S)
+                    REGISTRY_SILENCE_S if is_present else self._patience_s.get(name, self._stall_s)
                 )
                 pull.problem = await self._pull(image, pull, silence_s)
             self._patience_s.pop(name, None)

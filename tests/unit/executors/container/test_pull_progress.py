@@ -9,6 +9,7 @@ import trio
 
 from pyswarm.executors.container.pulls import PullProgress, Pulls
 from pyswarm.model.images import ImageReference
+from pyswarm.testing import LocalSwarm
 from support.fake_engine import FakeEngine
 
 
@@ -89,3 +90,19 @@ async def test_a_mirror_that_is_always_silent_for_minutes_delivers_at_a_later_at
         "the pull made no progress for 180 s",
         "",
     ]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("limit", "first_task"), [(None, "running"), ("2m", "rejected")])
+async def test_pull_idle_timeout_decides_how_long_a_silent_mirror_may_take(limit, first_task):
+    async def stream(name):
+        await trio.sleep(150)
+        engine.images.add(name)
+        yield line("Pull complete", "a")
+
+    engine = FakeEngine("node", pull_idle_timeout=limit)
+    engine.pull = stream
+    async with LocalSwarm(1, 0, executor=lambda _: engine.executor, virtual_time=True) as swarm:
+        web = await swarm.managers[0].services.create("web", image="app:1", restart="none")
+        await trio.sleep(160)
+        assert [str(task.state) for task in await web.tasks()] == [first_task]
