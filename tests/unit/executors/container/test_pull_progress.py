@@ -103,6 +103,8 @@ async def test_pull_idle_timeout_decides_how_long_a_silent_mirror_may_take(limit
     engine = FakeEngine("node", pull_idle_timeout=limit)
     engine.pull = stream
     async with LocalSwarm(1, 0, executor=lambda _: engine.executor, virtual_time=True) as swarm:
-        web = await swarm.managers[0].services.create("web", image="app:1", restart="none")
+        web = await swarm.managers[0].services.create(
+            "web", image="app:1", restart_condition="none"
+        )
         await trio.sleep(160)
         assert [str(task.state) for task in await web.tasks()] == [first_task]
