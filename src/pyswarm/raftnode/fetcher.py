@@ -35,6 +35,9 @@ PIECE_SECONDS = 0.3
 """Pieces grow while they arrive within this time, and shrink otherwise, so that they do not hold up
 the heartbeats on a slow link."""
 REPEAT_SECONDS = 1.0  # the interval between two requests for the same piece
+BUSY_INTERVALS = 20
+"""A request waits for this many intervals while the peer's large frames arrive. It cannot wait for
+their end, because a leader may never stop sending entries."""
 ATTEMPTS_MAX = 5  # the next peer is asked after this many requests without an answer
 PAUSE_SECONDS = 0.5  # the pause after all peers were asked in vain
 PAUSE_SECONDS_MAX = 30.0  # copies are expensive, so the pause doubles after a failed one
@@ -64,11 +67,14 @@ class Download:
             self._attempts += 1
             self._peers.send(self._address, Frame.FETCH, request, to=self.source)
             self._peers.flush()
-            self.is_arriving = True
-            while self.is_arriving and not self._waiter.answered:
+            for _ in range(BUSY_INTERVALS):
                 self.is_arriving = False
                 with trio.move_on_after(REPEAT_SECONDS):
                     await self._waiter.wait()
+                if self._waiter.answered or not self.is_arriving:
+                    break
+                if request.position:  # this peer does answer, unlike one with a plain machine
+                    self._attempts = 0
         await trio.lowlevel.checkpoint_if_cancelled()  # the machine may have failed meanwhile
         if trio.current_time() - began < PIECE_SECONDS:
             size = min(request.size * 2, PIECE_BYTES_MAX)

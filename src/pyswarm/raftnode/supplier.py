@@ -33,7 +33,7 @@ from pyswarm.raftnode.peers import Frame, Peers
 from pyswarm.raftnode.statemachine import machine_errors
 
 PIECE_BYTES_MAX = 1024 * 1024  # both sides hold a few copies of a piece in memory
-ABANDONED_SECONDS = 60.0  # a copy is removed after this time without a request for its next piece
+ABANDONED_SECONDS = 60.0  # a copy is removed after this time without a request
 FULL_DISK_SECONDS = 30.0  # no copy begins for this long after one may have filled the disk
 SPOOL_BYTES_MAX = 4 * 1024**3
 """The limit on the commands of one transfer. A peer that is slower than the group's writes would
@@ -121,6 +121,8 @@ class Supplier:
         if export is not None and export.request.number == request.number:
             if request.position == export.request.position:
                 self._send(address, export.answer or encode_piece(request, Piece.WAIT, None))
+                if export.answer is not None:  # it may be waiting for a slow link
+                    export.scope.deadline = trio.current_time() + ABANDONED_SECONDS
             elif request.position > export.request.position:
                 export.request, export.answer = request, None
                 export.requested.set()

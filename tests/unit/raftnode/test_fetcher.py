@@ -162,6 +162,22 @@ async def test_requests_are_repeated(pieces, has_log, seconds, expected):
     assert member.asked_at == expected
 
 
+@pytest.mark.parametrize(
+    ("pieces", "expected"),
+    [([], [0, 20, 40, 60, 80, 100.5]), ([(Piece.FILES, ())], [0, 0, 20, 40, 60, 80, 100])],
+    ids=["peer never answers", "transfer has begun"],
+)
+async def test_requests_are_repeated_rarely_while_large_frames_keep_arriving(pieces, expected):
+    member = Member(*pieces)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(member.run, 110)
+        while nursery.child_tasks:
+            await trio.sleep(0.7)
+            if download := member.fetcher.download:
+                download.is_arriving = True
+    assert member.asked_at == expected
+
+
 async def test_pieces_grow_to_a_maximum_size():
     member = Member(*[(Piece.FILES, ())] * 9)
     download = member.fetcher.download = Download(member, 2, "peer", 1)

@@ -87,7 +87,8 @@ async def test_the_last_piece_stays_the_same_until_the_transfer_expires(tmp_path
         last_piece = [(Piece.LAST_COMMANDS, ((6, b"a"),))]
         assert await ask(2) == last_piece
         disk.on_command(7, b"b")
-        assert await ask(2, seconds=60) == last_piece
+        for seconds in (59, 59, 60.1):  # each request shows that the peer still waits
+            assert await ask(2, seconds=seconds) == last_piece
         disk.on_command(8, b"c")
         assert await ask(2) == [INTERRUPTED]
 
