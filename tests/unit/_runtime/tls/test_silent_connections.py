@@ -98,6 +98,25 @@ async def test_part_of_a_tls_record_is_a_sign_of_life_for_both_ends_of_a_slow_li
         await until(lambda: not a.door._by_node["b"].is_watched)
 
 
+async def test_a_replaced_connection_ends_only_after_the_message_that_is_arriving(monkeypatch):
+    monkeypatch.setattr(connection, "RETIRE_S", 0.001)
+    monkeypatch.setattr(endpoint, "CHECK_EVERY_S", 600.0)
+    async with peers(Peer("a"), Peer("b")) as (a, b), gateway_to(b.door.addr) as gateway:
+        await deliver(a, gateway.addr, b, "first")
+        (receiving,) = b.door._members
+        allowance = gateway.slow_down("in")
+        a.door.send(gateway.addr, large := note("x" * 40_000), "b")
+        for _ in range(200):
+            allowance.release()
+        await until(lambda: bool(receiving._reader.incomplete_lanes()))
+        receiving.retire()
+        await trio.sleep(0.02)
+        for _ in range(1000):
+            allowance.release()
+        await until(lambda: receiving not in b.door._members)
+        assert large in b.messages
+
+
 async def test_both_ends_report_the_progress_of_a_large_message(monkeypatch):
     monkeypatch.setattr(lanes, "REPORT_EVERY_S", 1e-9)
     async with peers(Peer("a"), Peer("b", Role.WORKER)) as (a, b):
