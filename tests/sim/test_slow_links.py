@@ -11,7 +11,7 @@ from pyswarm._core.sim.simulation import Simulation
 from pyswarm._core.sim.workloads.services import service_creation
 from pyswarm.model import Global, NodeState, Role, Sealed, SecretReference, SecretSpec
 from pyswarm.model.requests import AcquireLock, CreateSecret, RemoveService, RenewLock
-from pyswarm.model.session import OpenSession
+from pyswarm.model.session import Assignments, OpenSession
 
 PART = 500_000
 MBIT = 1e6
@@ -38,8 +38,8 @@ def ask(world, host, body, within=60):
     return answers[0]
 
 
-def part(number):
-    return CreateSecret(SecretSpec(f"part-{number}"), Sealed(1, b"", bytes(PART), PART, b""))
+def part(number, size=PART):
+    return CreateSecret(SecretSpec(f"part-{number}"), Sealed(1, b"", bytes(size), size, b""))
 
 
 def ship(world, host, parts, name="app"):
@@ -200,6 +200,71 @@ def test_leader_names_the_nodes_that_are_behind_until_they_have_caught_up():
     assert behind_after(5) == {"manager node-3", "node node-3", "node node-5"}
     behind_after(30)
     assert behind_after(5) == set()
+
+
+def test_manager_that_has_just_returned_is_not_named_as_behind():
+    world, leader, follower, _ = swarm()
+    laggards, member = Laggards(), follower.manager.replica.id
+    world.crash(follower)
+    ask(world, leader, part(0))
+    world.run(3)
+    assert not list(laggards.check(leader.manager, world.local(leader)))
+    world.run(5)
+    world.start(follower)
+    assert world.run_until(lambda: leader.manager.is_reachable(member), 5)
+    assert not list(laggards.check(leader.manager, world.local(leader)))
+
+
+def test_manager_that_only_uploads_is_not_named_as_behind():
+    world, leader, follower, _ = swarm()
+    laggards = Laggards()
+    world.throttle([follower], 0.5 * MBIT)
+    send(world, follower, part(0))
+    for seconds in (0, 5):
+        world.run(seconds)
+        assert not list(laggards.check(leader.manager, world.local(leader)))
+
+
+def test_lost_request_times_out_although_entries_keep_arriving():
+    world, leader, follower, _ = swarm()
+    world.network.cut(follower.name, leader.name)
+    answers = send(world, follower, part("lost", 1))
+    world.run(0.05)
+    world.network.heal()
+    world.throttle([follower], 0.25 * MBIT)
+    for number in range(5):
+        ask(world, leader, part(number))
+    assert world.run_until(lambda: answers, 61)
+    assert answers[0].outcome == "unknown"
+
+
+def test_requests_wait_for_as_long_as_they_are_being_sent():
+    world, _, follower, _ = swarm()
+    world.throttle([follower], 0.25 * MBIT)
+    for number in range(3):
+        send(world, follower, part(number))
+    assert ask(world, follower, part(3), within=90).spec.name == "part-3"
+
+
+def test_worker_that_dies_during_a_transfer_is_declared_down():
+    world, leader, worker = swarm(managers=1, workers=1)
+    world.throttle([worker], 0.25 * MBIT)
+    ship(world, leader, parts=4)
+    world.run(3)
+    world.crash(worker)
+    assert world.run_until(lambda: leader.store.node(worker.node_id).state is NodeState.DOWN, 18)
+
+
+def test_payload_that_a_worker_has_offered_but_no_longer_has_is_sent_again():
+    world, leader, worker = swarm(managers=1, workers=1)
+    ship(world, leader, parts=1)
+    world.run(2)
+    dependencies = worker.machine.agent._worker.dependencies
+    (id,) = dependencies.ids()
+    describe_anew(world, worker)
+    dependencies.update(Assignments("", 0, full=True))
+    world.run(2)
+    assert dependencies.find("secret", id, "").payload == leader.store.get("secret", id).payload
 
 
 def test_request_that_is_lost_after_a_transfer_times_out_as_usual():

@@ -253,18 +253,19 @@ class Dispatcher:
         session.confirm(received)
         self._send_assignments(session)
 
-    def on_transfer(self, node_id: str, seconds: float, now: float) -> None:
+    def on_transfer(self, node_id: str, seconds: float, now: float, is_incoming: bool) -> None:
         """Extend a node's deadline by the time of a transfer. The opening of its session may wait
         behind that, and the node sends no heartbeat before."""
         if (session := self._sessions.get(node_id)) is None:
             return
-        session.transfer_s += seconds
+        if not is_incoming:
+            session.transfer_s += seconds
         latest = now + GRACE_PERIODS * session.period
         if (known := self._deadline_of.get(node_id)) and known[0] < latest:
             self._set_deadline(node_id, min(known[0] + seconds, latest))
 
     def transfer_times(self) -> dict[str, float]:
-        """Return for how long the messages of each node's session were in transit, if at all."""
+        """Return for how long the messages to each node were in transit, if at all."""
         return {id: one.transfer_s for id, one in self._sessions.items() if one.transfer_s}
 
     def reported(

@@ -402,7 +402,8 @@ class NodeMachine:
         if delays_calls:
             self.transfer_s += seconds
             self._transfer_counted_at = now
-            self._forwarder.postpone(seconds)
+            is_sending = Lane.COMMON in transfer.lanes and not transfer.is_incoming
+            self._forwarder.postpone(seconds, now, is_sending=is_sending)
             if manager is not None:
                 manager.postpone(seconds)
 

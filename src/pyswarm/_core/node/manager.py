@@ -254,7 +254,7 @@ class Manager:
         """Take a transfer as a sign of life. Return whether calls may be waiting for it."""
         lanes, dispatcher = transfer.lanes, self.leadership and self.leadership.dispatcher
         if dispatcher and Lane.COMMON in lanes:
-            dispatcher.on_transfer(transfer.node_id, transfer.seconds, now)
+            dispatcher.on_transfer(transfer.node_id, transfer.seconds, now, transfer.is_incoming)
         ids = [id for id, peer in self._peers.items() if peer.node_id == transfer.node_id]
         if not ids:
             return False

@@ -27,6 +27,10 @@ Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the
 
 SERVED_MAX = 4096  # how many forwarded requests are remembered, to recognize duplicates
 
+POSTPONED_MAX_S = 60.0
+"""How long a request that has been sent waits behind arriving data. It or its answer may be lost,
+and a member that stays behind never stops receiving."""
+
 
 @attrs.frozen
 class Barrier:
@@ -53,6 +57,7 @@ class _Forwarded:
     done: Done
     deadline: float
     request_id: str
+    sent_at: float  # when it may last have been in this node's queue
 
 
 def has_result(store: Store, record: RequestRecord) -> bool:
@@ -102,7 +107,7 @@ class RequestForwarder:
             expires_at = min(expires_at, deadline)
         self.due_at = min(self.due_at, expires_at) if self.forwarded else expires_at
         self.forwarded[self._last_number] = _Forwarded(
-            leader.node_id, leader.addr, done, expires_at, request_id
+            leader.node_id, leader.addr, done, expires_at, request_id, now
         )
         self._numbers.setdefault(request_id, []).append(self._last_number)
         self._out.send(leader.node_id, leader.addr, message(self._last_number))
@@ -151,10 +156,12 @@ class RequestForwarder:
             del self._numbers[call.request_id]
         call.done(value, error)
 
-    def postpone(self, seconds: float) -> None:
-        """Extend the deadlines of all requests."""
+    def postpone(self, seconds: float, now: float, *, is_sending: bool) -> None:
+        """Extend the deadlines of all requests. ``is_sending`` means that they may be queued."""
         for call in self.forwarded.values():
-            call.deadline += seconds
+            if is_sending:
+                call.sent_at = now
+            call.deadline = min(call.deadline + seconds, call.sent_at + POSTPONED_MAX_S)
 
     def expire(self, now: float) -> None:
         """Fail the requests whose deadline has passed."""

@@ -17,7 +17,8 @@ class Laggards:
     """Compares the progress of all nodes with that at the previous check, some seconds ago."""
 
     def __init__(self) -> None:
-        self._last_index = 0
+        self._targets: dict[tuple[int, int], int] = {}
+        """The log's last index at that check, by the term and each member that answered then."""
         self._transfer_times: dict[str, float] = {}
         self._checked_at = 0.0
 
@@ -26,11 +27,14 @@ class Laggards:
         if manager.leadership is None or (dispatcher := manager.leadership.dispatcher) is None:
             return
         replica, store = manager.replica, manager.store
-        index, self._last_index = self._last_index, replica.last_index
+        targets, self._targets = self._targets, {}
         earlier, self._transfer_times = self._transfer_times, dispatcher.transfer_times()
         elapsed, self._checked_at = now - self._checked_at, now
         for id, member in member_nodes(store, replica.configuration).items():
-            if id != replica.id and replica.match_index(id) < index and manager.is_reachable(id):
+            if id == replica.id or not manager.is_reachable(id):
+                continue
+            self._targets[replica.term, id] = replica.last_index
+            if replica.match_index(id) < targets.get((replica.term, id), 0):
                 yield (
                     f"manager {member.hostname} at {member.addr} answers, but stays behind the "
                     "log; if it does not catch up, check its link's bandwidth and its disk"
