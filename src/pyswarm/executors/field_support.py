@@ -263,7 +263,7 @@ def _requested_values(value: Any, path: list[str]) -> Iterator[object]:
     """Yield the values at ``path``, one for each mount, that differ from the default."""
     if value is None:
         return
-    field = next(field for field in attrs.fields(type(value)) if field.name == path[0])
+    field = getattr(attrs.fields(type(value)), path[0])
     field_value = getattr(value, path[0])
     if len(path) == 1:
         if field_value != field.default and (field_value or field.default is None):
