@@ -90,6 +90,7 @@ class Session:
         "deadline",
         "deny_lists",
         "is_notice_due",
+        "is_sending",
         "opened_by",
         "tables",
         "format",
@@ -132,6 +133,7 @@ class Session:
         self.tables: dict[str, int] = {}  # the digests of the tables that the node has
         self.kept: frozenset[str] = frozenset()  # the payloads that the first message leaves out
         self.transfer_s: float = 0.0  # the total time for which its messages were in transit
+        self.is_sending: bool = False  # whether that time has grown since the last heartbeat
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
         """Task id → its dependencies; empty once the task has ended."""
         self._ref_counts: dict[DependencyKey, int] = {}
