@@ -10,6 +10,7 @@ from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.simulation import Simulation
 from pyswarm._core.sim.workloads.services import service_creation
 from pyswarm.model import Global, NodeState, Role, Sealed, SecretReference, SecretSpec
+from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, CreateSecret, RemoveService, RenewLock, UpdateSwarm
 from pyswarm.model.session import Assignments, OpenSession
 
@@ -186,6 +187,20 @@ def test_leader_that_can_only_send_is_replaced_during_a_transfer():
     world.network.partition([one.name for one in followers], [leader.name], one_way=True)
     assert world.run_until(lambda: world.leader() in followers, 9)
     assert answers[0].outcome == "unknown"
+
+
+def test_leading_replica_whose_disk_hangs_is_replaced_during_transfers():
+    simulation = Simulation(1, managers=3, workers=0, faults=Faults.none())
+    world, (leader, *followers) = simulation.world, simulation.world.hosts.values()
+    for host in world.hosts.values():
+        host.labels[REPLICA_LABEL] = ReplicaPolicy(3, 3).label
+    assert simulation.form()
+    world.run(1)
+    world.throttle([leader], 5 * MBIT)
+    leader.disk.faults = attrs.evolve(leader.disk.faults, sync_min_s=1e6, sync_max_s=1e6)
+    for number in range(20):
+        send(world, leader, part(number))
+    assert world.run_until(lambda: world.leader() in followers, 10)
 
 
 def test_lock_of_a_node_that_only_transfers_data_expires_on_time():
