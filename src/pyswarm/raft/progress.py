@@ -64,8 +64,11 @@ class SnapshotSender:
     next: int = 0  # the chunk to send next
     running: list[int] = attrs.Factory(list)
     """The running checksums: for each chunk sent, the CRC-32 of all chunks up to it."""
-    probes: deque[int] = attrs.Factory(deque)
-    """For each empty chunk that is unanswered, the number of chunks that were sent before it."""
+    sent: int = 0  # the number of messages, including repeated and empty chunks
+    answered: int = 0  # at least this many of them have arrived or were lost
+    positions: dict[int, int] = attrs.Factory(dict)
+    """The value of ``sent`` for the latest copy of each chunk. Every message is answered, in order,
+    so a chunk is lost if it is still missing after that many answers."""
 
     @property
     def unanswered_bytes(self) -> int:
@@ -84,24 +87,26 @@ class SnapshotSender:
 
     def acknowledge(self, next_chunk: int, now: int) -> None:
         """Note that the follower expects ``next_chunk`` next. 0 means that it has started over."""
+        self.answered = min(self.answered + 1, self.sent)
         if next_chunk == 0 and self.acked:
             self.acked = self.next = 0
-            self.probes.clear()
             self.moved_tick = now
         elif self.acked < next_chunk <= len(self.chunks):
+            if next_chunk == self.acked + 1:
+                self.answered = max(self.answered, self.positions.get(self.acked, 0))
             self.acked = next_chunk
             self.next = max(self.next, next_chunk)
             self.window = min(self.window + 1, self.window_max)
             self.moved_tick = now
-            self.probes = deque(sent for sent in self.probes if sent >= next_chunk)
-        elif next_chunk == self.acked and self.probes and self.probes.popleft() > next_chunk:
+        elif (
+            self.unanswered_bytes > REPEAT_BYTES_MAX and self.answered >= self.positions[self.acked]
+        ):
             self.resume(now)
 
     def resume(self, now: int) -> None:
         """Send the unanswered chunks again, because they were lost or arrived out of order."""
         self.next = self.acked
         self.window = 1
-        self.probes.clear()
         self.moved_tick = now
 
 

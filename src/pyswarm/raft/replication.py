@@ -145,7 +145,6 @@ def resend_if_stalled(s: State, m: HeartbeatReply) -> None:
         if sender.unanswered_bytes <= REPEAT_BYTES_MAX:
             sender.resume(s.now)
         else:
-            sender.probes.append(sender.next)
             sender.moved_tick = s.now
             send_chunk(s, p, sender.acked, b"", checksum=1, running=0)
 
@@ -161,6 +160,7 @@ def send_chunks(s: State, p: Progress) -> None:
     while sender.next < end:
         data, running = sender.chunk(sender.next)
         send_chunk(s, p, sender.next, data, checksum=zlib.crc32(data), running=running)
+        sender.positions[sender.next] = sender.sent
         sender.next += 1
 
 
@@ -169,6 +169,7 @@ def send_chunk(
 ) -> None:
     """Send one chunk of the follower's snapshot."""
     assert p.sender is not None
+    p.sender.sent += 1
     snapshot, count = p.sender.snapshot, len(p.sender.chunks)
     head = p.id, s.id, s.term, s.epoch, snapshot.index, snapshot.term, snapshot.configuration
     s.send(InstallSnapshot(*head, number, count, data, checksum, running))

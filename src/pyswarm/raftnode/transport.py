@@ -446,6 +446,8 @@ class TcpTransport:
                     with contextlib.suppress(OSError):
                         await link.feed(channel)
                     nursery.cancel_scope.cancel()
+            if channel.pending and link.waiting_bytes > SEAL_BYTES:
+                link.drop()  # the peer would reject all entries behind the gap
             has_worked = trio.current_time() - opened_at > RECONNECT_SECONDS
             if not has_worked:  # without TLS, this is how a proxy or a dying process refuses
                 self._on_refused(address)

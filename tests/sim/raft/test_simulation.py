@@ -25,7 +25,7 @@ def test_raft_invariants_hold_under_faults(first: int) -> None:
 
 
 def test_raft_invariants_hold_when_all_data_counts_as_large(monkeypatch) -> None:
-    for module in ("leadership", "replication"):
+    for module in ("leadership", "progress", "replication"):
         monkeypatch.setattr(f"pyswarm.raft.{module}.REPEAT_BYTES_MAX", 0)
     for seed in range(SEEDS // 10):
         run_seed(seed, duration_ms=5_000)

@@ -135,6 +135,20 @@ def test_question_about_a_lost_chunk_keeps_the_chunks_that_have_arrived():
     assert [chunk.chunk for chunk in held_for_member_3(group, 2) if chunk.data] == [1]
 
 
+def test_answers_to_what_was_queued_behind_a_lost_chunk_cause_no_further_copies():
+    group = with_data_for_member_3("snapshot")
+    queue = held_for_member_3(group, 3 * TIMEOUT)
+    queue.remove(next(filter(size_of, queue)))
+    repeated = []
+    while group[3].commit_index < group[1].last_index:
+        group[3].step(queue.pop(0))
+        sent = held_for_member_3(group, 2 * TIMEOUT)
+        repeated += [chunk.chunk for chunk in filter(size_of, sent)]
+        assert repeated == sorted(set(repeated))
+        queue += sent
+    assert repeated == [0, 1, 2]
+
+
 def test_probes_carry_no_large_entries():
     group = with_data_for_member_3("entries")
     group[1].report_unreachable(3)

@@ -219,6 +219,7 @@ class Dispatcher:
         )
         if old is not None:
             self._reports.pop(node.id, None)
+            session.transfer_s = old.transfer_s
         self._sessions[node.id] = session
         session.opened_by = None if request is None else (request, now)
         self._set_deadline(node.id, session.deadline)
