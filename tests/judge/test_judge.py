@@ -3,6 +3,7 @@
 import pytest
 
 from judge.findings import STATED_LIMITS
+from judge.histories import History, Machine, Need
 from judge.running import history_of, run
 
 
@@ -15,6 +16,21 @@ def check(mode, history):
 @pytest.mark.seeds("seed", range(6), others=pytest.mark.release)
 def test_a_scheduler_alone_keeps_the_rules(seed, offset):
     check("standalone", history_of("standalone", 8 * seed + offset))
+
+
+@pytest.mark.parametrize(("cpus", "victims"), [(4, 0), (5, 1)])
+def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus, victims):
+    steps = (
+        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 3, 8, 0, "a")),
+        ("create", "drained", Need(cpus=3)),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "later", Need(cpus=2)),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", cpus, 8, 0, "a"),), steps))
+    assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
 @pytest.mark.long

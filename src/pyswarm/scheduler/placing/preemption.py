@@ -272,7 +272,11 @@ class Preemption:
             branch = min(heaps, key=rank_of)
             best = heaps[branch][0].vacancy
             exceeds_budget = best.priority > self._priority  # it includes OVER_BUDGET
-            if exceeds_budget and self._respects_budgets and is_planned(task):
+            if (
+                exceeds_budget
+                and self._respects_budgets
+                and (is_planned(task) or self._are_awaited(vacancies.values(), group))
+            ):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = task_of(protected.tasks[0]).service_name
                 continue
@@ -282,6 +286,30 @@ class Preemption:
             for index in changed if task is not tasks[-1] else ():
                 offer(index, self._vacancy(state.node_at(index), group))
                 yield search_work(state.node_at(index))
+
+    def _are_awaited(self, vacancies: Iterable[Vacancy | None], group: TaskGroup) -> bool:
+        """Return whether the earlier tasks that wait for a budget would take all this room as soon
+        as it is free. Exceeding the budget would then gain nothing for ``group``."""
+        state = self._state
+        held = ((id, state.waiting.get(id)) for id in state._agenda.held_back)
+        earlier = {
+            id: other
+            for id, other in held
+            if other is not None
+            and other.service_id != group.service_id
+            and other.turn < group.turn
+            if not (other.policy.is_gang or other.has_limits)  # these may be unable to use the room
+        }
+        for vacancy in filter(None, vacancies):
+            trial = without(vacancy.node, lambda holder: False)
+            for id, other in list(earlier.items()):
+                if other.shape.admits(trial) and state.has_room(trial, other):
+                    trial._put(reservation_for(earlier.pop(id).tasks[id], trial))
+            if state.has_room(trial, group) or state.has_room(
+                without(trial, self._may_preempt), group
+            ):
+                return False
+        return True
 
     def _vacancies(
         self, group: TaskGroup, node_id: str, tasks: int
