@@ -283,3 +283,8 @@ def test_a_loaded_scheduler_decides_exactly_as_the_original(first):
         ReplicatedHistory(number).play(
             f"{CHANGES} submit pin resize resize start_first fail wait change_health change_health"
         )
+
+
+def test_a_loaded_scheduler_agrees_after_a_task_without_reservations_was_placed():
+    changes = f"{CHANGES} submit pin resize resize start_first fail wait change_health"
+    ReplicatedHistory(1263945).play(changes, steps=12)

@@ -25,7 +25,7 @@ class NodeAnswers(Generic[T]):
     """The cached results of one function of a node, by node index. A result of None is not stored,
     so such nodes take no memory."""
 
-    __slots__ = ("by_node", "since", "_volatile", "_positions")
+    __slots__ = ("by_node", "since", "_volatile", "_positions", "_task_counts")
 
     def __init__(self, since: float) -> None:
         self.by_node: dict[int, T] = {}
@@ -33,6 +33,7 @@ class NodeAnswers(Generic[T]):
         """For backfill: the answers are valid for tasks that began to wait at this time or
         later."""
         self._volatile: list[int] = []  # nodes to evaluate again even if they have not changed
+        self._task_counts: dict[int, int] = {}  # when each answer was computed
         self._positions = (-1, -1)  # in the change logs `freed` and `altered`
 
     def forget(self, indexes: Iterable[int]) -> None:
@@ -40,6 +41,14 @@ class NodeAnswers(Generic[T]):
         for index in indexes:
             if self.by_node.pop(index, None) is not None:
                 self._volatile.append(index)
+
+    def forget_grown(self, state: ClusterState) -> None:
+        """Drop the answers of nodes that have gained a task. One that reserves nothing is in no
+        change log, but it changes the node's rank."""
+        nodes, counts = state.nodes, self._task_counts
+        self.forget(
+            [i for i in self.by_node if (info := nodes[i]) and len(info.tasks) != counts[i]]
+        )
 
     def catch_up(
         self, state: ClusterState, evaluate: Callable[[NodeInfo], tuple[T | None, bool]]
@@ -58,10 +67,10 @@ class NodeAnswers(Generic[T]):
             info = state.nodes[index]
             yield 0 if info is None else search_work(info)
             answer, is_stable = (None, True) if info is None else evaluate(info)
-            if answer is None:
+            if info is None or answer is None:
                 self.by_node.pop(index, None)
             else:
-                self.by_node[index] = answer
+                self.by_node[index], self._task_counts[index] = answer, len(info.tasks)
             if not is_stable:
                 self._volatile.append(index)
         yield len(self.by_node) // SORTED_PER_UNIT

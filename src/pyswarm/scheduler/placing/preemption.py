@@ -328,6 +328,7 @@ class Preemption:
             return shared_search._vacancy(info, group), not shared_search._is_volatile
 
         answers: NodeAnswers[Vacancy] = self._answers.get("vacancies", group)
+        answers.forget_grown(state)
         cached = yield from answers.catch_up(state, evaluate)
         has_preferences = (
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
