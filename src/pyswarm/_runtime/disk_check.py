@@ -30,7 +30,9 @@ class DiskCheck:
             paths = {"state": str(self._node.disk.path or ""), **self._executor_directories()}
             spaces, faults = {}, {}
             for purpose, path in paths.items():
-                if path and (space := await run_in_own_thread(measure, path)):
+                if path and (
+                    space := await run_in_own_thread(measure, path, name="pyswarm upkeep")
+                ):
                     spaces[purpose] = space
                     if fault := self._fault(purpose, path, space):
                         faults[purpose] = fault

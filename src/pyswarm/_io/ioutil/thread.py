@@ -14,13 +14,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar, TypeVarTuple
 
 import outcome
 import trio
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 class DedicatedThread:
@@ -114,10 +115,12 @@ class DedicatedThread:
                 return
 
 
-async def run_in_own_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def run_in_own_thread(
+    function: Callable[[*Ts], T], *args: *Ts, name: str = "pyswarm call"
+) -> T:
     """Run a call that may never return. Cancellation abandons it."""
-    thread = DedicatedThread("pyswarm call")
+    thread = DedicatedThread(name)
     try:
-        return await thread.run_abandonable(function, *args, **kwargs)
+        return await thread.run_abandonable(lambda: function(*args))
     finally:
         (thread.stop if thread.is_idle else thread.stop_nowait)()

@@ -141,7 +141,7 @@ class Channel:
         """Send all that is queued; False if ``drain`` must send the rest or raise an error."""
         data = self.pending + self.outgoing.read()
         try:
-            sent = self.sock.send(data, flags)
+            sent = self.sock.send(data, flags) if flags else self.sock.send(data)
         except BlockingIOError:
             sent = 0
         except OSError as failure:
