@@ -10,12 +10,13 @@ import gzip
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakValueDictionary
 
 import attrs
 import trio
 
+from pyswarm._api import sdk
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, require
 from pyswarm._api.sdk.operations import ApiObject, writes
@@ -29,9 +30,6 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model.code import CODE_FORMAT, KEEP_S, is_part_name
-
-if TYPE_CHECKING:
-    from pyswarm._api.sdk.workloads.payloads import ConfigHandle
 
 QUIET_UPLOAD_FORMAT = 10  # earlier servers lack `_create_part`, and send each part back
 
@@ -85,7 +83,7 @@ class CodeParts(ApiObject, target="code"):
         is_quiet = self._backend.peer_format >= QUIET_UPLOAD_FORMAT
         create = self._create_part if is_quiet else self._create_config
         compress = partial(gzip.compress, compresslevel=6, mtime=0)
-        created: list[ConfigHandle] = []
+        created: list[sdk.payloads.ConfigHandle] = []
         try:
             for name, part in parts.items():
                 data = await _in_thread(compress, part)
@@ -97,13 +95,11 @@ class CodeParts(ApiObject, target="code"):
                     await config.remove()
             raise
 
-    async def _create_config(self, name: str, data: bytes) -> ConfigHandle:
-        from pyswarm._api.sdk.workloads.payloads import Configs  # slow to import
-
-        return await Configs(self._backend).create(name, data, labels={RENEWED: "0"})
+    async def _create_config(self, name: str, data: bytes) -> sdk.payloads.ConfigHandle:
+        return await sdk.payloads.Configs(self._backend).create(name, data, labels={RENEWED: "0"})
 
     @writes
-    async def _create_part(self, name: str, data: bytes) -> ConfigHandle:
+    async def _create_part(self, name: str, data: bytes) -> sdk.payloads.ConfigHandle:
         """Store a part, and return its handle without the payload, which the caller has."""
         config = await self._create_config(name, data)
         config.value = attrs.evolve(config.value, payload=None)

@@ -149,6 +149,8 @@ def test_assignments_arrive_in_parts_one_at_a_time(cluster, monkeypatch, lost):
         deliver(packet)
 
     monkeypatch.setattr(cluster, "_deliver", watching)
+    # As after a restart, the worker offers no payloads that could be left out.
+    monkeypatch.setattr(cluster["w1"].node.agent._session, "_payload_ids", tuple)
     cluster["m1"].node.manager.replica.step_down()  # the next session brings the full set
     cluster.wait(20)
     assert [part.more for part in seen[-5:]] == [True, True, True, True, False]
