@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 import attrs
 import trio
 
-from pyswarm._api import sdk
+import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, require
 from pyswarm._api.sdk.operations import ApiObject, writes
@@ -83,7 +83,7 @@ class CodeParts(ApiObject, target="code"):
         is_quiet = self._backend.peer_format >= QUIET_UPLOAD_FORMAT
         create = self._create_part if is_quiet else self._create_config
         compress = partial(gzip.compress, compresslevel=6, mtime=0)
-        created: list[sdk.payloads.ConfigHandle] = []
+        created: list[pyswarm.ConfigHandle] = []
         try:
             for name, part in parts.items():
                 data = await _in_thread(compress, part)
@@ -95,11 +95,11 @@ class CodeParts(ApiObject, target="code"):
                     await config.remove()
             raise
 
-    async def _create_config(self, name: str, data: bytes) -> sdk.payloads.ConfigHandle:
-        return await sdk.payloads.Configs(self._backend).create(name, data, labels={RENEWED: "0"})
+    async def _create_config(self, name: str, data: bytes) -> pyswarm.ConfigHandle:
+        return await pyswarm.Configs(self._backend).create(name, data, labels={RENEWED: "0"})
 
     @writes
-    async def _create_part(self, name: str, data: bytes) -> sdk.payloads.ConfigHandle:
+    async def _create_part(self, name: str, data: bytes) -> pyswarm.ConfigHandle:
         """Store a part, and return its handle without the payload, which the caller has."""
         config = await self._create_config(name, data)
         config.value = attrs.evolve(config.value, payload=None)
