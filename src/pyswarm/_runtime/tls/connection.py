@@ -53,7 +53,7 @@ ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and 
 RETIRE_S = 1.0  # how long a replaced connection still receives, unless a message is arriving
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
 CHUNKS_PER_TURN = 8  # the writer lets other tasks run after this many, even on a fast link
-_SEPARATE = socket.MSG_EOR if sys.platform == "linux" else 0
+_SEPARATE: int = getattr(socket, "MSG_EOR", 0) if sys.platform == "linux" else 0
 """Without this flag, Linux appends up to 64 KiB beyond its limit of unsent data."""
 _URGENT, _COMMON = wire.Lane.LOG, wire.Lane.COMMON
 CONNECTION_ERRORS: tuple[type[Exception], type[Exception], type[Exception]] = (
