@@ -79,10 +79,10 @@ class LoneLeader:
         while waiting:
             for effect in self.machine.step(self.now, waiting.pop(0)):
                 if isinstance(effect, PersistLog):
-                    answer = Persisted(effect.ready.number, effect.seat)
+                    answer = Persisted(effect.ready.number, effect.member_id)
                     (waiting if self._held is None else self._held).append(answer)
                 elif isinstance(effect, SaveSnapshot):
-                    waiting.append(SnapshotSaved(effect.snapshot.index, effect.seat))
+                    waiting.append(SnapshotSaved(effect.snapshot.index, effect.member_id))
                 elif isinstance(effect, Reply):
                     assert effect.error is None, effect.error
                     self.replies[effect.token] = effect.value

@@ -86,3 +86,8 @@ class Machine(Protocol[InputT]):
     def wake_at(self) -> float | None:
         """Return when the next step is due without another input; None if there is none."""
         ...
+
+
+def released_attribute(current: str) -> property:
+    """Return a read-only attribute that keeps the released name of the field ``current``."""
+    return property(lambda self: getattr(self, current))

@@ -297,7 +297,7 @@ class RunningNode:
             case SendTo():
                 self._messages.send(effect.node_id, effect.addr, effect.message)
             case PersistLog():
-                self._persist(effect.ready, effect.seat)
+                self._persist(effect.ready, effect.member_id)
             case Published(commit):
                 self._messages.follow_revocations()
                 self.changed.set()

@@ -376,8 +376,8 @@ class Manager:
 
     def on_disk_result(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
         """Handle the result of a log write, a snapshot write or a change of keys."""
-        if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
-            return  # ``seat`` is a member id, so this is about the log of an earlier membership
+        if not isinstance(answer, KeysWrapped) and answer.member_id != self.replica.id:
+            return  # this is about the log of an earlier membership
         match answer:
             case Persisted():
                 if answer.error is None:

@@ -678,7 +678,7 @@ class World:
     def _perform(self, host: SimulatedHost, effect: Effect) -> None:
         match effect:
             case PersistLog():
-                self._persist(host, effect.ready, effect.seat)
+                self._persist(host, effect.ready, effect.member_id)
             case Reply(token, value, error):
                 done = self._calls.pop((host.name, token), None)
                 if done is not None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._base.machine import Effect, frozen
+from pyswarm._base.machine import Effect, frozen, released_attribute
 from pyswarm._core.store import Commit
 from pyswarm.errors import SwarmError
 from pyswarm.model.session import Dependency
@@ -33,24 +33,28 @@ class PersistLog(Effect):
     """Write the batch ``ready`` to the log, then respond with the input ``Persisted``. Batches are
     written in the order of their effects.
 
-    ``seat`` is the Raft member id that the log belongs to: a node may leave the group and rejoin
+    ``member_id`` is the Raft member that the log belongs to: a node may leave the group and rejoin
     under a new id before a write for the old id has completed.
     """
 
     ready: Ready
-    seat: int
+    member_id: int = attrs.field(alias="seat")
+
+    seat = released_attribute("member_id")
 
 
 @frozen
 class SaveSnapshot(Effect):
     """Write ``snapshot`` in advance, between the log's writes; then respond with the input
-    ``SnapshotSaved``. The snapshot takes effect with the ``PersistLog`` that refers to it. ``seat``
-    is the Raft member id, as in ``PersistLog``, and ``keep_old`` is the number of earlier snapshots
-    to keep."""
+    ``SnapshotSaved``. The snapshot takes effect with the ``PersistLog`` that refers to it.
+    ``member_id`` is as in ``PersistLog``, and ``keep_old`` is the number of earlier snapshots to
+    keep."""
 
     snapshot: Snapshot
-    seat: int
+    member_id: int = attrs.field(alias="seat")
     keep_old: int = 0
+
+    seat = released_attribute("member_id")
 
 
 @frozen

@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm._base.exports import exported_by
-from pyswarm._base.machine import frozen
+from pyswarm._base.machine import frozen, released_attribute
 from pyswarm._core.node.base.calls import Barrier
 from pyswarm._core.node.base.lanes import TransferAdvanced
 from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest
@@ -64,26 +64,30 @@ class CallBatch:
 
 @frozen
 class Persisted:
-    """The disk's answer to ``PersistLog``. ``seat`` is the Raft member id from that effect, and
-    ``error`` is the error message if the write failed.
+    """The disk's answer to ``PersistLog``. ``member_id`` comes from that effect, and ``error`` is
+    the error message if the write failed.
 
     After an error the disk writes nothing until it gets the failed writes again, in order. With
     ``is_final`` it writes nothing before the node restarts.
     """
 
     number: int
-    seat: int
+    member_id: int = attrs.field(alias="seat")
     error: str | None = None
     is_final: bool = False
+
+    seat = released_attribute("member_id")
 
 
 @frozen
 class SnapshotSaved:
-    """The disk's answer to ``SaveSnapshot``. ``seat`` is the Raft member id from that effect."""
+    """The disk's answer to ``SaveSnapshot``. ``member_id`` comes from that effect."""
 
     index: int
-    seat: int
+    member_id: int = attrs.field(alias="seat")
     error: str | None = None
+
+    seat = released_attribute("member_id")
 
 
 @frozen
