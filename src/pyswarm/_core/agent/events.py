@@ -10,7 +10,7 @@ from enum import Enum
 
 import attrs
 
-from pyswarm._base.machine import Effect
+from pyswarm._base.machine import Effect, released_attribute
 from pyswarm._core.agent.executor import Exited, Started
 from pyswarm.errors import SwarmError
 from pyswarm.model.faults import CLONE_ADVICE
@@ -203,20 +203,24 @@ class SaveTask(Effect):
 @attrs.frozen
 class TrafficChanged(Effect):
     """The leader sent the routing state that this node needs to forward connections to published
-    ports. ``news`` holds the full state or an update."""
+    ports. ``update`` holds the full state or its changes."""
 
-    news: Traffic
+    update: Traffic = attrs.field(alias="news")
+
+    news = released_attribute("update")
 
 
 @attrs.frozen
 class NetworksChanged(Effect):
     """The leader sent the state of the networks of this node's tasks: all networks if ``full`` is
-    set, and otherwise those that changed. ``news`` has one update for each network. ``is_told`` is
-    False if the leader's version sends no networks."""
+    set, and otherwise those that changed. ``updates`` has one entry for each network. ``is_told``
+    is False if the leader's version sends no networks."""
 
-    news: tuple[NetworkNews, ...] = ()
+    updates: tuple[NetworkNews, ...] = attrs.field(default=(), alias="news")
     full: bool = False
     is_told: bool = True
+
+    news = released_attribute("updates")
 
 
 @attrs.frozen

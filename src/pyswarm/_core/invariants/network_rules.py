@@ -40,9 +40,9 @@ class ForwardingRuleChecker:
         """Apply a change that a node received."""
         received = self._views[host.name, host.life]
         if isinstance(effect, TrafficChanged):
-            received.traffic.learn(effect.news)
+            received.traffic.learn(effect.update)
         else:
-            touched = received.networks.learn(effect.news, full=effect.full)
+            touched = received.networks.learn(effect.updates, full=effect.full)
             received.rules.update(overlay_rules(received.networks, host.node_id, touched))
 
     def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:

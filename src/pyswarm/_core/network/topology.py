@@ -123,13 +123,13 @@ class NetworksView:
     def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[ChangeKey, ...]:
         """Apply the leader's update; return the keys of the objects that changed. With ``full``,
         networks that the update omits are removed."""
-        news = tuple(news)
+        updates = tuple(news)
         touched: dict[ChangeKey, None] = {}
         if full:
-            updated = {update.network_id for update in news}
+            updated = {update.network_id for update in updates}
             for id in [id for id in self.networks if id not in updated]:
                 touched.update(dict.fromkeys(self._forget(id)))
-        for update in news:
+        for update in updates:
             if update.is_gone or update.network is not None:
                 touched.update(dict.fromkeys(self._forget(update.network_id)))
             if update.network is not None:

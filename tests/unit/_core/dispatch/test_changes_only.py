@@ -60,8 +60,8 @@ class Pair(DispatcherHarness):
     def step(self, input):
         for effect in self.agent.step(self.now, input):
             match effect:
-                case NetworksChanged(news, full):
-                    self.view.learn(news, full=full)
+                case NetworksChanged(updates, full):
+                    self.view.learn(updates, full=full)
                 case ToManager(_, OpenSession() as request):
                     self.requests.append(request)
                     self.dispatcher.opened(self.node, "w", self.store, MANAGERS, self.now, request)

@@ -236,8 +236,8 @@ async def test_only_connections_to_a_lost_task_on_another_node_are_aborted(
             members = (NetworkMember("client", "here"),)
             if service_id is not None:
                 members += (NetworkMember("db", node_id, "", ("10.0.1.3",), service_id=service_id),)
-            news = NetworkNews("net", Network("net", NetworkSpec("net")), members=members)
-            await networks._disconnect_lost_tasks(view.learn([news]))
+            update = NetworkNews("net", Network("net", NetworkSpec("net")), members=members)
+            await networks._disconnect_lost_tasks(view.learn([update]))
     finally:
         networks._thread.stop()
     assert aborted == ["10.0.1.3"] * is_aborted

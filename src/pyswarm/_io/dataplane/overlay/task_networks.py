@@ -138,7 +138,7 @@ class TaskNetworks:
 
     def learn(self, said: NetworksChanged) -> None:
         """Apply the leader's update to the view."""
-        self._touch(self.view.learn(said.news, full=said.full))
+        self._touch(self.view.learn(said.updates, full=said.full))
         if said.full:
             self._leader_sends_networks = said.is_told
             self._leader_responded.set()

@@ -86,8 +86,8 @@ class Incidents:
         for key, problem in {key_of(problem): problem for problem in problems}.items():
             incident = self._open.setdefault(key, _Incident(key[1], problem, now, now))
             incident.seen_at = now
-            is_news = incident.logged_severity not in ("error", problem.severity)
-            if is_news and now - incident.began_at >= STEADY_S:
+            has_changed = incident.logged_severity not in ("error", problem.severity)
+            if has_changed and now - incident.began_at >= STEADY_S:
                 incident.problem, incident.logged_severity = problem, problem.severity
                 began.append(incident)
         for key in map(key_of, starting):
