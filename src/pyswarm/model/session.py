@@ -37,6 +37,7 @@ __all__ = [
     "Traffic",
     "NetworkService",
     "WIDE",
+    "WILDCARD",
     "NetworkMember",
     "is_loopback",
     "NetworkNews",
@@ -272,8 +273,11 @@ class NetworkService:
     ports: tuple[PortConfig, ...] = ()
 
 
-WIDE = "*"
+WILDCARD = "*"
 """The name that marks a :class:`NetworkMember`'s port as listening at all addresses."""
+
+WIDE = WILDCARD
+"""The name of ``WILDCARD`` in earlier releases."""
 
 
 @value

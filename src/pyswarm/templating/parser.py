@@ -331,11 +331,15 @@ def unquote(text: str) -> str | None:
         if simple:
             return _SIMPLE.get(simple, simple)
         code = int(octal, 8) if octal else int(byte or short or long or "110000", 16)
-        wide = short or long
-        if other is not None or code > (0x10FFFF if wide else 0xFF) or 0xD800 <= code < 0xE000:
+        unicode_digits = short or long
+        if (
+            other is not None
+            or code > (0x10FFFF if unicode_digits else 0xFF)
+            or 0xD800 <= code < 0xE000
+        ):
             bad.append(found.group())
             return ""
-        return chr(code) if wide or code < 0x80 else chr(0xDC00 + code)
+        return chr(code) if unicode_digits or code < 0x80 else chr(0xDC00 + code)
 
     value = _ESCAPE.sub(replace_escape, text[1:-1])
     return None if bad else value

@@ -23,7 +23,7 @@ import attrs
 from pyswarm._core.network.forwarding import Forward, Port, Target
 from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.topology import ChangeKey, NetworksView, NetworkView
-from pyswarm.model.session import WIDE, NetworkMember
+from pyswarm.model.session import WILDCARD, NetworkMember
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import PublishMode
 
@@ -73,7 +73,7 @@ class LoopbackRules:
         elif kind == "member" and network is not None and id in network.members:
             member = network.members[id]
             for port in member.ports:
-                if port.name == WIDE:
+                if port.name == WILDCARD:
                     ports = self.wildcard_ports.setdefault(member.service_id, set())
                     ports.add(Port(str(port.protocol), port.target_port))
 

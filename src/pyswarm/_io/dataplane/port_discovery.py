@@ -25,7 +25,7 @@ from pyswarm._io.ioutil.host.process_table import listening
 from pyswarm._io.ioutil.host.socket_table import listeners
 from pyswarm.errors import SwarmError
 from pyswarm.model import PortConfig, PublishMode, Task
-from pyswarm.model.session import WIDE
+from pyswarm.model.session import WILDCARD
 from pyswarm.model.states import Protocol
 
 TICK_S = 0.05  # the interval between a task's first two polls
@@ -176,8 +176,8 @@ def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
 
 def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig, ...]:
     """Return the ports at which other tasks can reach these sockets of a task. A port has the name
-    :data:`WIDE` if it listens at all addresses, and the mode ``ingress`` if it stands for a free
-    port that the task was given."""
+    :data:`WILDCARD` if it listens at all addresses, and the mode ``ingress`` if it stands for a
+    free port that the task was given."""
     by_port = {}
     assigned = _assigned_ports(task)
     for protocol, host, port in sockets:
@@ -191,7 +191,7 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
             )
         elif protocol is Protocol.TCP or port < EPHEMERAL:
             port_config = PortConfig(
-                port, 0, protocol, PublishMode.HOST, name=WIDE if is_wildcard else ""
+                port, 0, protocol, PublishMode.HOST, name=WILDCARD if is_wildcard else ""
             )
             by_port.setdefault((protocol, port), port_config)
     return tuple(sorted(by_port.values(), key=lambda port: (port.target_port, str(port.protocol))))
