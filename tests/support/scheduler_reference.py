@@ -290,9 +290,9 @@ class Reference:
         spec, name = task.spec, task.service_id
         texts = [text for t in self.tasks.values() for text in t.spec.placement.constraints]
         own = any("services" in text for text in spec.placement.constraints)
-        is_party = own or any(text.endswith(f"={name}") for text in texts)
+        is_constrained = own or any(text.endswith(f"={name}") for text in texts)
         needs = (spec.resources, spec.placement.constraints, spec.placement.platforms)
-        return (*needs, spec.log_driver, tuple(self.ports(task)), is_party and name)
+        return (*needs, spec.log_driver, tuple(self.ports(task)), is_constrained and name)
 
     def shortage(self, node: Node, task: Task) -> float:
         assert node.description is not None

@@ -180,7 +180,8 @@ class ConstraintFilter(ShapeFilter):
     message = "scheduling constraints not satisfied on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
-        return shape.meets_constraints if shape.needs.constraints or shape.party else None
+        is_constrained = shape.needs.constraints or shape.constrained_service
+        return shape.meets_constraints if is_constrained else None
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         failed = []
@@ -192,14 +193,14 @@ class ConstraintFilter(ShapeFilter):
 
     @staticmethod
     def _neighbours(node: NodeInfo, group: TaskGroup) -> Iterator[str]:
-        party, tasks = group.shape.party, tasks_and_owners(node)
-        if party is None:
+        service, tasks = group.shape.constrained_service, tasks_and_owners(node)
+        if service is None:
             return
-        for constraint in party.unmet(node.node, tasks):
-            names = ", ".join(party.sees(tasks).present) or "no other service"
+        for constraint in service.unmet(node.node, tasks):
+            names = ", ".join(service.sees(tasks).present) or "no other service"
             yield f"needs {constraint}, {node.name} has {names}"
-        if (other := party.avoided_by(node.node, tasks)) is not None:
-            yield f"{node.name} has {other.name}, which must not be beside {party.name}"
+        if (other := service.avoided_by(node.node, tasks)) is not None:
+            yield f"{node.name} has {other.name}, which must not be beside {service.name}"
 
 
 def _actual_value(constraint: Constraint, node: NodeInfo) -> str:

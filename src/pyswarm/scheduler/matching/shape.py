@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 
 import attrs
 
+from pyswarm._base.machine import released_attribute
 from pyswarm.model.code import CODE_FORMAT, CODE_PLUGIN, parts_of
 from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
 from pyswarm.model.formats import FORMAT_LABEL, format_of, release_of
@@ -92,9 +93,14 @@ class Needs:
     generic: tuple[GenericResource, ...] = ()
     ports: tuple[Port, ...] = ()
     party: ConstrainedService | None = None
-    """The task's service, if it is involved in a constraint on neighbours: either it has such a
-    constraint, or another service's constraint names it."""
+    """The name of :attr:`constrained_service` on the control socket."""
     tolerations: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
+
+    @property
+    def constrained_service(self) -> ConstrainedService | None:
+        """The task's service, if it is involved in a constraint on neighbours: either it has such a
+        constraint, or another service's constraint names it."""
+        return self.party
 
     def fits_room_of(self, other: Needs) -> bool:
         """Return whether the resources and ports of ``other`` are enough for these needs."""
@@ -237,15 +243,17 @@ class Shape:
         "_healthy",
         "_unsized",
         "classes",
+        "constrained_service",
         "constraints",
         "discrete",
         "dynamic",
         "excluded",
         "needs",
         "node_constraints",
-        "party",
         "tests",
     )
+
+    party = released_attribute("constrained_service")
 
     def __init__(self, needs: Needs, excluded: Collection[int] = ()) -> None:
         self.needs: Needs = needs
@@ -265,9 +273,13 @@ class Shape:
         """The constraints on id, host name or address of a single node."""
         # Nodes may offer named resources, but Swarm lets tasks reserve numbers only.
         self.discrete: bool = not any(need.names for need in needs.generic)
-        self.party: ConstrainedService | None = needs.party
+        self.constrained_service: ConstrainedService | None = needs.constrained_service
         self.dynamic: bool = bool(
-            needs.nano_cpus or needs.memory_bytes or needs.generic or needs.ports or needs.party
+            needs.nano_cpus
+            or needs.memory_bytes
+            or needs.generic
+            or needs.ports
+            or needs.constrained_service
         )
         """Whether placing a task on a node can make it unfit for this shape."""
         self.classes: dict[int, int] = {}  # the cached results of `class_fit`, by class id
@@ -356,7 +368,8 @@ class Shape:
 
     def neighbours_fit(self, info: NodeInfo) -> bool:
         """Return whether the task may be placed beside the tasks on the node."""
-        return self.party is None or self.party.fits(info.node, tasks_and_owners(info))
+        service = self.constrained_service
+        return service is None or service.fits(info.node, tasks_and_owners(info))
 
     def fits(self, info: NodeInfo) -> bool:
         """Return whether an admitted node can take one more such task."""

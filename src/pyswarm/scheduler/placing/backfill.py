@@ -241,7 +241,7 @@ def _competes(task: Holder, shape: Shape) -> bool:
         or (needs.memory_bytes and held.memory_bytes)
         or (needs.generic and task.assigned_generic)
         or (needs.ports and task.endpoint)
-        or needs.party
+        or needs.constrained_service
     )
 
 

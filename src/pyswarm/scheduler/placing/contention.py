@@ -536,7 +536,7 @@ class Contention:
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
         """Remember that a task found no room, if the same must be true for equal tasks of other
         services."""
-        is_typical = not (task.node_id or group.counts or group.shape.party)
+        is_typical = not (task.node_id or group.counts or group.shape.constrained_service)
         if is_typical and self.is_plain(group) and not self._plugins.are_custom:
             state, shape, priority = self._state, group.shape, group.policy.priority
             refusal = Refusal(shape.needs, task.created_at, state.freed.end)

@@ -293,7 +293,7 @@ class GroupPlacement:
             self._plugins.are_custom
             or group.max_replicas
             or shape.node_constraints
-            or shape.party
+            or shape.constrained_service
             or shape.needs.ports
         )
         key = (shape, scores_every_node, self._demand())

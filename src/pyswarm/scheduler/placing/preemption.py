@@ -410,7 +410,10 @@ class Preemption:
         return Vacancy(trial, (), NO_VICTIM, (), (), vacancy.neighbours if vacancy else {})
 
     def _may_need_neighbours(self, group: TaskGroup) -> bool:
-        return bool(group.shape.party or (self._state.filters and self._state.filters_read_tasks))
+        return bool(
+            group.shape.constrained_service
+            or (self._state.filters and self._state.filters_read_tasks)
+        )
 
     def _vacancy(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
         """Return the node's vacancy for one more task, with the fewest and smallest victims."""
@@ -462,7 +465,7 @@ class Preemption:
     ) -> list[str]:
         """Put the candidates back on ``trial`` that a constraint or a custom filter requires, and
         return their keys in ``lower``. The result is empty if the task does not fit even so."""
-        state, party = self._state, group.shape.party
+        state, service = self._state, group.shape.constrained_service
         if not (lower and self._may_need_neighbours(group) and group.shape.has_room(trial)):
             return []
         for key, tasks in lower.items():
@@ -472,7 +475,7 @@ class Preemption:
             _exchange(trial, [], tasks)
 
         def broken_rules() -> list[object]:
-            unmet = party.unmet(trial.node, trial.tasks.values()) if party else []
+            unmet = service.unmet(trial.node, trial.tasks.values()) if service else []
             return [*unmet, *(one for one in state._plugins.filters if not one.check(trial, group))]
 
         # It may need several: begin with all, and keep those without which another rule breaks.

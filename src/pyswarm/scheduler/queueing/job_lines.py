@@ -240,7 +240,11 @@ def _kind_of_group(state: ClusterState, group: TaskGroup) -> Kind | None:
     """Return the line of a group's tasks, or None if they cannot wait in one."""
     if group.policy.is_gang:
         return None
-    job = group.key[:2] if group.has_limits or group.shape.party or state.filters else None
+    job = (
+        group.key[:2]
+        if group.has_limits or group.shape.constrained_service or state.filters
+        else None
+    )
     return Kind(group.shape.needs, group.policy.priority, job)
 
 

@@ -227,8 +227,9 @@ def _kind_of(state: ClusterState, task: Task, count: int) -> Hashable:
     shape = state.shape(task) if group is None else group.shape
     policy, needs = state.policy(task.service_id), shape.needs
     role: Hashable = None
-    if party := needs.party:  # the job's name matters only where a constraint mentions it
-        found = (one for texts in state.on_neighbours for one in mentions(texts, party.name))
-        role, needs = (party.stack, *sorted(found)), attrs.evolve(needs, party=None)
+    # The job's name matters only where a constraint mentions it.
+    if service := needs.constrained_service:
+        found = (one for texts in state.on_neighbours for one in mentions(texts, service.name))
+        role, needs = (service.stack, *sorted(found)), attrs.evolve(needs, party=None)
     limit, size = task.spec.placement.max_replicas, count if policy.is_gang else 1
     return needs, role, policy, limit, size

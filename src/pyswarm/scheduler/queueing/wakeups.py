@@ -142,7 +142,9 @@ class Wakeups:
                 agenda.add(keeper)
         for info in freed if state.preassigned else ():
             agenda.add_preassigned(state.preassigned_by_node.get(info.id, {}))
-        depends_on_neighbours = (due_group.shape.needs.party for due_group in agenda.due.values())
+        depends_on_neighbours = (
+            due_group.shape.needs.constrained_service for due_group in agenda.due.values()
+        )
         if state.on_neighbours and (agenda.preassigned_due or any(depends_on_neighbours)):
             self._wake_neighbours()
         if state.policies and agenda.pending:
@@ -305,7 +307,7 @@ class Wakeups:
         are then served in the order of their age, as in a new scheduler, and not after all younger
         groups."""
         for shape, pending in self._agenda.pending.items():
-            if shape.needs.party is not None:
+            if shape.needs.constrained_service is not None:
                 self._agenda.add_all(pending.groups.values())
 
     def _wake_whole_gangs(self) -> None:
@@ -349,6 +351,6 @@ class Wakeups:
         constraints = {
             shape.needs.constraints: None
             for shape in (self._agenda.pending if names else ())
-            if shape.party
+            if shape.constrained_service
         }
         return any(any(mentions(texts, name)) for texts in constraints for name in names)

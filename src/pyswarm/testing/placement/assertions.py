@@ -200,7 +200,8 @@ def assert_spread(
         counts = [balance.count(service, ids) for ids in parts.values() if ids & usable]
         # With constraints on neighbours, no node may be usable in the end.
         if not counts or (
-            template.group.shape.party and not service_bounds.possible_nodes <= template.nodes
+            template.group.shape.constrained_service
+            and not service_bounds.possible_nodes <= template.nodes
         ):
             return False
         return len(counts) == 1 or max(n for _, n in counts) - min(n for n, _ in counts) <= within

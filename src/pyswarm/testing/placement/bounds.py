@@ -301,7 +301,10 @@ class Bounds:
                 previous = _require(before.template(old))
                 _require(not service.stored.after)
                 _require(previous.group.max_replicas == demand.group.max_replicas)
-                _require(previous.group.shape.party == demand.group.shape.party)
+                _require(
+                    previous.group.shape.constrained_service
+                    == demand.group.shape.constrained_service
+                )
                 # Sorted by amount, so that the larger amount of each resource wins.
                 larger = dict(sorted([*previous.size, *demand.size], key=lambda item: item[1]))
                 nodes = (
@@ -334,7 +337,7 @@ class Bounds:
             update.order is UpdateOrder.STOP_FIRST
             and all(amount <= kept.get(resource, 0) for resource, amount in demand.size)
             and new.floating_nodes <= demand.nodes
-            and demand.group.shape.party is None
+            and demand.group.shape.constrained_service is None
             and not new.policy.max_replicas_per
             and (not demand.group.max_replicas or update.parallelism == 1)
         )
@@ -596,7 +599,7 @@ class Bounds:
         needs = template.group.shape.needs
         has_resources = needs.nano_cpus or needs.memory_bytes or needs.generic
         limits = (template.group.max_replicas, *service.policy.max_replicas_per)
-        causes = (has_resources, needs.ports, needs.party, *limits)
+        causes = (has_resources, needs.ports, needs.constrained_service, *limits)
         return sum(map(bool, causes)) <= 1
 
     def survives(self, lost: Collection[str]) -> bool:

@@ -63,7 +63,7 @@ def _nodes_take_back(bounds: Bounds, anywhere: Bounds) -> bool:
         demand, policy = anywhere.template(anywhere.services[service.stored.id]), service.policy
         if demand is None or policy.is_gang or policy.max_replicas_per:
             return False
-        if demand.group.shape.party or demand.group.shape.needs.generic:
+        if demand.group.shape.constrained_service or demand.group.shape.needs.generic:
             return False
         # A node keeps its tasks when it is paused, or when their limit per node is lowered.
         counts = Counter(task.node_id for task in service.fixed)

@@ -100,7 +100,7 @@ def size_of(group: TaskGroup) -> Size:
         size["units", need.kind] = size.get(("units", need.kind), 0) + -(-need.amount // UNIT)
     size |= {("port", port): 1 for port in needs.ports}
     size["replicas", group.service_id] = int(group.max_replicas > 0)
-    size[NEIGHBOURS] = int(needs.party is not None)
+    size[NEIGHBOURS] = int(needs.constrained_service is not None)
     return frozenset((resource, amount) for resource, amount in size.items() if amount > 0)
 
 
@@ -399,7 +399,7 @@ def _needs(info: NodeInfo, group: TaskGroup) -> Iterator[tuple[Resource, int, in
     if group.max_replicas:
         left = group.max_replicas - group.count_on(info)
         yield ("replicas", group.service_id), left - 1, left
-    if needs.party is not None:
+    if needs.constrained_service is not None:
         yield NEIGHBOURS, 0, UNLIMITED
 
 
