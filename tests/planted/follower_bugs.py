@@ -51,7 +51,7 @@ def add_member(group: Group, leader: RaftHost, *, voter: bool) -> RaftHost:
 def lose_a_write(group: Group, loser: RaftHost, other: RaftHost) -> None:
     """Restart a host whose disk was full, and let it elect a leader without ``other``."""
     group.crash(loser)
-    group.make_room()
+    group.free_disk_space()
     group.cut_off(other)
     group.start(loser)
     group.elect()

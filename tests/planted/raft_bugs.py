@@ -81,7 +81,7 @@ def all_crash_before_the_followers_sync(group: Group) -> None:
     group.wait(100)
     for host in group.hosts.values():
         group.crash(host)
-    group.make_room()
+    group.free_disk_space()
     for host in group.others(leader):
         group.start(host)
     group.elect()

@@ -16,7 +16,7 @@ RECOVERY_MARGIN = 1.2  # keeps a disk at its limit from being reported anew in e
 
 class DiskCheck:
     """The check of one node's disks. ``faults`` has a code and a message for each purpose of a
-    directory that lacks room."""
+    directory that lacks space."""
 
     def __init__(self, node: RunningNode, executor: object) -> None:
         self._node = node

@@ -124,7 +124,7 @@ class SelfCheck:
             return f"the executor's `outage` raised {type(error).__name__}"
 
     def _log_network_faults(self, faults: Iterable[Fault]) -> None:
-        """Log each once. A label has room for only a few, and an incident shows only the first."""
+        """Log each once. A label holds only a few, and an incident shows only the first."""
         current = [(code, message) for code, message in faults if code in NETWORK_CODES]
         for _, message in sorted(set(current).difference(self._logged)):
             self._node.observe("network.problem", "warning", {"problem": message})

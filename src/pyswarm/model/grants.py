@@ -131,7 +131,7 @@ def parse_grants(given: Grants | str) -> Grants:
 
 def account_of(caller: Caller | None) -> str:
     """Return whose limits a caller's objects count against, or "" if it has full rights. The tasks
-    of a service share them, so that a task cannot gain room by restarting."""
+    of a service share them, so that a task cannot gain capacity by restarting."""
     if caller is None or caller.via not in (VIA_CREDENTIAL, VIA_TASK):
         return ""
     if caller.via == VIA_TASK:

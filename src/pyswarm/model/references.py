@@ -175,7 +175,7 @@ def check_account(container: ContainerSpec) -> None:
 
 
 STEM_MAX = 52
-"""A name of this length leaves room for ``_v`` and ten digits."""
+"""A name of this length leaves space for ``_v`` and ten digits."""
 
 
 def version_stem(base: str) -> str:

@@ -1,7 +1,7 @@
 """Enums for states and choices, with the transitions that are allowed.
 
 ``TaskState`` only moves forward. Its numbers matter because managers, agents and users compare them
-with ``<`` and ``>``; the gaps leave room for new states. The names are Docker Swarm's.
+with ``<`` and ``>``; the gaps leave space for new states. The names are Docker Swarm's.
 """
 
 from __future__ import annotations

@@ -413,12 +413,12 @@ def encode_entries(entries: Sequence[Entry]) -> list[tuple[int, bytes]]:
     if len(body) <= RECORD_BODY_BYTES_MAX:
         return [(ENTRIES, body)]
     runs: list[list[Entry]] = [[]]
-    room = RECORD_BODY_BYTES_MAX
+    bytes_left = RECORD_BODY_BYTES_MAX
     for entry in entries:
-        room -= len(entry.data)
-        if room < 0 and runs[-1]:
+        bytes_left -= len(entry.data)
+        if bytes_left < 0 and runs[-1]:
             runs.append([])
-            room = RECORD_BODY_BYTES_MAX - len(entry.data)
+            bytes_left = RECORD_BODY_BYTES_MAX - len(entry.data)
         runs[-1].append(entry)
     return [(ENTRIES, msgpack.packb(run)) for run in runs]
 

@@ -51,7 +51,7 @@ class Applier:
             return False
         # A full snapshot has no index, so only the log can record that the machine contains it.
         is_unsaved = ready.restore is not None and ready.restore.index > self._replica.stable_index
-        return disk.is_missing or not disk.has_log or is_unsaved or disk.awaits_room
+        return disk.is_missing or not disk.has_log or is_unsaved or disk.awaits_disk_space
 
     @property
     def has_work(self) -> bool:

@@ -72,8 +72,8 @@ class DiskState:
         """The index of the full snapshot from which the machine was restored, if any."""
         self.on_command: Callable[[int, bytes], None] = lambda index, command: None
         self.on_replaced: Callable[[], None] = lambda: None
-        self.make_room: Callable[[Exception], bool] = lambda failure: False
-        self.awaits_room: bool = False
+        self.free_disk_space: Callable[[Exception], bool] = lambda failure: False
+        self.awaits_disk_space: bool = False
         """Whether a failed command waits for the removal of the copies that peers had asked for."""
         self._has_applied = False
         self._read_index()
@@ -146,12 +146,12 @@ class DiskState:
     def postpone(self, failure: MachineFailed, index: int) -> None:
         """Prepare to repeat the command at ``index``, if a copy for a peer may have filled the
         disk. Each database has its own exception for that. Otherwise raise ``failure``."""
-        if not self.make_room(failure):
+        if not self.free_disk_space(failure):
             raise failure
         self._read_index(index)
         if self.index == index:  # the machine may have stored only a part of the command
             raise failure
-        self.awaits_room = True
+        self.awaits_disk_space = True
 
     def sync(self) -> None:
         """Make the state durable up to ``self.index``."""

@@ -122,10 +122,10 @@ class Fetcher:
         """Return whether the replica may handle ``message`` now. The leader repeats a message that
         is not admitted. Raises ``MachineFailed``."""
         if type(message) is AppendEntries:
-            return not self._disk.is_missing or self._has_room_for(message)
+            return not self._disk.is_missing or self._can_buffer(message)
         return type(message) is not InstallSnapshot or self._admits_snapshot(message)
 
-    def _has_room_for(self, message: AppendEntries) -> bool:
+    def _can_buffer(self, message: AppendEntries) -> bool:
         """Limit the entries that pile up in memory while the machine cannot apply them."""
         if message.commit < self._disk.required:
             return True  # no peer may be able to supply the state before this leader commits

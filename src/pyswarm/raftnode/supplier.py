@@ -90,10 +90,10 @@ class Supplier:
         self._withheld: set[MemberID] = set()
         self._copies = 0  # this includes the copies of ended exports until they are removed
         self._paused_until = -inf
-        self.on_room: Callable[[], None] = lambda: None
+        self.on_disk_space: Callable[[], None] = lambda: None
         """Called when the machine no longer waits for the removal of copies."""
         disk.on_command, disk.on_replaced = self._spool_command, self._abort_all
-        disk.make_room = self._make_room
+        disk.free_disk_space = self._free_disk_space
 
     def may_send(self, message: Message) -> bool:
         """Return False for a checkpoint to a member with a plain machine, which would acknowledge
@@ -133,7 +133,7 @@ class Supplier:
             self._send(address, encode_piece(request, Piece.BEHIND, holdings))
         elif id not in self._replica.configuration:
             self._send(address, encode_piece(request, Piece.FAILED, f"member {id} is unknown"))
-        elif self._disk.awaits_room or trio.current_time() < self._paused_until:
+        elif self._disk.awaits_disk_space or trio.current_time() < self._paused_until:
             self._send(address, encode_piece(request, Piece.FAILED, "its disk may be too full"))
         else:
             if export is not None:
@@ -155,12 +155,12 @@ class Supplier:
         finally:
             self._end(id, export)
             self._copies -= 1
-            if self._disk.awaits_room and not self._copies:
-                self._disk.awaits_room = False
+            if self._disk.awaits_disk_space and not self._copies:
+                self._disk.awaits_disk_space = False
                 self._paused_until = trio.current_time() + FULL_DISK_SECONDS
-                self.on_room()
+                self.on_disk_space()
 
-    def _make_room(self, failure: Exception) -> bool:
+    def _free_disk_space(self, failure: Exception) -> bool:
         """End all transfers, and return whether there are copies that will now be removed."""
         for id, export in list(self._exports.items()):
             self._fail(id, export, failure)

@@ -142,7 +142,7 @@ class FileStorage:
         size = 0
         for entry in batch.entries:
             size += len(entry.data)
-        return size <= PROMPT_BYTES_MAX and self._wal.has_room(size + RECORDS_BYTES)
+        return size <= PROMPT_BYTES_MAX and self._wal.has_space(size + RECORDS_BYTES)
 
     def save_snapshot(self, snapshot: Snapshot, done: Done, *, keep_old: int = 0) -> None:
         """See :class:`~.protocol.LogStorage`. While an old data key is to be forgotten, old

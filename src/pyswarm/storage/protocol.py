@@ -6,7 +6,7 @@ batch *and all before it* are on disk. After ``done(error)`` nothing of that bat
 written, and nothing else is accepted until that same batch is submitted again: batches that were
 submitted before the driver learned of the error, or out of order, fail with the same error. So the
 driver keeps the failed batches and submits all of them again, in order (``DiskFull``: when there is
-room), or stops (``WriteFailed``).
+space), or stops (``WriteFailed``).
 """
 
 from __future__ import annotations

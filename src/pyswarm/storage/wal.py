@@ -370,28 +370,28 @@ class WriteAheadLog:
         before: tuple[HardState, SnapshotMark | None, TermRuns],
     ) -> None:
         size = sum([len(body) for _, body in records]) + FRAME_BYTES * len(records)
-        if not self.has_room(size):
-            self.begin_segment(*before, room=size)
+        if not self.has_space(size):
+            self.begin_segment(*before, space=size)
         assert self.codec is not None
         data = self.codec.encode_group(records, self.offset, self.group + 1)
         self.files.write(self.fd, data, self.offset, sync=True)
         self.offset += len(data)
         self.group += 1
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether ``size`` bytes fit into the current segment, so that nothing else has to
         be done first. Only valid while the disk's thread is idle."""
         return self.codec is not None and self.offset + size <= self.reserved
 
     def begin_segment(
-        self, hard_state: HardState, mark: SnapshotMark | None, terms: TermRuns, room: int = 0
+        self, hard_state: HardState, mark: SnapshotMark | None, terms: TermRuns, space: int = 0
     ) -> None:
-        """Start a new segment with at least ``room`` bytes for records after its state. It is valid
-        from the moment the manifest names it."""
+        """Start a new segment with at least ``space`` bytes for records after its state. It is
+        valid from the moment the manifest names it."""
         self.prepare_directory()
         snapshot = (mark.snapshot_index, mark.snapshot_term) if mark else (0, 0)
         state = encode_state(LogState(hard_state, *snapshot, terms.last, terms.last_term))
-        reserved = max(self.segment_bytes, HEADER_BYTES + FRAME_BYTES + len(state[1]) + room)
+        reserved = max(self.segment_bytes, HEADER_BYTES + FRAME_BYTES + len(state[1]) + space)
         sequence = self.next_sequence
         path = self.directory / segment_name(sequence)
         header = FileHeader(

@@ -155,8 +155,8 @@ async def check_ipam_driver(
     """Check an :class:`~pyswarm.ipam.IpamDriver` with networks that have these IPAM ``options``.
 
     Each call of ``make`` stands for another manager, so all drivers must share their leases. The
-    check needs room for three networks, and releases them again. A subnet counts as released if its
-    network's id gets another answer afterwards, or if another network can request it.
+    check needs space for three networks, and releases them again. A subnet counts as released if
+    its network's id gets another answer afterwards, or if another network can request it.
 
     The check makes concurrent calls, but cannot find a race that is over within microseconds.
     """

@@ -29,7 +29,7 @@ class SlowWorkspace(Workspace):
 @asynccontextmanager
 async def supplying(root):
     """Yield a state at index 5, and a function that returns the answers to a request."""
-    disk, queued, sent = Mock(index=5, awaits_room=False), [], []
+    disk, queued, sent = Mock(index=5, awaits_disk_space=False), [], []
     disk.machine.snapshot_to = lambda directory: (directory / "d").mkdir()
     peers = Mock(send=lambda *frame: queued.append(frame), flush=lambda: sent.append(queued.pop()))
     source = Supplier(disk, Mock(configuration={2}), peers, SlowWorkspace(root))

@@ -36,7 +36,7 @@ class CallLimits:
         self._bytes: Counter[Group] = Counter()
 
     def admit(self, number: int, group: Group, size: int) -> bool:
-        """Count a call if there is room for it, and return whether there is."""
+        """Count a call if there is capacity for it, and return whether there is."""
         if self._calls[group] >= self.calls_max or self._bytes[group] + size > self.bytes_max:
             return False
         self._admitted[number] = group, size
@@ -52,7 +52,7 @@ class CallLimits:
             self._bytes[group] -= size
 
     def exceeded(self, group: Group) -> ResourceExhausted:
-        """Return the error for a call that has found no room."""
+        """Return the error for a call that has found no capacity."""
         return ResourceExhausted(
             f"this connection has reached its limit of {self.calls_max} {group} in progress, or "
             f"of {self.bytes_max} bytes in them",

@@ -176,7 +176,7 @@ class Connection:
             self._send_queued()
 
     def _send_queued(self) -> None:
-        """Send the calls that the daemon has room for."""
+        """Send the calls that the daemon has capacity for."""
         for group, queue in self._queues.items():
             while queue:
                 pending = next(iter(queue.values()))
@@ -329,7 +329,7 @@ class Connection:
                 # An upload that was given up would only delay its caller's next attempt.
                 elif len(item.data) <= SMALL_BYTES_MAX or item.number in self._pending:
                     await frames.write_packed(item.data)
-                # A cancellation makes room only now, or the calls that are cancelled along with
+                # A cancellation frees capacity only now, or the calls that are cancelled along with
                 # it would be sent one after the other.
                 self._send_queued()
 

@@ -182,14 +182,14 @@ class Frames:
             if size > limit:
                 raise BadFrame(f"a frame of {size} bytes; at most {limit} are read")
             if not head & IN_PIECES:
-                await self._make_room(size)
+                await self._wait_for_buffer(size)
                 data = await self._read_exactly(size)
                 self.transfer_s = self.received_at - began_at
                 return data
             if bool(size) == bool(self._large_size):
                 raise BadFrame("the pieces of a frame are out of order")
             if size:
-                await self._make_room(size)
+                await self._wait_for_buffer(size)
                 self._large_size, self._large_began_at = size, began_at
             missing = self._large_size - len(self._pieces) * PIECE_BYTES
             self._pieces.append(await self._read_exactly(min(missing, PIECE_BYTES)))
@@ -261,7 +261,7 @@ class Frames:
             scope.cancel()  # at once, whatever is in progress
             await self._stream.aclose()
 
-    async def _make_room(self, size: int) -> None:
+    async def _wait_for_buffer(self, size: int) -> None:
         """Wait until a frame of this size may be read."""
 
     async def _read_exactly(self, size: int) -> bytes:

@@ -131,7 +131,7 @@ class Guard:
         await self._freshness.wait()
         self.check_valid()
 
-    def lack_of_room(self) -> ResourceExhausted | None:
+    def overload_error(self) -> ResourceExhausted | None:
         """Return the error if the call that has just been counted is one too many."""
         try:
             self.access.check_limit(CALLS, self.calls)
@@ -334,7 +334,7 @@ class GuardedFrames(Frames):
         self._add_to_backlog(-self._backlog_bytes)
         await super().aclose()
 
-    async def _make_room(self, size: int) -> None:
+    async def _wait_for_buffer(self, size: int) -> None:
         # The backlog of the caller's other connections does not keep out a renewal. Nor does a
         # large frame that it interrupts, since that could then never be completed.
         interrupted = self._large_size and self._large_size + FRAME_OVERHEAD_BYTES

@@ -38,16 +38,16 @@ class SendWindow:
         """Note that the peer has read up to the oldest outstanding request."""
         self.outstanding -= 1
         self._arrivals.append(trio.current_time())
-        if self._has_room():
+        if self._is_open():
             self._changed.unpark_all()
 
     async def wait(self) -> None:
         """Wait until more may be sent."""
-        if not self._has_room():
+        if not self._is_open():
             with trio.move_on_after(PATIENCE_S):
                 await self._changed.park()
 
-    def _has_room(self) -> bool:
+    def _is_open(self) -> bool:
         while self._arrivals and self._arrivals[0] < trio.current_time() - QUEUE_S:
             self._arrivals.popleft()
         return self.outstanding < OUTSTANDING_MIN + len(self._arrivals)

@@ -327,10 +327,10 @@ class _ClientSession:
             job: Any = self._next_items if op == Op.TAKE else self._call
             is_for_lease = is_lease_call(frame, size)
             is_urgent = is_for_lease or tuple(rest[:2]) == HEALTH
-            needs_room = op != Op.TAKE and not is_for_lease
+            is_limited = op != Op.TAKE and not is_for_lease
             if rest and isinstance(rest[0], SwarmError):  # the frame was refused
                 job = self._outcome_frame
-            elif needs_room and (refusal := self._lack_of_room(frame, size)):
+            elif is_limited and (refusal := self._overload_error(frame, size)):
                 job, rest = self._outcome_frame, [refusal]
             elif op == Op.OPEN:
                 job, rest = self._outcome_frame, [self._open(number, rest)]
@@ -345,7 +345,7 @@ class _ClientSession:
             self._guard.calls += calls
             self._guard.call_bytes += size
 
-    def _lack_of_room(self, frame: list[Any], size: int) -> ResourceExhausted | None:
+    def _overload_error(self, frame: list[Any], size: int) -> ResourceExhausted | None:
         """Admit a call or a stream, or return the error if it is one too many."""
         limits = self._limits
         if frame[0] == Op.CALL and not limits.admit(frame[1], group := group_of(frame, size), size):
@@ -355,7 +355,7 @@ class _ClientSession:
                 f"this connection has reached its limit of {limits.calls_max} watches and streams",
                 hint="close some of them, or open another connection",
             )
-        return None if self._guard is None else self._guard.lack_of_room()
+        return None if self._guard is None else self._guard.overload_error()
 
     async def _answer(
         self,

@@ -57,7 +57,7 @@ class Execs:
         self._command_executor()
         self._expire_records()
         if len(self._records) >= EXECS_MAX:
-            self._make_room()
+            self._evict()
         id = self._entropy(ID_BYTES).hex()
         created = Exec(id=id, task_id=task_id, container_id=container_id, command=command)
         self._records[id] = _ExecRecord(created, self._clock.monotonic())
@@ -120,7 +120,7 @@ class Execs:
             elif record.idle_since + RETENTION_S <= now:
                 del self._records[id]
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         idle = [id for id, record in self._records.items() if not record.state.is_running]
         if not idle:
             raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")

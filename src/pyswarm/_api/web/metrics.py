@@ -168,10 +168,10 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
     yield left
     for figure in FIGURES:
         text = f"The {figure.replace('_', ' ')} on the disk of a directory of this node."
-        room = GaugeMetricFamily(f"pyswarm_disk_{figure}", text, labels=("directory",))
+        gauge = GaugeMetricFamily(f"pyswarm_disk_{figure}", text, labels=("directory",))
         for purpose, figures in status.disks.items():
-            room.add_metric((purpose,), figures[figure])
-        yield room
+            gauge.add_metric((purpose,), figures[figure])
+        yield gauge
     if status.backup_lag_s is not None:
         text = "Age of the oldest write that the backup lacks."
         yield _gauge("pyswarm_backup_lag_seconds", text, status.backup_lag_s)

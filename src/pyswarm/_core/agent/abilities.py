@@ -156,7 +156,7 @@ class Execution(Protocol):
         ...
 
     async def feed(self, data: bytes) -> None:
-        """Write to its standard input, waiting for room; ``b""`` closes it."""
+        """Write to its standard input, waiting for space; ``b""`` closes it."""
         ...
 
     def resize(self, rows: int, columns: int) -> None:

@@ -20,7 +20,7 @@ class Step(Enum):
 
     DELETE = auto()
     WAIT = auto()  # for a record that announces the expiry
-    SEARCH_AGAIN = auto()  # more must expire before a deletion can make room
+    SEARCH_AGAIN = auto()  # more must expire before a deletion can free space
 
 
 def floor_of(kept: Record) -> int:

@@ -125,7 +125,7 @@ UNKNOWN_NODES_PER_TURN = TURN_CHANGES_MAX // 2
 
 UNKNOWN_BATCH_BYTES = TURN_BYTES_MAX // 2 + 1
 """The size that is charged for each such batch of nodes, so that a turn contains only one batch and
-still has room for small requests."""
+still accepts small requests."""
 
 LARGE_TURN_BYTES, SLOW_TURN_S = 64 * 1024, 0.25
 """A renewal has to wait for the turn in flight. So while large turns are slow, as on a slow link,

@@ -368,7 +368,7 @@ class Allocator(LoadsInSteps):
         """Allocate subnets to networks that have none. Most networks already get their subnets in
         the request that creates them."""
         for network_id in sorted(self._dirty["network"]):
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return
             del self._dirty["network"][network_id]
             network = tx.network(network_id)
@@ -385,9 +385,9 @@ class Allocator(LoadsInSteps):
         self, tx: Transaction, kind: str, allocate: Callable[[Transaction, Any], None]
     ) -> None:
         # One allocation may free what another needs.
-        while self._dirty[kind] and tx.room > 0 and not tx.has_paused:
+        while self._dirty[kind] and tx.writes_left > 0 and not tx.has_paused:
             for obj in sorted(self._take_dirty(kind, tx), key=_age):
-                if tx.room <= 0 or tx.must_pause():
+                if tx.writes_left <= 0 or tx.must_pause():
                     self._dirty[kind][obj.id] = None
                 else:
                     allocate(tx, obj)
@@ -486,7 +486,9 @@ class Allocator(LoadsInSteps):
     def _allocate_tasks(self, tx: Transaction) -> None:
         dirty = self._take_dirty("task", tx)
         self._tasks.update((not succeeds_stopped_task(task), _age(task)) for task in dirty)
-        while tx.room > 0 and not tx.must_pause() and (entry := self._tasks.pop()) is not None:
+        while (
+            tx.writes_left > 0 and not tx.must_pause() and (entry := self._tasks.pop()) is not None
+        ):
             task = tx.task(entry[1][-1])
             if task is None or task.state is not TaskState.NEW:
                 continue

@@ -63,7 +63,7 @@ class Certificates:
         self._asked.pop_due(now)
         self._clear_requests(tx)
         self._request_renewals(tx, now)
-        if rotation is not None and not self._outdated and tx.room > 0:
+        if rotation is not None and not self._outdated and tx.writes_left > 0:
             self._finish(tx, rotation)
 
     def _read_all_nodes(self, view: Reader, now: float) -> None:
@@ -94,11 +94,11 @@ class Certificates:
 
     def _clear_requests(self, tx: Transaction) -> None:
         """Clear the renewal requests that were fulfilled or are no longer needed."""
-        while tx.room > 0 and (node_id := self._renewed.pop()) is not None:
+        while tx.writes_left > 0 and (node_id := self._renewed.pop()) is not None:
             _set_status(tx, node_id, ISSUED)
 
     def _request_renewals(self, tx: Transaction, now: float) -> None:
-        while tx.room > 0 and len(self._asked) < NODES_PER_ROUND:
+        while tx.writes_left > 0 and len(self._asked) < NODES_PER_ROUND:
             node_id = self._waiting.pop()
             if node_id is None:
                 return

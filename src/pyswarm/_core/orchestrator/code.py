@@ -54,7 +54,7 @@ def _remove_unused(tx: Transaction, now: float) -> bool:
     parts = {part.id: part for part in tx.configs() if is_part_name(part.spec.name)}
     needed = needed_parts(tx)
     for part in [*parts.values()]:
-        if part.spec.name not in needed and part.updated_at + KEEP_S <= now and tx.room > 0:
+        if part.spec.name not in needed and part.updated_at + KEEP_S <= now and tx.writes_left > 0:
             tx.delete("config", parts.pop(part.id).id, because("code-unused"))
     return bool(parts)
 

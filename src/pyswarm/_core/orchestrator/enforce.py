@@ -50,7 +50,7 @@ class Enforcer:
                 tasks = tx.tasks_of_service(change.id)
                 self._due.update((task.node_id, None) for task in tasks if task.node_id)
         for node_id in list(self._due):
-            if tx.room <= 0 or tx.must_pause():
+            if tx.writes_left <= 0 or tx.must_pause():
                 return
             node = tx.node(node_id)
             unfit = () if node is None else unfit_tasks(tx, node)

@@ -133,7 +133,7 @@ class GlobalServices:
         outdated = Outdated(service)
         nodes = self._pending_nodes[service.id]
         while (node_id := nodes.first()) is not None:
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return False
             _reconcile_node(tx, tx.need("service", service.id), node_id, outdated, rng)
             nodes.discard(node_id)

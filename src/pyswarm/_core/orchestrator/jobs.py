@@ -148,7 +148,7 @@ class Jobs(LoadsInSteps):
             return is_filled
         nodes = self._nodes[service.id]
         while (node_id := nodes.first()) is not None:
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return False
             _fill_node(tx, service, node_id, desired, rng)
             nodes.discard(node_id)
@@ -164,7 +164,7 @@ class Jobs(LoadsInSteps):
             if task.job_iteration == iteration:
                 current.append(task)
             elif _is_obsolete(task, iteration, overlaps=may_overlap(service)):
-                if tx.room <= 0:
+                if tx.writes_left <= 0:
                     return False
                 reason = because("job-iteration-old", iteration)
                 change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
@@ -224,9 +224,9 @@ def _fill_slots(
     run.touched.clear()
     total = total_completions(mode)
     missing = min(mode.max_concurrent - run.under_way, total - len(run))
-    allowed = max(tx.room // WRITES_PER_TASK, 1)
+    allowed = max(tx.writes_left // WRITES_PER_TASK, 1)
     while missing > 0 and (slot := run.next_free(total)) is not None:
-        if tx.room <= 0 or not allowed:
+        if tx.writes_left <= 0 or not allowed:
             return False
         _create(tx, service, desired, rng, slot=slot)
         run.set(slot, SlotState.UNDER_WAY)

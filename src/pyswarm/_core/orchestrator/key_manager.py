@@ -37,7 +37,7 @@ class KeyManager:
                 if change.new is not None and change.new.is_encrypted:
                     self._encrypted[change.id] = None
         self._read(tx)
-        if self._encrypted and now >= self._until and tx.room > 0:
+        if self._encrypted and now >= self._until and tx.writes_left > 0:
             number = int(now // INTERVAL_S)
             tx.update(replace(tx.swarm, network_key_clock=number), because("secret-due"))
             self._read(tx)

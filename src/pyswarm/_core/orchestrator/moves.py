@@ -141,7 +141,7 @@ class Moves(LoadsInSteps):
                 self._touch_affected(tx, tx.tasks_of_node(change.id))
         while (
             self._due
-            and tx.room > 0
+            and tx.writes_left > 0
             and not tx.must_pause()
             and (service_id := self._due.pop()) is not None
         ):
@@ -186,16 +186,16 @@ class Moves(LoadsInSteps):
         moves = self._services[service.id]
         if policy_of(service.spec).is_gang:  # the steps of its members depend on each other
             moves.touched.update(moves.slots)
-        while tx.room > 0 and (number := moves.touched.pop()) is not None:
+        while tx.writes_left > 0 and (number := moves.touched.pop()) is not None:
             self._review(tx, service, number, rng)
         for request, queue in sorted(moves.queues.items()):
-            while tx.room > 0 and (number := queue.first()) is not None:
+            while tx.writes_left > 0 and (number := queue.first()) is not None:
                 slot = _slot(tx, service, number)
                 is_current = _request(tx, service, slot) == request
                 if is_current and not _take_step(tx, service, slot, request, moves, rng):
                     break
                 self._review(tx, service, number, rng)
-        return tx.room > 0
+        return tx.writes_left > 0
 
     def _review(self, tx: Transaction, service: Service, number: int, rng: Rng) -> None:
         """Take the steps of a slot that need no permission, and queue it for the next one."""

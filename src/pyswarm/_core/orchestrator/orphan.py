@@ -92,7 +92,7 @@ def orphan_tasks(tx: Transaction, node_id: str, *, is_removed: bool) -> bool:
     for task in tx.tasks_of_node(node_id):
         if not may_hold_node(task):
             continue
-        if tx.room <= 0:
+        if tx.writes_left <= 0:
             return False
         orphaned = replace(
             task,

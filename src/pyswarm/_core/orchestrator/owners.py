@@ -153,7 +153,7 @@ class OwnedObjects:
             elif new_owner is not None and new_owner.version < tx.version:
                 continue  # the new owner's controller may already have seen the object
             elif _is_removable(tx, kind, obj, (name or obj.owner) in finalizing):
-                if tx.room <= 0:
+                if tx.writes_left <= 0:
                     self._is_due = True
                     return False
                 if obj.version == tx.version:  # watches must see this turn's change first
@@ -178,7 +178,7 @@ class OwnedObjects:
             obj, new_owner = tx.get(kind, id), _new_owner(tx, name)
             if not name or (new_owner is None and obj.owner == name):
                 continue
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 self._is_due = True
                 return
             if new_owner is None:

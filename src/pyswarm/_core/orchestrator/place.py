@@ -107,7 +107,7 @@ class Placer(LoadsInSteps):
         return isinstance(obj, Task) and obj.state > TaskState.PENDING
 
     def wake_at(self) -> float | None:
-        """Return the next deadline; 0.0 while decisions remain that a turn had no room for."""
+        """Return the next deadline; 0.0 while decisions remain that did not fit into a turn."""
         if self.scheduler.is_due or self._upgraded_in:
             return 0.0
         deadlines = (self.scheduler.due_at, self._sweep_at)
@@ -138,7 +138,7 @@ class Placer(LoadsInSteps):
             self._is_sweeping = False
         policies, evicted = self.scheduler.policies, []
         self.scheduler._slice_work = SLICE_WORK if tx.is_sliced else inf
-        decisions = self.scheduler.schedule(now, max(0, tx.room), version=tx.version)
+        decisions = self.scheduler.schedule(now, max(0, tx.writes_left), version=tx.version)
         if self.scheduler._paused is not None:
             tx.has_paused = True
             return

@@ -89,7 +89,7 @@ class Reaper(LoadsInSteps):
             self._delete_removed(tx)
         while (
             self._slots
-            and tx.room > 0
+            and tx.writes_left > 0
             and not tx.must_pause()
             and (name := self._slots.first()) is not None
         ):
@@ -139,14 +139,14 @@ class Reaper(LoadsInSteps):
             for task in tx.tasks_of_service(service_id):
                 if task.desired_state is TaskState.REMOVE:
                     continue
-                if tx.room <= 0:
+                if tx.writes_left <= 0:
                     return
                 change_slot(tx, because("service-removed"), stop=[task], desired=TaskState.REMOVE)
                 self._queue(tx, tx.need("task", task.id))
             del self._deleted_services[service_id]
 
     def _delete_removed(self, tx: Transaction) -> None:
-        while tx.room > 0 and (task_id := self._removed.pop()) is not None:
+        while tx.writes_left > 0 and (task_id := self._removed.pop()) is not None:
             task = tx.task(task_id)
             if task is not None and _is_reapable(task):
                 tx.delete("task", task_id, because("reaped"))
@@ -169,7 +169,7 @@ class Reaper(LoadsInSteps):
         if for_now and len(tasks) - len(ended) > limit:
             self._over_limit.setdefault(service.id, {})[name] = None
         for task in sorted(ended, key=reported_at)[: len(tasks) - limit]:
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return False
             tx.delete("task", task.id, because("history", limit))
         return True

@@ -64,7 +64,7 @@ class Replicated:
             elif change.kind == "task" and _may_kill_slot(tx, change):
                 self._dirty.add(change.old.service_id)
         while (
-            tx.room > 0
+            tx.writes_left > 0
             and (service_id := self._dirty.first(tx)) is not None
             and not tx.must_pause()
         ):
@@ -110,7 +110,7 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
             dead[slot] = tasks
     done = True
     if (missing := replicas - len(alive)) > 0:
-        allowed = max(tx.room // WRITES_PER_TASK, 1)
+        allowed = max(tx.writes_left // WRITES_PER_TASK, 1)
         free = (slot for slot in count(1) if slot not in alive)
         to_fill = list(islice(free, min(missing, allowed)))
         done = _create(tx, service, to_fill, rng) == missing
@@ -159,7 +159,7 @@ def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> in
     """Create tasks in ``slots`` until the turn is full; return their number."""
     service = approved_service(service, tx)
     for created, slot in enumerate(slots):
-        if tx.room <= 0:
+        if tx.writes_left <= 0:
             return created
         task = new_task(tx, service, rng, slot=slot)
         change_slot(tx, because("replica-missing", slot), create=task, is_vacant=True)
@@ -176,7 +176,7 @@ def _remove(
         for task in tasks:
             if task.desired_state is TaskState.REMOVE:
                 continue  # the reaper deletes it
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return False
             is_gone = code == "slot-dead" and not may_hold_node(task)
             change_slot(tx, reason, stop=[task], desired=None if is_gone else TaskState.REMOVE)

@@ -121,7 +121,7 @@ class Restarts(LoadsInSteps):
         self._earlier_runs.clear()
         while (
             self._to_check
-            and tx.room > 0
+            and tx.writes_left > 0
             and not tx.must_pause()
             and (task_id := self._to_check.pop()) is not None
         ):

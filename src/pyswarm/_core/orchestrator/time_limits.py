@@ -42,7 +42,7 @@ class TimeLimits:
                     self._deadlines.set(new.id, deadline)
                 else:
                     self._deadlines.discard((new or old).id)
-        while tx.room > 0 and (due := self._deadlines.pop_due(now, 1)):
+        while tx.writes_left > 0 and (due := self._deadlines.pop_due(now, 1)):
             task = tx.task(due[0])
             if task is not None and _deadline(task) and tx.format >= TIME_LIMIT_FORMAT:
                 reason = because("time-limit", task.service_labels[TIME_LIMIT])

@@ -133,7 +133,7 @@ class Updates:
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
         for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
-            if tx.room <= 0 or tx.must_pause():
+            if tx.writes_left <= 0 or tx.must_pause():
                 return
             if self._reconcile_service(tx, service_id, now, rng):
                 self._due.pop(service_id, None)
@@ -222,13 +222,13 @@ class Updates:
             return True  # paused or rolling back: the service changed, so it is due again
         taken: dict[Key, None] = {}
         while (key := rollout.next_slot(now, tx)) is not None and key not in taken:
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return False
             taken[key] = None
             _update_slot(tx, rollout, key, now, rng, self.pulls_first)
             rollout.refresh(key, tx)
         for key in rollout.unplaced_slots():
-            if tx.room <= 0:
+            if tx.writes_left <= 0:
                 return False
             _replace_unplaced(tx, rollout.service, key, rng)
             rollout.refresh(key, tx)

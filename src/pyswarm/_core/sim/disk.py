@@ -1,7 +1,7 @@
 """The simulated disk of one node: the log, and small records and credentials beside it.
 
 Small records and task records are durable as soon as they are written. While the disk is full they
-wait, and are written once there is room, before the log (:mod:`~pyswarm._core.sim.logdisk`).
+wait, and are written once there is space, before the log (:mod:`~pyswarm._core.sim.logdisk`).
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class SimulatedDisk(LogDisk):
         self.save(f"tasks/{task_id}", saved)
 
     def _write_unsaved(self) -> None:
-        """Write the records that wait for room."""
+        """Write the records that wait for space."""
         if self.is_full:
             return
         for name, data in self._unsaved.items():

@@ -53,7 +53,7 @@ class Faults:
     disk_full_every_s: float = 0.0
     """The mean time between two events in which a disk fills up."""
     disk_full_max_s: float = 8.0
-    """The longest time until a full disk has room again."""
+    """The longest time until a full disk has space again."""
     all_full: float = 0.2
     """Share of the full-disk events that fill the disks of all managers at once."""
     log_entries: int = 0

@@ -6,7 +6,7 @@ writes and a random prefix of the unconfirmed writes (the disk may have written 
 reported), perhaps with a part of the next write.
 
 A full disk refuses a write, and then every later write, until the first refused write is repeated
-and finds room.
+and finds space.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class LogDisk:
 
     def __init__(self, faults: DiskFaults, rng: Rng) -> None:
         self.faults = faults
-        self.is_full = False  # nothing can be written until there is room again
+        self.is_full = False  # nothing can be written until there is space again
         self.stored: StoredLog = StoredLog()
         self.pending: deque[Ready] = deque()  # the writes in progress
         self._rng = rng

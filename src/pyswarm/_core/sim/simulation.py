@@ -558,14 +558,14 @@ class Simulation:
                 self._fill(filled_host)
 
     def _fill(self, host: SimulatedHost) -> None:
-        def make_room() -> None:
+        def free_disk_space() -> None:
             self._trace_event(f"room {host.name}")
             host.disk.is_full = False
 
         self.counts["disks filled"] += 1
         self._trace_event(f"full {host.name}")
         host.disk.is_full = True
-        self.world.at(self.faults.disk_full_max_s * self._rng.random(), make_room)
+        self.world.at(self.faults.disk_full_max_s * self._rng.random(), free_disk_space)
 
     def _sicken_one(self) -> None:
         """Let a node reject every task. It reports its disk in half of the events."""

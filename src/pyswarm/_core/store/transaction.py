@@ -164,7 +164,7 @@ class Transaction(Reader):
         self.caller: Caller | None = None
         """The origin of the request that is running; it is recorded with each write."""
         self.bytes_max: int | None = None
-        """The :attr:`size` at which the transaction has no :attr:`room` left; None: no limit."""
+        """The :attr:`size` at which the transaction has no :attr:`writes_left`; None: no limit."""
         self._sizes = [0]  # item n is the size after n writes; computed lazily
         self._sizer: EntrySize | None = None
         self.set_aside: Collection[str] = ()
@@ -348,13 +348,15 @@ class Transaction(Reader):
         return self._overlays
 
     @property
-    def room(self) -> int:
+    def writes_left(self) -> int:
         """The number of writes that the turn has left; at most 0 once it has ``bytes_max`` bytes.
         It is negative after a request that needed more writes than were left."""
-        room = self.changes_max - len(self._log)
-        if room > 0 and self.bytes_max is not None and self.size >= self.bytes_max:
+        left = self.changes_max - len(self._log)
+        if left > 0 and self.bytes_max is not None and self.size >= self.bytes_max:
             return 0
-        return room
+        return left
+
+    room = writes_left  # the name in earlier releases
 
     def must_pause(self, piece: int = PIECE_WORK) -> bool:
         """Count one piece of work, and return whether the reconciler must return before it. It is

@@ -68,7 +68,7 @@ class IpamDrivers:
         self._drivers = drivers
         self._busy: set[str] = set()  # the ids of the networks that have a call in progress
         self._limits = {name: trio.CapacityLimiter(CALLS_MAX) for name in drivers}
-        # Releases that hang leave room for allocations, which callers wait for.
+        # Releases that hang leave capacity for allocations, which callers wait for.
         self._release_limits = {name: trio.CapacityLimiter(CALLS_MAX // 2) for name in drivers}
         self._term = 0  # of this node's latest leadership
         self._all_settle_at = -inf  # when the calls of earlier leaders have settled

@@ -41,8 +41,8 @@ DRIVER_SECONDS_MAX = 4.0
 
 CALLS_MAX, DRIVER_CALLS_MAX = 32, 48
 """The concurrent calls for one secret or config, and of one driver. A large service thus does not
-flood a vault, and a secret that hangs leaves room for the others. A call's timeout begins when it
-is its turn."""
+flood a vault, and a secret that hangs leaves capacity for the others. A call's timeout begins when
+it is its turn."""
 
 WATCH_EVERY_S = 2.0  # how often to check whether a failure still matters
 

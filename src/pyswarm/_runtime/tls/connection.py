@@ -157,11 +157,11 @@ class PeerConnection:
     # -- sending
 
     def put(self, message: Any) -> bool:
-        """Queue a message. Return False if there is no room."""
+        """Queue a message. Return False if there is no space."""
         return self.put_bytes(wire.kind_of(type(message)).lane(message), wire.encode(message))
 
     def put_bytes(self, lane: wire.Lane, data: bytes, now: float | None = None) -> bool:
-        """Queue an encoded message. Return False if there is no room.
+        """Queue an encoded message. Return False if there is no space.
 
         A Raft message is sent immediately if the writer is idle, because a commit waits for it. The
         same applies to an ordinary message that is not part of a burst, such as a forwarded

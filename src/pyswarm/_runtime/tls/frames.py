@@ -31,7 +31,7 @@ QUEUE_BYTES_MAX = MESSAGE_BYTES_MAX + 16 * 1024 * 1024
 """The limit of queued bytes for one peer. Further messages are dropped."""
 
 HEARTBEAT_BYTES_MAX = 1024 * 1024
-"""Additional room for heartbeats and votes, which are small, when the queue is full."""
+"""Additional space for heartbeats and votes, which are small, when the queue is full."""
 
 _HEADER = struct.Struct(">BBBxI")
 _TOTAL = struct.Struct(">I")
@@ -139,7 +139,7 @@ class SendQueue:
         return any(self._lanes)
 
     def put(self, lane: Lane, message: bytes) -> bool:
-        """Queue a message. Return False if there is no room."""
+        """Queue a message. Return False if there is no space."""
         limit = self._limit + (HEARTBEAT_BYTES_MAX if lane is Lane.HEARTBEAT else 0)
         if self.waiting_bytes and self.waiting_bytes + len(message) > limit:
             return False
@@ -176,7 +176,7 @@ class SendQueue:
         return _HEADER.pack(FRAME_VERSION, lane, flags, len(content)) + content
 
     def move_to(self, other: SendQueue) -> None:
-        """Move the messages of :meth:`take_unsent` to another queue, as far as it has room."""
+        """Move the messages of :meth:`take_unsent` to another queue, as far as it has space."""
         for lane, message in self.take_unsent():
             other.put(lane, message)
 

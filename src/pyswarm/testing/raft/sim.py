@@ -160,7 +160,7 @@ class Simulation(RaftWorld):
             host, copy = drawn
             self.note("old-copy", host.id, copy.hard_state.starts.own)
             self.network.heal()
-            self.make_room()
+            self.free_disk_space()
             self.crash(host)
             self.copies.put_back(host, copy, self.now)
             self.start(host)
@@ -241,9 +241,9 @@ class Simulation(RaftWorld):
         host.disk.is_full = True
         self.note("full-disk", host.id)
         duration_ms = FULL_RETRY_MS // 5 + self.rng.below(4 * FULL_RETRY_MS)
-        self.at(duration_ms, lambda: self.make_room(host))
+        self.at(duration_ms, lambda: self.free_disk_space(host))
 
-    def make_room(self, *hosts: RaftHost) -> None:
+    def free_disk_space(self, *hosts: RaftHost) -> None:
         """Let the disks of ``hosts`` (default: all) accept writes again."""
         for host in hosts or self.hosts.values():
             host.disk.is_full = False
@@ -252,7 +252,7 @@ class Simulation(RaftWorld):
         """End the faults: all hosts run and reach each other."""
         self.calm = True
         self.network.heal()
-        self.make_room()
+        self.free_disk_space()
         self.note("heal")
         for host in list(self.hosts.values()):
             if self.may_start(host):

@@ -242,9 +242,9 @@ async def test_a_caller_cannot_send_special_values(guard):
 
 @pytest.mark.parametrize(("calls", "size"), [(2049, 0), (1, 2**40)])
 async def test_pending_calls_are_limited_in_number_and_bytes(guard, calls, size):
-    assert guard.lack_of_room() is None
+    assert guard.overload_error() is None
     guard.calls, guard.call_bytes = calls, size
-    assert isinstance(guard.lack_of_room(), ResourceExhausted)
+    assert isinstance(guard.overload_error(), ResourceExhausted)
 
 
 @pytest.mark.parametrize("budget", ["work", "searches"])

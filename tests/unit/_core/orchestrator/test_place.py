@@ -27,17 +27,17 @@ WHY = Reason("test")
 class Swarm:
     """A store, a placer that lives long, and turns."""
 
-    def __init__(self, room: int = 4096) -> None:
+    def __init__(self, changes_max: int = 4096) -> None:
         self.store = Store()
         self.version = 0
-        self.room = room
+        self.changes_max = changes_max
         self.placer = Placer(self.store, 0.0)
 
     def turn(self, *objects: Any, delete: tuple[tuple[str, str], ...] = ()) -> int:
         """One turn that writes ``objects``; how many changes the placer made."""
         self.version += 1
         tx = self.store.begin(self.version, 100.0 + self.version)
-        tx.changes_max = self.room
+        tx.changes_max = self.changes_max
         for obj in objects:
             exists = tx.get(type(obj).__name__.lower(), obj.id) is not None
             (tx.update if exists else tx.create)(obj, WHY)
@@ -163,7 +163,7 @@ def test_task_stopped_before_assignment_is_shut_down() -> None:
 
 
 def test_placement_continues_across_turns_at_the_size_limit() -> None:
-    swarm = Swarm(room=8)
+    swarm = Swarm(changes_max=8)
     swarm.turn(node("a"), node("b"), *[task(f"t{n}", n) for n in range(1, 7)])
     turns = 0
     while swarm.placer.wake_at() is not None:

@@ -806,7 +806,7 @@ def test_a_reconciler_stops_when_the_turn_is_full_and_asks_for_another(reconcile
     for tx.changes_max in (0, 1, 2):
         assert running.wake_at() == 0.0
         running.reconcile(tx, [], NOW, Rng(tx.changes_max))
-        assert tx.room == 0
+        assert tx.writes_left == 0
 
 
 @table(

@@ -86,7 +86,7 @@ def test_an_update_that_changes_nothing_is_no_write() -> None:
     assert task is not None
     assert tx.update(replace(task), WHY) is task
     assert tx.update(replace(task, version=99, updated_at=5.0), WHY) is task
-    assert tx.is_empty and tx.room == TURN_CHANGES_MAX
+    assert tx.is_empty and tx.writes_left == TURN_CHANGES_MAX
 
 
 @pytest.mark.parametrize("name", ["web", "WEB", "Web"])
@@ -202,7 +202,7 @@ def test_room_counts_down_but_is_not_a_hard_limit() -> None:
     tx = _store().begin(4, 200.0, changes_max=2)
     for id in ("t1", "t2", "t3"):
         _shut(tx, id)
-    assert tx.room == -1
+    assert tx.writes_left == -1
     assert len(tx.changes()) == 3
 
 

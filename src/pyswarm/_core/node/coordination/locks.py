@@ -112,7 +112,7 @@ def acquire_lock(
             for fence in context.scope.fences
         )
         lock = replace(lock, depends_on=depends_on)
-    must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
+    must_wait = bool(queue) and not (queue[-1].is_held and _may_join(queue, lock))
     if must_wait and not request.wait:
         raise DeadlineExceeded(
             f"lock {name} is held by process {queue[0].pid} on node {queue[0].node_id}",
@@ -260,7 +260,7 @@ def _grant_next(tx: Transaction, removed: Lock) -> None:
     for lock in queue_of(tx, removed.name):
         if lock.is_held:
             holders.append(lock)
-        elif _has_room(holders, lock):
+        elif _may_join(holders, lock):
             granted = _with_token(tx, lock, [removed, *holders[-1:]])
             holders.append(tx.update(granted, because("lock-granted")))
         else:
@@ -269,7 +269,7 @@ def _grant_next(tx: Transaction, removed: Lock) -> None:
         _share_out(tx, removed.name)
 
 
-def _has_room(holders: list[Lock], lock: Lock) -> bool:
+def _may_join(holders: list[Lock], lock: Lock) -> bool:
     """Return whether ``lock`` can join the holders without exceeding anyone's limit."""
     return len(holders) < lock.limit and all(len(holders) < holder.limit for holder in holders)
 

@@ -35,7 +35,7 @@ INGRESS = "ingress"
 
 
 def create_network(tx: Transaction, request: CreateNetwork, context: Context) -> Network:
-    """Create a network with its subnet. Raises an error if no address pool has room for it."""
+    """Create a network with its subnet. Raises an error if no address pool has space for it."""
     spec = request.spec
     validate_name("network", spec.name)
     _check_driver(tx, spec)

@@ -48,7 +48,7 @@ def check_growth(
     """Return by how many bytes a request's ``changes`` grow the state. ``pending`` is the growth by
     earlier requests that ``store`` does not have yet, and ``owner`` is that of the request's scope.
 
-    Raises ``ResourceExhausted`` if the quota has no room for them.
+    Raises ``ResourceExhausted`` if they exceed the quota.
     """
     growth = 0
     for kind, old, new, _ in changes:

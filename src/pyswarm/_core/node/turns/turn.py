@@ -36,7 +36,7 @@ delays all entries after it."""
 
 RECONCILED_BYTES_MAX = 4 * 1024 * 1024
 """The reconcilers wait for the next turn if the requests wrote this much, so that the entry has
-room for the write that exceeds their budget."""
+space for the write that exceeds their budget."""
 
 REQUEST_WORK = 24  # see `Transaction.must_pause`
 

@@ -43,7 +43,7 @@ class RelayEnd:
     loop: PollLoop
     sock: socket.socket
     send: Callable[[Bytes], int] = attrs.Factory(lambda self: self.sock.send, takes_self=True)
-    """Sends as many bytes as there is room for, and returns their number."""
+    """Sends as many bytes as the send window allows, and returns their number."""
     fd: int = attrs.Factory(lambda self: self.sock.fileno(), takes_self=True)
     relay: Relay = attrs.field(init=False)
     other: RelayEnd = attrs.field(init=False)
@@ -52,7 +52,7 @@ class RelayEnd:
     is_finished: bool = False  # the sending direction has been shut down
     is_bulk: bool = False  # the last read brought more than a small message
     unsent: bytes = b""  # data that the socket has not accepted yet
-    room: int = READ_BYTES  # how much may be sent at once
+    send_window: int = READ_BYTES  # how much may be sent at once
     since: float = 0.0  # when the socket last accepted some of ``unsent``
 
     def ready(self, event: int) -> None:
@@ -60,7 +60,7 @@ class RelayEnd:
         at once. This fast path needs only one read and one write."""
         other = self.other
         is_fast_path = event == IN == self.events and not (self.is_bulk or other.unsent)
-        if not is_fast_path or other.room < SMALL_BYTES:
+        if not is_fast_path or other.send_window < SMALL_BYTES:
             self.handle(event)
             return
         try:
@@ -102,7 +102,7 @@ class RelayEnd:
         try:
             if self.is_bulk and self.splice():
                 return
-            size = self.sock.recv_into(window, min(len(window), self.other.room))
+            size = self.sock.recv_into(window, min(len(window), self.other.send_window))
         except BlockingIOError:
             return
         except OSError:

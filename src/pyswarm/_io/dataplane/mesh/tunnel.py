@@ -304,30 +304,30 @@ class TunnelStream(RelayEnd):
         """Called if the other end is lost before a relay has begun."""
         self.on_datagram: Callable[[bytes], None] | None = None
         """Set for a UDP flow, and called with each whole frame."""
-        self.room: int = INITIAL_WINDOW
+        self.send_window: int = INITIAL_WINDOW
         self._window = self._allowed = INITIAL_WINDOW  # the peer's window, and what is left of it
         self._part = b""
         self._is_lost = False
         self.is_joined: bool = False  # whether it is a side of a relay
 
     def put(self, data: Bytes) -> None:
-        if self.unsent or len(data) >= self.room or self.tunnel.is_blocked:
+        if self.unsent or len(data) >= self.send_window or self.tunnel.is_blocked:
             super().put(data)
         else:
-            self.room -= len(data)
+            self.send_window -= len(data)
             self.tunnel.send_frame(self.number, DATA, data)
 
     def _send_data(self, data: Bytes) -> int:
-        """Send as much of ``data`` as there is room for; return how many bytes."""
+        """Send as much of ``data`` as the send window allows; return how many bytes."""
         tunnel = self.tunnel
         if tunnel.is_blocked:
             tunnel.waiting[self] = None
             return 0
-        size = min(len(data), self.room)
+        size = min(len(data), self.send_window)
         if size:
-            self.room -= size
+            self.send_window -= size
             tunnel.send_frame(self.number, DATA, data[:size])
-            if not self.room:
+            if not self.send_window:
                 self.other.wait_for(self.other.events & ~IN)
         return size
 
@@ -338,8 +338,8 @@ class TunnelStream(RelayEnd):
 
     def grow_window(self, size: int) -> None:
         """Enlarge the window by ``size`` bytes, and send waiting data."""
-        was_exhausted = not self.room
-        self.room += size
+        was_exhausted = not self.send_window
+        self.send_window += size
         if self.unsent:
             self._flush()
         elif was_exhausted and not self.other.has_ended:

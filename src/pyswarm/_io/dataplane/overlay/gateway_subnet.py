@@ -39,7 +39,7 @@ def configured_pools(environment: Mapping[str, str]) -> tuple[IPv4Network, ...]:
 def free_subnet(
     pools: Sequence[IPv4Network], used: Iterable[IPv4Network], seed: int
 ) -> IPv4Network:
-    """Return a subnet of the first pool that has room, if possible outside the /16 of each network
+    """Return a subnet of the first pool that has space, if possible outside the /16 of each network
     in ``used``. ``seed`` keeps apart the nodes that start on one host at the same time.
 
     Raises ``OSError`` if every subnet overlaps ``used``.

@@ -1,7 +1,7 @@
 """Measures the free space of a file system, and decides when it is too little.
 
 Each limit is a share and an amount, and both must be reached: a large disk with 5 % left has plenty
-of room, and so has a small one that is nearly empty.
+of space, and so has a small one that is nearly empty.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ FULL = 0.01, 64 << 20, 1_000
 
 @attrs.frozen
 class DiskSpace:
-    """The room on one file system. One without a fixed number of inodes reports 0 of 0."""
+    """The space on one file system. One without a fixed number of inodes reports 0 of 0."""
 
     free_bytes: int
     total_bytes: int
@@ -47,7 +47,7 @@ class DiskSpace:
 
 
 def measure(path: str) -> DiskSpace | None:
-    """Return the room at ``path``, or None if this process cannot see it. Blocks on the disk."""
+    """Return the space at ``path``, or None if this process cannot see it. Blocks on the disk."""
     try:
         if sys.platform == "win32":
             usage = shutil.disk_usage(path)

@@ -148,14 +148,14 @@ def test_reconcilers_may_add_a_megabyte_to_a_turn(state):
     tx = decide(state, LARGE[0]).tx
     turn.reserve_for_reconcilers(tx)
     assert tx.bytes_max == tx.size + 2**20
-    assert tx.room
+    assert tx.writes_left
 
 
 def test_reconcilers_may_add_nothing_to_a_turn_at_its_limit(state, monkeypatch):
     tx = decide(state, LARGE[0]).tx
     monkeypatch.setattr(turn, "RECONCILED_BYTES_MAX", tx.size)
     turn.reserve_for_reconcilers(tx)
-    assert not tx.room
+    assert not tx.writes_left
 
 
 def test_the_quota_counts_all_uncommitted_requests_but_not_the_leaders_work(state, monkeypatch):
