@@ -122,7 +122,7 @@ def is_graceful(node: Node | None) -> bool:
     return node is not None and is_draining(node) and node.spec.labels.get(DRAIN_PACE) == GRACEFUL
 
 
-def paces(node: Node, service: Service) -> bool:
+def is_rate_limited(node: Node, service: Service) -> bool:
     """Return whether a drain of the node takes the tasks of the service only a few at a time."""
     pace = node.spec.labels.get(DRAIN_PACE)
     return pace == GRACEFUL or (pace != FORCED and MAX_UNAVAILABLE in service.spec.labels)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyswarm._api.control import failover, meeting
+from pyswarm._api.control import failover, rendezvous
 from pyswarm._core.backups import founding
 from pyswarm._core.dispatch.dispatcher import GRACE_PERIODS, TAKEOVER_PERIODS
 from pyswarm._core.node.coordination.objects import STUCK_S
@@ -30,7 +30,7 @@ def test_documented_timings_match_the_code() -> None:
         f"a silent replica | {failover.SEARCH_AFTER_S:g} s",
         f"another replica | {failover.FIRST_CONNECTION_S:g} s, {failover.ELECTION_S:g} s "
         f"and {failover.FAILOVER_S:g} s",
-        f"a shared node | {meeting.TAKEOVER_S:g} s",
+        f"a shared node | {rendezvous.TAKEOVER_S:g} s",
         f"its vote | Up to {voters.HAND_OVER_VOTE_S:g} s",
         f"last upload | Up to {FLUSH_TIMEOUT_S:g} s",
         f"fallen silent | {founding.SILENCE_S:g} s",

@@ -16,7 +16,7 @@ import trio
 from pyswarm._api.control.authentication import DESCRIPTION_BYTES_MAX, Description
 from pyswarm._api.control.failover import Address, Failover, Replica
 from pyswarm._api.control.frames import IDLE_HEARTBEAT_S, BadFrame, Frames
-from pyswarm._api.control.meeting import SOCKET
+from pyswarm._api.control.rendezvous import SOCKET
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.task_identity import ByteStream, NodeLink, TaskCredential, in_process
 from pyswarm._io.ioutil.net.unix_sockets import connect_unix

@@ -23,7 +23,7 @@ from typing import Any, NoReturn
 
 import trio
 
-from pyswarm._api.control import meeting
+from pyswarm._api.control import rendezvous
 from pyswarm._api.control.server import ControlServer, MakeCluster
 from pyswarm._api.daemon.child_reports import Reports
 from pyswarm._api.daemon.shared import PROCESSES_MAX, serve_node
@@ -113,7 +113,7 @@ class NodeProcess:
         methods = ProcessMethods(InProcess(trio_loop()), self)
         serve = partial(self._serve, ControlServer(self, self._make_cluster, methods))
         with ExitStack() as stack:
-            for name in (meeting.LOCK, OUTPUT):
+            for name in (rendezvous.LOCK, OUTPUT):
                 stack.enter_context(hide_from_tasks(self._directory / name))
             address = ListenAddress(path=str(self._directory / SOCKET))
             async with (
@@ -127,7 +127,7 @@ class NodeProcess:
                 while not self._has_launcher_connected and not _has_input_ended():
                     await self._wait_changed(POLL_S)
                 if self._has_launcher_connected:
-                    await self._run_node(str(self._directory / meeting.SOCKET))
+                    await self._run_node(str(self._directory / rendezvous.SOCKET))
                 self._is_stopping = self._has_stopped = True
                 self._changed.unpark_all()
                 with trio.move_on_after(FINAL_REPORTS_S):
@@ -194,7 +194,7 @@ class NodeProcess:
 
     def member(self) -> Member:
         """Refuse the node's own methods, which are served on its other socket."""
-        raise Unavailable(f"this socket only supervises the node; use {meeting.SOCKET}")
+        raise Unavailable(f"this socket only supervises the node; use {rendezvous.SOCKET}")
 
     async def _wait_unneeded(self) -> None:
         deadline = math.inf

@@ -23,7 +23,7 @@ import attrs
 import trio
 
 from pyswarm._api import sdk
-from pyswarm._api.control import meeting
+from pyswarm._api.control import rendezvous
 from pyswarm._api.control.client import Connection
 from pyswarm._api.control.server import ControlServer, MakeCluster
 from pyswarm._api.sdk.backends.local.constructors import StartPlan
@@ -56,7 +56,7 @@ class SharedNode:
 
     @directory.default
     def _directory(self) -> Path:
-        return meeting.directory_of(self.plan.settings.state_dir)
+        return rendezvous.directory_of(self.plan.settings.state_dir)
 
     @asynccontextmanager
     async def connected(self, timeout: float | None = None) -> AsyncIterator[RemoteBackend]:
@@ -68,7 +68,7 @@ class SharedNode:
         with disk_errors(f"the state directory {self.directory}"):
             SystemFiles().make_directory(self.directory)
         connection = Connection(repeats_calls=True)
-        path = str(self.directory / meeting.SOCKET)
+        path = str(self.directory / rendezvous.SOCKET)
         async with run_alongside(partial(self._keep_connected, connection, path, timeout)):
             await connection.established.wait()
             yield RemoteBackend(connection)
@@ -78,7 +78,7 @@ class SharedNode:
     ) -> None:
         deadline = math.inf if timeout is None else trio.current_time() + timeout
         owning = trio.Semaphore(1)  # taken while this process runs the node
-        pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
+        pauses = backoffs(rendezvous.RESTART_FIRST_S, rendezvous.RESTART_MAX_S)
 
         async def run_node(lock: ExitStack, is_takeover: bool) -> None:
             try:
@@ -102,13 +102,13 @@ class SharedNode:
                         nursery.start_soon(run_node, lock, connection.established.is_set())
                     with suppress(Unavailable):
                         await connection.run_at(path)
-                        deadline = trio.current_time() + meeting.TAKEOVER_S
+                        deadline = trio.current_time() + rendezvous.TAKEOVER_S
                     if trio.current_time() >= deadline:
                         if connection.established.is_set():
                             connection.fail_calls()
                         elif owning.value:
-                            raise meeting.not_started(self.directory, timeout or 0.0)
-                    await trio.sleep(meeting.RETRY_S)
+                            raise rendezvous.not_started(self.directory, timeout or 0.0)
+                    await trio.sleep(rendezvous.RETRY_S)
 
     @property
     def _name(self) -> str:
@@ -119,10 +119,10 @@ class SharedNode:
         with ExitStack() as stack:
             try:
                 with disk_errors(f"the state directory {self.directory}"):
-                    stack.callback(unlock_file, lock_file(self.directory / meeting.LOCK))
+                    stack.callback(unlock_file, lock_file(self.directory / rendezvous.LOCK))
             except DirectoryInUse:
                 return None
-            stack.enter_context(hide_from_tasks(self.directory / meeting.LOCK))
+            stack.enter_context(hide_from_tasks(self.directory / rendezvous.LOCK))
             return stack.pop_all()
 
     async def _serve(self, path: str, is_takeover: bool) -> None:
@@ -163,7 +163,7 @@ async def _prepare(prepare: sdk.Prepare) -> PreparedNode:
     while trio.current_time() < deadline:
         with suppress(DirectoryInUse, AlreadyExists):
             return await prepare()
-        await trio.sleep(meeting.RETRY_S)
+        await trio.sleep(rendezvous.RETRY_S)
     return await prepare()
 
 

@@ -12,7 +12,7 @@ from pyswarm._core.invariants.state import Violation, wanted_tasks
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Replicated, Service, Task, TaskOrigin, TaskState, UpdateState
 from pyswarm.model.budgets import max_unavailable
-from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
+from pyswarm.model.draining import is_draining, is_graceful, is_rate_limited, starts_first
 from pyswarm.model.policies import policy_of
 from pyswarm.scheduler.matching.node import is_invalid_node
 
@@ -88,7 +88,7 @@ def _check_budget(
     """Check that an update, a move or a paced drain stops a task only within the budget."""
     assert isinstance(service.spec.mode, Replicated)
     node, code = view.node(change.new.node_id), change.because.code
-    is_drain = code == "node-lost" and node and is_draining(node) and paces(node, service)
+    is_drain = code == "node-lost" and node and is_draining(node) and is_rate_limited(node, service)
     if not is_drain and code not in ("update-old-task", "moved", "unfit"):
         return
     wanted, replicas = wanted_tasks(view, service), service.spec.mode.replicas
@@ -103,7 +103,7 @@ def _check_budget(
     for other in commit.changes:
         if other.kind == "task" and other.new and other.new.service_id == service.id:
             lost_on = view.node(other.new.node_id)
-            is_paced = lost_on and is_draining(lost_on) and paces(lost_on, service)
+            is_paced = lost_on and is_draining(lost_on) and is_rate_limited(lost_on, service)
             is_lost = is_invalid_node(lost_on) and not is_paced
             if _is_stop(other) and (is_lost or other.because.code == "evicted"):
                 if other is not change and other.new.slot == change.new.slot:
@@ -133,7 +133,9 @@ def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterat
             continue  # its node was removed, although it may have joined again since
         node = view.node(old.node_id) if old is not None else None
         is_held = (
-            node and is_draining(node) and (starts_first(node, service) or paces(node, service))
+            node
+            and is_draining(node)
+            and (starts_first(node, service) or is_rate_limited(node, service))
         )
         if is_held or not is_invalid_node(node):
             slot = view.tasks_of_slot(service.id, task.slot)

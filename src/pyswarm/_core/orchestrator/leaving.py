@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING
 from pyswarm._core.orchestrator.fit import is_allowed_on
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.draining import MOVES_FORMAT, is_draining, is_graceful, paces, starts_first
+from pyswarm.model.draining import (
+    MOVES_FORMAT,
+    is_draining,
+    is_graceful,
+    is_rate_limited,
+    starts_first,
+)
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Global, Replicated
@@ -43,7 +49,7 @@ def _runs_and_must_leave(task: Task, service: Service, node: Node) -> bool:
 
 def is_paced(task: Task, service: Service, node: Node) -> bool:
     """Return whether the task stays on its node until its service's budget lets it go."""
-    return paces(node, service) and _runs_and_must_leave(task, service, node)
+    return is_rate_limited(node, service) and _runs_and_must_leave(task, service, node)
 
 
 def stays_for_successor(task: Task, service: Service, node: Node) -> bool:
@@ -67,7 +73,7 @@ def holds_gang_together(view: Reader, service: Service, task: Task, node: Node) 
     policy = policy_of(service.spec)
     if not policy.is_gang or policy.budget is None or policy.budget[0] >= policy.gang_size:
         return False
-    if not (paces(node, service) and must_leave(task, service, node)):
+    if not (is_rate_limited(node, service) and must_leave(task, service, node)):
         return False
     if task.state is TaskState.RUNNING:
         return True

@@ -66,7 +66,7 @@ from pyswarm._core.store import Reader
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, rollback_config
 from pyswarm.model.defaults import UPDATE_TRIAL, monitor
-from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
+from pyswarm.model.draining import is_draining, is_graceful, is_rate_limited, starts_first
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.policies import policy_of
@@ -172,7 +172,7 @@ def _is_lost(old: Task | None, service: Service, reader: Reader) -> bool:
         return False
     node = reader.node(old.node_id)
     if node is not None and is_draining(node) and not is_global(service):
-        return not (starts_first(node, service) or paces(node, service))
+        return not (starts_first(node, service) or is_rate_limited(node, service))
     return is_invalid_node(node)
 
 

@@ -51,7 +51,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.budgets import max_unavailable
-from pyswarm.model.draining import is_draining, paces, starts_first
+from pyswarm.model.draining import is_draining, is_rate_limited, starts_first
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.scheduler import NodeInfo, Scheduler
@@ -425,7 +425,9 @@ class Bounds:
         """Return whether the last change drained a node that gives up the tasks of this service
         only a few at a time."""
         is_replicated = isinstance(service.stored.spec.mode, Replicated)
-        return is_replicated and any(paces(node, service.stored) for node in self._drained)
+        return is_replicated and any(
+            is_rate_limited(node, service.stored) for node in self._drained
+        )
 
     def has_emptied_nodes(self) -> bool:
         """Return whether every paced drain of the last change certainly finishes. The bounds are

@@ -36,7 +36,7 @@ from pyswarm._core.orchestrator.rollout import settings
 from pyswarm._core.orchestrator.task import is_invalid_node, is_live, is_node_up, is_unplaced
 from pyswarm._core.store import Commit, Store, Transaction
 from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState, TaskStatus
-from pyswarm.model.draining import is_draining, paces
+from pyswarm.model.draining import is_draining, is_rate_limited
 from pyswarm.scheduler.matching.group import queue_time, queued_at
 from pyswarm.scheduler.placing.preemption import Size, size_of
 from pyswarm.scheduler.tracking.reservations import holds_room
@@ -382,7 +382,9 @@ def _paced_services(preview: Preview, position: _Position) -> Collection[str]:
     paced = {id for id, policy in policies.items() if policy.budget and may_preempt}
     for node in filter(is_draining, (*store.nodes(), *position.nodes)):
         for task in filter(is_live, store.tasks_of_node(node.id)):
-            if (service := store.service(task.service_id)) is not None and paces(node, service):
+            if (service := store.service(task.service_id)) is not None and is_rate_limited(
+                node, service
+            ):
                 paced.add(service.id)
     return paced
 

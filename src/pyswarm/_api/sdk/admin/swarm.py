@@ -1,5 +1,7 @@
-"""Operations on the swarm as a whole: readiness, tokens, settings, what-if, explanations,
-checks."""
+"""Operations on the swarm as a whole: readiness, tokens, settings, what-if, explanations, checks.
+
+The backend's parameter is called ``member``, because early releases offered it under that name.
+"""
 
 from __future__ import annotations
 
@@ -135,11 +137,11 @@ async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     return redacted
 
 
-async def reschedule(backend: StoreBackend) -> None:
+async def reschedule(member: StoreBackend) -> None:
     """Have the leader's scheduler try every waiting task again."""
-    require(backend, "reschedule")
+    require(member, "reschedule")
     await change_swarm(
-        backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
+        member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
     )
 
 
@@ -168,13 +170,13 @@ def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     return spec
 
 
-async def remove_plugin(backend: StoreBackend, name: str) -> None:
+async def remove_plugin(member: StoreBackend, name: str) -> None:
     """Remove a plug-in's name from the swarm."""
-    require(backend, "plugins")
+    require(member, "plugins")
     # Validate the name here, because the request would treat an empty name as "remove nothing".
-    await backend.read(lambda store: core.without_plugin(store, name))
+    await member.read(lambda store: core.without_plugin(store, name))
     await change_swarm(
-        backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name)
+        member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name)
     )
 
 
@@ -233,7 +235,7 @@ async def check(member: StoreBackend) -> list[Any]:
 
 
 async def replace_settings(
-    backend: NodeBackend,
+    member: NodeBackend,
     version: int,
     spec: SwarmSpec,
     *,
@@ -248,11 +250,11 @@ async def replace_settings(
     Raises ``OutOfSequence`` if ``version`` is not the swarm's current version, and
     ``InvalidArgument``.
     """
-    current = await backend.read(lambda store: store.swarm)
+    current = await member.read(lambda store: store.swarm)
     if version != current.version:
         raise OutOfSequence(f"the swarm is at version {current.version}, not {version}")
     request = with_fresh_key(UpdateSwarm(version, spec), current)
-    request = await with_root(backend, request, current)
+    request = await with_root(member, request, current)
     root = current.root_ca
     if rotate_worker_token:
         request = attrs.evolve(request, rotate_worker_token=rotated_token(root.worker_token))
@@ -260,7 +262,7 @@ async def replace_settings(
         request = attrs.evolve(request, rotate_manager_token=rotated_token(root.manager_token))
     if rotate_unlock_key and spec.autolock:
         request = attrs.evolve(request, rotate_unlock_key=core.UnlockKey.generate().key)
-    written: Swarm = await backend.request(request)
+    written: Swarm = await member.request(request)
     if written.unlock_key != current.unlock_key:
-        await backend.wait_unlock_key_in_use(written)
+        await member.wait_unlock_key_in_use(written)
     return written

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import trio
 
-from pyswarm._api.control.meeting import LOCK
+from pyswarm._api.control.rendezvous import LOCK
 from pyswarm._api.sdk.backends.child.description import NodeLaunch
 from pyswarm._api.sdk.backends.child.methods import OUTPUT
 from pyswarm._io.ioutil import fork

@@ -1,9 +1,9 @@
 """Keeps a node's process running for the duration of a block, and uses the node as a client.
 
-The client that acquires the lock in the rendezvous directory (:mod:`pyswarm._api.control.meeting`)
-starts the process, which inherits the lock. When the process dies, the lock is free again and one
-of the clients restarts the node, while calls wait. The rendezvous directory is the state directory
-with ``shared=True``, and a temporary one otherwise.
+The client that acquires the lock in the rendezvous directory
+(:mod:`pyswarm._api.control.rendezvous`) starts the process, which inherits the lock. When the
+process dies, the lock is free again and one of the clients restarts the node, while calls wait. The
+rendezvous directory is the state directory with ``shared=True``, and a temporary one otherwise.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 
 import trio
 
-from pyswarm._api.control import meeting
+from pyswarm._api.control import rendezvous
 from pyswarm._api.control.client import Connection
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.child.description import NodeLaunch, pack
@@ -90,7 +90,7 @@ class ProcessSupervisor:
         state_dir = options.get("state_dir")
         if isinstance(state_dir, str | os.PathLike):
             state_dir = options["state_dir"] = checked_path(state_dir, "state_dir")
-        self._shared_directory = meeting.directory_of(state_dir) if shared else None
+        self._shared_directory = rendezvous.directory_of(state_dir) if shared else None
         timeout = options.get("timeout")
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._constructor = constructor
@@ -118,7 +118,7 @@ class ProcessSupervisor:
         supervising = trio.CancelScope(shield=True)  # a cancelled block stops its node cleanly too
         with ExitStack() as stack:
             self._directory = self._open_directory(stack)
-            path = str(self._directory / meeting.SOCKET)
+            path = str(self._directory / rendezvous.SOCKET)
             async with run_alongside(partial(self._supervise, supervising)):
                 try:
                     async with run_alongside(partial(self._keep_connected, path)):
@@ -151,21 +151,21 @@ class ProcessSupervisor:
             while True:
                 with suppress(Unavailable):
                     await connection.run_at(path)
-                    deadline = trio.current_time() + meeting.TAKEOVER_S
+                    deadline = trio.current_time() + rendezvous.TAKEOVER_S
                 if trio.current_time() >= deadline:
                     if connection.established.is_set():
                         connection.fail_calls()
                     # If this client started the process, the process reports the timeout.
                     elif self._child is None:
-                        raise meeting.not_started(self._directory, self._timeout)
-                await trio.sleep(meeting.RETRY_S)
+                        raise rendezvous.not_started(self._directory, self._timeout)
+                await trio.sleep(rendezvous.RETRY_S)
 
     # -- the process
 
     async def _supervise(self, scope: trio.CancelScope) -> None:
         """Monitor the node's process, and start one whenever none is running."""
         path = str(self._directory / SOCKET)
-        pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
+        pauses = backoffs(rendezvous.RESTART_FIRST_S, rendezvous.RESTART_MAX_S)
         may_restart_at_once = True
         with scope, ExitStack() as stack:
             stack.callback(self._supervision_ended.set)
@@ -184,10 +184,10 @@ class ProcessSupervisor:
                     await self._pause(pause)
                     continue
                 if trio.current_time() - began >= STABLE_S:
-                    pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
+                    pauses = backoffs(rendezvous.RESTART_FIRST_S, rendezvous.RESTART_MAX_S)
                     may_restart_at_once = True
                 if not died:
-                    await self._pause(meeting.RETRY_S)
+                    await self._pause(rendezvous.RETRY_S)
                 elif may_restart_at_once:
                     may_restart_at_once = False
                 else:
@@ -230,7 +230,7 @@ class ProcessSupervisor:
                 _, error = await self._attach(path)
                 if error is not None or self._is_leaving or child.has_exited:
                     break
-                await trio.sleep(meeting.RETRY_S)
+                await trio.sleep(rendezvous.RETRY_S)
             await child.wait()
         finally:
             child.close()

@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
-from pyswarm._api.control.meeting import SOCKET
+from pyswarm._api.control.rendezvous import SOCKET
 from pyswarm._core.agent import TaskContext, TaskFile
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.clock import simulated_clock

@@ -22,7 +22,7 @@ RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0  # the pauses after restarts that hav
 
 
 def directory_of(state_dir: object) -> Path:
-    """Return the meeting directory of a shared node. Raises ``InvalidArgument``."""
+    """Return the rendezvous directory of a shared node. Raises ``InvalidArgument``."""
     if not isinstance(state_dir, str | os.PathLike):
         raise InvalidArgument(
             "shared=True needs a state directory on disk, in which the processes meet"
