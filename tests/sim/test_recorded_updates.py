@@ -447,7 +447,7 @@ def test_scaling_matches_the_recording() -> None:
         replay.kill(slot)
         replay.world.run(8.0)
     replay.update(replicas=5)
-    assert RECORDED["scale-up-down"]["events"] == [], "nothing was written down of it"
+    assert RECORDED["scale-up-down"]["events"] == [], "the recording has no events"
     replay.world.run(5.0)
     replay.update(replicas=1)
     replay.world.run(4.0)

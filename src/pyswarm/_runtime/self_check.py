@@ -76,28 +76,39 @@ class SelfCheck:
         self._since = {fault: self._since.get(fault, now) for fault in self._problems(now)}
         self._log_wrong_clock(now)
         self._node.certificate_check.poll(self._node.machine)
-        # A rolling upgrade waits for health after each manager, and has the leader last.
-        differs_s = ROLLOUT_S if has_older_leader(self._node.machine.manager) else REPORT_AFTER_S
-        delays = {BACKUP_DIFFERS: differs_s, **dict.fromkeys(NOTICED_LATE, REPORT_AFTER_S / 2)}
-        lasting = [
-            ("backup" if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S else code, message)
-            for (code, message), since in self._since.items()
-            if now - since >= delays.get(code, REPORT_AFTER_S)
-        ]
-        lasting += self.ports.faults()
-        self._log_network_faults(lasting)
-        lasting += self._node.certificate_check.node_faults()
-        lasting += self.host.faults
-        lasting += self.disks.faults.values()
-        lasting += self._task_faults()
-        if isinstance(endpoint := self._node.endpoint, TlsEndpoint):
-            lasting += [(CLONED, problem) for problem in endpoint.clones.problems()]
-        lasting += [("plugin", problem) for problem in self._node.plugin_faults.problems()]
+        faults = [*self._lasting_problems(now), *self.ports.faults()]
+        self._log_network_faults(faults)
+        faults += self._faults_of_other_checks()
         if format := self._node.machine.agent.trust.format:
-            lasting = [fault for fault in lasting if WARNING_FORMATS.get(fault[0], 0) <= format]
-        return (
-            fault_labels({OUTAGE_CODE: self._outage(), **_by_code(lasting)}) | self.ports.labels()
-        )
+            # An older manager would take a warning that it does not know for an error.
+            faults = [
+                (code, text) for code, text in faults if WARNING_FORMATS.get(code, 0) <= format
+            ]
+        return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(faults)}) | self.ports.labels()
+
+    def _lasting_problems(self, now: float) -> Iterator[Fault]:
+        """Yield the problems that have lasted long enough to be reported."""
+        for (code, message), since in self._since.items():
+            if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S:
+                yield "backup", message
+            elif now - since >= self._report_delay(code):
+                yield code, message
+
+    def _report_delay(self, code: str) -> float:
+        # A rolling upgrade waits for health after each manager, and has the leader last.
+        if code == BACKUP_DIFFERS and has_older_leader(self._node.machine.manager):
+            return ROLLOUT_S
+        return REPORT_AFTER_S / 2 if code in NOTICED_LATE else REPORT_AFTER_S
+
+    def _faults_of_other_checks(self) -> Iterator[Fault]:
+        """Yield the faults of the checks that decide themselves when to report."""
+        yield from self._node.certificate_check.node_faults()
+        yield from self.host.faults
+        yield from self.disks.faults.values()
+        yield from self._task_faults()
+        if isinstance(endpoint := self._node.endpoint, TlsEndpoint):
+            yield from ((CLONED, problem) for problem in endpoint.clones.problems())
+        yield from (("plugin", problem) for problem in self._node.plugin_faults.problems())
 
     def _task_faults(self) -> Iterator[Fault]:
         yield from self._faults_of_tasks()

@@ -50,24 +50,29 @@ def check_drain_order(spec: NodeSpec, before: NodeSpec, format: int) -> None:
         )
 
 
-def with_checked_pace(spec: NodeSpec, before: NodeSpec, format: int) -> NodeSpec:
-    """Check the node's label :data:`DRAIN_PACE`, and remove the labels of a drain when it ends, so
-    that they do not apply to the next one. Raises ``InvalidArgument`` and
-    ``FailedPrecondition``."""
+def without_ended_drain(spec: NodeSpec, before: NodeSpec) -> NodeSpec:
+    """Remove the labels of a drain when it ends, so that they do not apply to the next one."""
     if before.availability is Availability.DRAIN and spec.availability is not Availability.DRAIN:
         ended = [key for key in spec.labels if key.startswith((DRAIN_PACE, MAINTENANCE))]
         return with_labels(spec, dict.fromkeys(ended))
+    return spec
+
+
+def check_drain_pace(spec: NodeSpec, before: NodeSpec, format: int) -> None:
+    """Check the node's label :data:`DRAIN_PACE`.
+
+    Raises ``InvalidArgument`` if the pace is unknown, and ``FailedPrecondition`` if a graceful
+    drain begins before all managers support it.
+    """
     pace = spec.labels.get(DRAIN_PACE)
-    if pace is None:
-        return spec
-    if pace not in (GRACEFUL, FORCED):
+    if pace not in (None, GRACEFUL, FORCED):
         raise InvalidArgument(f"{DRAIN_PACE}: expected {GRACEFUL} or {FORCED}, not {pace!r}")
-    if pace == GRACEFUL != before.labels.get(DRAIN_PACE) and format < BUDGETS_FORMAT:
+    was_graceful = before.labels.get(DRAIN_PACE) == GRACEFUL
+    if pace == GRACEFUL and not was_graceful and format < BUDGETS_FORMAT:
         raise FailedPrecondition(
             "graceful drains are not known to all managers of this swarm yet",
             hint="upgrade the managers that run an older version of pyswarm, or demote them",
         )
-    return spec
 
 
 def drained(spec: NodeSpec, pace: str | None = None, order: str | None = None) -> NodeSpec:

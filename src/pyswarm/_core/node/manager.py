@@ -43,7 +43,7 @@ from pyswarm.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.model.draining import check_drain_order, with_checked_pace
+from pyswarm.model.draining import check_drain_order, check_drain_pace, without_ended_drain
 from pyswarm.model.formats import check_within
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import UpdateNode
@@ -700,7 +700,7 @@ class Manager:
             # An older leader would store the labels of a drain, and stop the tasks at once.
             if isinstance(body, UpdateNode) and (node := self.store.node(body.node_id)):
                 check_drain_order(body.spec, node.spec, format)
-                with_checked_pace(body.spec, node.spec, format)
+                check_drain_pace(without_ended_drain(body.spec, node.spec), node.spec, format)
         except FailedPrecondition as error:
             name_older_managers(error, older.values())
             raise

@@ -34,7 +34,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.defaults import heartbeat_period
-from pyswarm.model.draining import check_drain_order, with_checked_pace
+from pyswarm.model.draining import check_drain_order, check_drain_pace, without_ended_drain
 from pyswarm.model.formats import format_of
 from pyswarm.model.objects import NODE_LEFT, OUTAGE_LABEL, PROBLEM_LABEL, RevokedCertificate
 from pyswarm.model.policies import policy_of
@@ -104,7 +104,8 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     check_version(node.version, request.version)
     format = tx.swarm.format if tx.has_swarm else 1
     check_drain_order(request.spec, node.spec, format)
-    spec = with_checked_pace(request.spec, node.spec, format)
+    spec = without_ended_drain(request.spec, node.spec)
+    check_drain_pace(spec, node.spec, format)
     demotes = request.spec.desired_role is Role.WORKER
     if node.should_be_manager and demotes:
         _check_demotion(tx)
