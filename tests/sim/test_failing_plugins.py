@@ -80,7 +80,10 @@ async def test_a_failure_is_contained_and_visible_and_ends_with_its_cause(
 
         # A new leader knows nothing of its predecessor's failed calls.
         await trio.sleep_until(began + 30 + 5 * (leadership == "election" and row == "ipam"))
-        for name in {"node-1", "node-2", "node-3", *[target] * (row == "transport")}:
+        reporters = {"node-1", "node-2", "node-3"}
+        if row == "transport":
+            reporters.add(target)
+        for name in reporters:
             problems, expected = await problems_of(swarm[name]), swarm.expected_report(name)
             if expected:
                 assert re.search(expected, problems), f"{name}: {problems}"

@@ -40,7 +40,7 @@ def test_a_peer_chooses_between_its_logged_and_its_configured_address():
         assert book.address_of(1, configuration) == book.address_of(1, logged("old")) == used
         assert book.address_of(1, logged("later")) == "later"
         moves = book.address_changes(2, "new", configuration)
-        assert moves == [UpdateMember(1, b"new")] * (used == "new")
+        assert moves == ([UpdateMember(1, b"new")] if used == "new" else [])
         assert book.alternative(1, used) == (None if used == "new" else "new")
 
 

@@ -162,7 +162,10 @@ def test_only_a_fact_about_the_node_comes_before_later_writes(tmp_path, method, 
     log = SimpleNamespace(write=lambda items: None)
     with blocked(state.disk):
         state.disk.submit(log, "earlier")
-        getattr(state, method)(name, *[b""] * (method == "save"), lambda _: answers.append(name))
+        if method == "save":
+            state.save(name, b"", lambda _: answers.append(name))
+        else:
+            state.delete(name, lambda _: answers.append(name))
         state.disk.submit(log, "later", lambda _: answers.append("later"))
     state.disk.close()
     state.close_blocking()

@@ -131,7 +131,9 @@ async def test_writes_that_went_into_a_gap_are_uploaded_again(tmp_path, monkeypa
             await cluster.crash()
     await trio.to_thread.run_sync(pyswarm.restore, policy(tmp_path), tmp_path / "second")
     async with Cluster.open(tmp_path / "second", executor=executor()) as cluster:
-        assert await names(cluster) == ["in-the-gap"] + ["later"] * (end == "crash")
+        assert await names(cluster) == (
+            ["in-the-gap", "later"] if end == "crash" else ["in-the-gap"]
+        )
 
 
 def test_no_head_is_guessed_before_the_newest_snapshot(tmp_path):

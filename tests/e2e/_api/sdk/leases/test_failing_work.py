@@ -123,7 +123,9 @@ def test_work_whose_only_process_has_died_is_a_problem_until_it_is_released(kind
     def begin(cluster):
         if kind == "controller":
             return cluster.controller(Note, idle)
-        return getattr(cluster, kind)("Note", *[4] * (kind == "partitions"), idle)
+        if kind == "partitions":
+            return cluster.partitions("Note", 4, idle)
+        return cluster.singleton("Note", idle)
 
     @with_swarm(3)
     async def case(swarm):

@@ -1,0 +1,24 @@
+"""``docker inspect`` of a process task shows the fields of its container spec."""
+
+import attrs
+import pytest
+
+from pyswarm._core.docker_api.container_view import container_details
+from pyswarm._core.docker_api.local import Container
+from pyswarm.model import ContainerSpec, Task, TaskSpec
+from pyswarm.testing.fields import SAMPLES
+from support.field_effects import without
+
+NOT_SHOWN = {"registry_auth", "secrets", "configs", "stop_grace_period", "privileges"}
+VALUES = {**SAMPLES, "isolation": {"isolation": "process"}}  # its sample means the default
+
+
+def inspected(spec: TaskSpec) -> object:
+    return container_details(Container(task=Task("task", "service", spec), node_id="node"), {}, {})
+
+
+@pytest.mark.parametrize("name", sorted(attrs.fields_dict(ContainerSpec).keys() - NOT_SHOWN))
+def test_a_field_changes_what_inspect_shows(name: str) -> None:
+    sample = next(fields for key, fields in VALUES.items() if key.partition(".")[0] == name)
+    spec = TaskSpec(attrs.evolve(ContainerSpec("app"), **sample))
+    assert inspected(spec) != inspected(without(spec, name))
