@@ -209,7 +209,8 @@ class HostMethods(SyncProxy):
         """Create a swarm with the daemon as its first manager; return the node's id.
 
         ``force_new_cluster`` restarts a swarm that lost its quorum, with this manager alone. Raises
-        ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists``.
+        ``AlreadyInSwarm`` if the daemon is a member of a swarm, ``InvalidArgument`` for an invalid
+        address, pool or setting, and ``AlreadyExists`` if the address is in use.
         """
     def join(
         self,
@@ -223,14 +224,19 @@ class HostMethods(SyncProxy):
     ) -> None:
         """Join a swarm; the token decides the daemon's role.
 
-        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the error with which a manager refuses the
-        node, and ``JoinContinues`` if no manager answers within 20 seconds: joining then continues
-        in the background.
+        Raises ``AlreadyInSwarm`` if the daemon is a member of a swarm, ``InvalidArgument`` for a
+        missing or malformed address or token, the error with which a manager refuses the node, and
+        ``JoinContinues`` if no manager answers within 20 seconds: joining then continues in the
+        background.
         """
     def unlock(self, key: str) -> None:
-        """Start the manager whose disk is locked. Raises ``WrongKey``, ``NotLocked``."""
+        """Start the manager whose disk is locked. Raises ``WrongKey`` if ``key`` does not unlock
+        it, and ``NotLocked`` if it needs no key.
+        """
     def leave(self, *, force: bool = False) -> None:
-        """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm``, ``LeaveRefused``."""
+        """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm`` if the daemon is not a
+        member, and ``LeaveRefused`` if it needs ``force``.
+        """
 
 class Rotation(SyncProxy):
     """A rotation in progress: :meth:`wait` for its end, or iterate over its steps."""
@@ -260,7 +266,8 @@ class Credentials(SyncProxy):
     def create(self, name: str, grants: Grants) -> str:
         """Create a credential and return its secret, which cannot be read again.
 
-        Raises ``AlreadyExists`` and ``InvalidArgument``. Names ignore case.
+        Raises ``AlreadyExists`` if the name is taken, and ``InvalidArgument`` for an invalid name
+        or invalid grants. Names ignore case.
         """
     def list(self, *, stale: bool = False) -> builtins.list[Credential]:
         """Return the credentials in order of creation. Those of tasks are not listed."""
@@ -574,8 +581,9 @@ class Cluster(Block[Cluster]):
         this node becomes the only manager, with the state on its disk; see docs/how-to/backups.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
-        swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
-        no node or an unusable state (a subclass gives the reason, and nothing is changed).
+        swarm has a leader again. Raises ``Locked`` if the unlock key is needed, and
+        ``FailedPrecondition`` if the directory has no node or an unusable state (a subclass gives
+        the reason, and nothing is changed).
         """
     @classmethod
     def open_or_init(
@@ -633,8 +641,10 @@ class Cluster(Block[Cluster]):
 
         The block begins when the swarm has a leader. With ``wait_for_leader=False``, a replica that
         has state begins as soon as it has read that state, which ``stale`` reads and caches can
-        then use; a replica without state still waits. Raises ``WrongSecret``, ``ForeignPeer``,
-        ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
+        then use; a replica without state still waits. Raises ``WrongSecret`` if the peers have
+        another secret, ``ForeignPeer`` if they belong to another swarm, ``DuplicateIdentity`` if
+        another replica has this one's id, address or name, and ``PeerUnreachable`` after
+        ``timeout`` seconds.
         """
     @classmethod
     def connect(
@@ -666,8 +676,9 @@ class Cluster(Block[Cluster]):
         connection to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
-        if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
-        is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
+        if nothing answers, ``WrongSecret`` if the secret is refused, and ``FailedPrecondition`` or
+        ``Locked`` if the server is not a running manager (use :class:`Daemon` to make pyswarm's
+        daemon a manager).
         """
     @property
     def node_id(self) -> str:
@@ -737,7 +748,7 @@ class Cluster(Block[Cluster]):
         ``await rotation.wait()``, or ``async for progress in rotation``. A second call starts the
         rotation over, or cancels it if ``cert`` is the current root. ``cross_signed`` (the new
         root, signed by the current one) is needed if the swarm lacks the current key. Raises
-        ``InvalidArgument``.
+        ``InvalidArgument`` for an unusable certificate or key, or a ``key`` without its ``cert``.
         """
     def rotate_keys(
         self,
@@ -771,8 +782,9 @@ class Cluster(Block[Cluster]):
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
         and otherwise readable by the files' owner. :func:`pyswarm.restore` and the command
-        ``pyswarm restore`` turn it into a state directory. Raises ``AlreadyExists``,
-        ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
+        ``pyswarm restore`` turn it into a state directory. Raises ``AlreadyExists`` if ``path``
+        exists, ``ResourceExhausted`` if the disk is full, and ``Unavailable`` if it needs a leader
+        and there is none.
         """
     def recover(self, *, dry_run: bool = False) -> Recovery:
         """End a lost quorum among the replicas of :meth:`form`, and return once there is a leader.
@@ -788,7 +800,8 @@ class Cluster(Block[Cluster]):
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
-        own tasks. Raises ``NotFound``. See docs/how-to/networks.md.
+        own tasks. Raises ``NotFound`` if this node does not know the name. See
+        docs/how-to/networks.md.
         """
     def events(
         self,
@@ -826,7 +839,8 @@ class Cluster(Block[Cluster]):
         The dashboard is read-only. On a loopback address, programs of this host can read it. On any
         other address, it is served over TLS with ``certificate`` (PEM files of certificate and
         key), and its address contains a secret ``token``. See docs/how-to/monitor.md. Raises
-        ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
+        ``InvalidArgument`` if the address is malformed, ``AlreadyExists`` if it is in use, and
+        ``Unavailable`` if it cannot be opened for another reason.
         """
     def autoscale(
         self,
@@ -1050,7 +1064,8 @@ class Cluster(Block[Cluster]):
         The keywords are those of a service. The job is removed when this call ends or is cancelled,
         when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
         and ``FailedPrecondition`` if its node rejects it, unless ``retries`` are left. Raises
-        ``LeaseLost`` if the cluster is closed meanwhile, and ``DeadlineExceeded``.
+        ``LeaseLost`` if the cluster is closed meanwhile, and ``DeadlineExceeded`` after
+        ``timeout``.
 
         The keywords in ``options`` are: image, registry_auth, command, function, args, env,
         workdir, dir, user, groups, hostname, labels, container_labels, mounts, secrets,
@@ -1242,8 +1257,8 @@ class ObjectHandle(SyncProxy, Generic[S]):
         state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
 
         The condition is checked at once and after changes, so it may miss a brief state. The wait
-        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
-        With ``timeout=0``, it reads the object and checks the condition once.
+        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``
+        after ``timeout``. With ``timeout=0``, it reads the object and checks the condition once.
         """
 
 class Objects(SyncProxy, Generic[S]):
@@ -1261,7 +1276,8 @@ class Objects(SyncProxy, Generic[S]):
         ttl: float | str | timedelta | None = None,
         expires_at: float | datetime | None = None,
     ) -> ObjectHandle[S]:
-        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
+        """Create an object. Raises ``AlreadyExists`` if the name is taken, and ``InvalidArgument``
+        for an invalid name, spec or expiry.
 
         With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
         been written for that long. ``expires_at`` is a fixed deadline instead, as a time of
@@ -1446,7 +1462,9 @@ class Daemon(HostMethods, Block[Daemon]):
     cluster: Cluster
     @classmethod
     def connect(cls, url: str | PathLike[str]) -> Self:
-        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
+        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable`` if
+        no daemon answers there.
+        """
 
 class NetworkHandle(Handle[Network]):
     """A network that connects the tasks of services. It cannot be changed, only removed."""
@@ -1490,8 +1508,9 @@ class Networks(Collection[NetworkHandle]):
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
-        ``AlreadyExists``, ``PoolExhausted``, ``FailedPrecondition`` if an IPAM driver fails, and
-        ``DeadlineExceeded`` if it has not answered after 20 seconds.
+        ``AlreadyExists`` if the name is taken, ``PoolExhausted`` if no subnet is free,
+        ``FailedPrecondition`` if an IPAM driver fails, and ``DeadlineExceeded`` if it has not
+        answered after 20 seconds.
 
         With an ``owner`` (a lease or an object), the swarm removes the network once the owner has
         ended and no service or task uses it. Raises ``NotFound`` if the owner has already ended.
@@ -1582,12 +1601,14 @@ class NodeHandle(Handle[Node]):
     def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
         New labels replace the old ones, but taints and other settings stay. ``label_add`` and
-        ``label_rm`` change single labels. Raises ``InvalidArgument``, ``NotFound``,
-        ``FailedPrecondition``.
+        ``label_rm`` change single labels. Raises ``InvalidArgument`` for an invalid value, and
+        ``NotFound`` if the node or a label to remove does not exist. Raises ``FailedPrecondition``
+        if the role cannot change, as for the last manager, or a worker whose release is too old.
         """
     def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down from the swarm. With ``force``, it need not be down.
-        Managers refuse it from then on. Raises ``FailedPrecondition``.
+        Managers refuse it from then on. Raises ``FailedPrecondition`` if it is still a manager, or
+        if it is not down and ``force`` is not set.
         """
     def tasks(
         self,
@@ -1677,8 +1698,9 @@ class _Payloads(Collection[H]):
 
         ``data`` is bytes, a string (stored as UTF-8), a ``pathlib.Path`` or an object with
         ``read``. With a ``driver`` instead (see :meth:`register_driver`), the payload is fetched
-        when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
-        ``NotFound`` (the driver, or the owner).
+        when a task needs it. Raises ``InvalidArgument`` for an invalid name or size,
+        ``AlreadyExists`` if the name is taken, and ``NotFound`` if the driver or the owner does not
+        exist.
 
         With an ``owner`` (a lease or an object), the swarm removes it once the owner has ended and
         no service uses it.
@@ -1707,9 +1729,9 @@ class _Payloads(Collection[H]):
         ``update_monitor`` or rolls back on failure, it watches them for the monitor period. If an
         update fails after the call, the old version returns, so that ``rollback()`` works.
 
-        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large), ``FailedPrecondition``
-        if the update of a service was paused or rolled back (the old version stays),
-        ``DeadlineExceeded`` after ``timeout`` seconds.
+        Raises ``NotFound`` for an unknown name, ``InvalidArgument`` if the payload is too large,
+        ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
+        stays), ``DeadlineExceeded`` after ``timeout`` seconds.
         """
     def rotate_together(
         self,
@@ -1860,7 +1882,8 @@ class ServiceHandle(Handle[Service]):
         ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
 
         With ``follow`` the stream includes tasks that start later, and ends when the service is
-        removed. Raises ``InvalidArgument``.
+        removed. Raises ``InvalidArgument`` for an invalid ``tail`` or ``since``, or if both streams
+        are turned off.
         """
 
 class Services(Collection[ServiceHandle]):
@@ -1887,8 +1910,10 @@ class Services(Collection[ServiceHandle]):
         The swarm removes the service when its ``owner`` ends: when that lease is released or
         expires, or that object is removed.
 
-        Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
-        ``AlreadyExists``, ``NotFound`` (a network, or the owner), ``FailedPrecondition``.
+        Secrets, configs and networks may be given by name. Raises ``InvalidArgument`` for an
+        invalid spec, ``AlreadyExists`` if the name is taken, and ``NotFound`` if a network or the
+        owner does not exist. Raises ``FailedPrecondition`` if the swarm cannot run the spec, for
+        example because it has no ingress network or an older manager does not know a setting.
         """
     def resolve_images(self, resolver: ImageResolver | None) -> None:
         """Make this manager pin images to the digests that ``resolver`` returns.
@@ -2023,8 +2048,8 @@ class Stacks(Collection[StackHandle]):
         """Return the compose file of a stack, and a list of what must be added by hand.
 
         The contents of secrets cannot be read, and some settings have no key in compose files. With
-        ``everything``, all services of the swarm are exported as the stack ``name``. Raises
-        ``NotFound``.
+        ``everything``, all services of the swarm are exported as the stack ``name``. Otherwise, an
+        unknown stack raises ``NotFound``.
         """
     @overload
     def get(self, reference: str, *, stale: bool = False) -> StackHandle:
@@ -2084,7 +2109,8 @@ class TaskHandle(Handle[Task]):
 
         Options: ``follow``, ``tail``, ``since``, ``timestamps``, ``details``, ``stdout``,
         ``stderr`` (see :class:`LogOptions`). With ``follow``, the stream ends when the task has
-        ended. Raises ``InvalidArgument``.
+        ended. Raises ``InvalidArgument`` for an invalid ``tail`` or ``since``, or if both streams
+        are turned off.
         """
     def run(
         self,
@@ -2099,7 +2125,8 @@ class TaskHandle(Handle[Task]):
         once, and is killed if this call is cancelled or times out, or its caller dies.
 
         Raises ``FailedPrecondition`` if the task does not run, ``Unimplemented`` for a function
-        task or a Docker swarm, ``Unavailable`` if contact is lost, and ``DeadlineExceeded``.
+        task or a Docker swarm, ``Unavailable`` if contact is lost, and ``DeadlineExceeded`` after
+        ``timeout``.
         """
     def remove(self) -> None:
         """Remove the task at once, whatever its state."""

@@ -208,8 +208,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         this node becomes the only manager, with the state on its disk; see docs/how-to/backups.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
-        swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
-        no node or an unusable state (a subclass gives the reason, and nothing is changed).
+        swarm has a leader again. Raises ``Locked`` if the unlock key is needed, and
+        ``FailedPrecondition`` if the directory has no node or an unusable state (a subclass gives
+        the reason, and nothing is changed).
         """
         return opening.start_node("open", locals())
 
@@ -273,8 +274,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         The block begins when the swarm has a leader. With ``wait_for_leader=False``, a replica that
         has state begins as soon as it has read that state, which ``stale`` reads and caches can
-        then use; a replica without state still waits. Raises ``WrongSecret``, ``ForeignPeer``,
-        ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
+        then use; a replica without state still waits. Raises ``WrongSecret`` if the peers have
+        another secret, ``ForeignPeer`` if they belong to another swarm, ``DuplicateIdentity`` if
+        another replica has this one's id, address or name, and ``PeerUnreachable`` after
+        ``timeout`` seconds.
         """
         timeout = optional_timeout(timeout)
         return opening.start_node("form", locals())
@@ -310,8 +313,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         connection to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
-        if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
-        is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
+        if nothing answers, ``WrongSecret`` if the secret is refused, and ``FailedPrecondition`` or
+        ``Locked`` if the server is not a running manager (use :class:`Daemon` to make pyswarm's
+        daemon a manager).
         """
         return opening.connect(cls, url, write, certificates, secret)
 
@@ -435,7 +439,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``await rotation.wait()``, or ``async for progress in rotation``. A second call starts the
         rotation over, or cancels it if ``cert`` is the current root. ``cross_signed`` (the new
         root, signed by the current one) is needed if the swarm lacks the current key. Raises
-        ``InvalidArgument``.
+        ``InvalidArgument`` for an unusable certificate or key, or a ``key`` without its ``cert``.
         """
         return await sdk.authority.rotate_ca(self._store_backend, cert, key, cross_signed)
 
@@ -498,8 +502,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
         and otherwise readable by the files' owner. :func:`pyswarm.restore` and the command
-        ``pyswarm restore`` turn it into a state directory. Raises ``AlreadyExists``,
-        ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
+        ``pyswarm restore`` turn it into a state directory. Raises ``AlreadyExists`` if ``path``
+        exists, ``ResourceExhausted`` if the disk is full, and ``Unavailable`` if it needs a leader
+        and there is none.
         """
         return await sdk.swarm.backup(self._store_backend, path, stale=stale)
 
@@ -521,7 +526,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
-        own tasks. Raises ``NotFound``. See docs/how-to/networks.md.
+        own tasks. Raises ``NotFound`` if this node does not know the name. See
+        docs/how-to/networks.md.
         """
         return await sdk.resolution.resolve(self._store_backend, name)
 
@@ -578,7 +584,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         The dashboard is read-only. On a loopback address, programs of this host can read it. On any
         other address, it is served over TLS with ``certificate`` (PEM files of certificate and
         key), and its address contains a secret ``token``. See docs/how-to/monitor.md. Raises
-        ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
+        ``InvalidArgument`` if the address is malformed, ``AlreadyExists`` if it is in use, and
+        ``Unavailable`` if it cannot be opened for another reason.
         """
         from pyswarm._api.web.server import dashboard_block
 
@@ -861,7 +868,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         The keywords are those of a service. The job is removed when this call ends or is cancelled,
         when the cluster is closed, and if this process dies. Raises ``TaskLost`` if its node dies
         and ``FailedPrecondition`` if its node rejects it, unless ``retries`` are left. Raises
-        ``LeaseLost`` if the cluster is closed meanwhile, and ``DeadlineExceeded``.
+        ``LeaseLost`` if the cluster is closed meanwhile, and ``DeadlineExceeded`` after
+        ``timeout``.
 
         The keywords in ``options`` are: image, registry_auth, command, function, args, env,
         workdir, dir, user, groups, hostname, labels, container_labels, mounts, secrets,

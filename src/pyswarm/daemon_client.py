@@ -30,7 +30,8 @@ class Daemon(HostMethods, Closeable):
     @classmethod
     @checks_keywords
     def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
-        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
+        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable`` if
+        no daemon answers there."""
         return Startable("Daemon", cls._connected(absolute_url(url)))
 
     @classmethod

@@ -45,7 +45,8 @@ def _number(default: int) -> Any:
 
 @attrs.frozen(kw_only=True)
 class RaftConfig:
-    """The settings of one :class:`~pyswarm.raft.replica.Replica`. Raises ``InvalidArgument``."""
+    """The settings of one :class:`~pyswarm.raft.replica.Replica`. Raises ``InvalidArgument`` for a
+    setting outside its range."""
 
     id: MemberID = attrs.field(validator=_positive)
     """This member's id."""

@@ -51,7 +51,7 @@ class Sealer:
     """Authenticated encryption of payloads with one or more keys.
 
     The key with the highest id seals. Without ``keys``, a new one is created. A key may be given as
-    bytes, as for ``SealingKey.from_bytes``. Raises ``InvalidArgument``.
+    bytes, as for ``SealingKey.from_bytes``. Raises ``InvalidArgument`` for a malformed key.
     """
 
     def __init__(
@@ -126,8 +126,8 @@ class Sealer:
         )
 
     def open(self, sealed: Sealed, *, purpose: str = "") -> bytes:
-        """Decrypt a payload. Raises ``UnknownSealingKey``, and ``PayloadDamaged`` if it was
-        modified or sealed for another ``purpose``."""
+        """Decrypt a payload. Raises ``UnknownSealingKey`` if this sealer lacks its key, and
+        ``PayloadDamaged`` if it was modified or sealed for another ``purpose``."""
         from cryptography.exceptions import InvalidTag
 
         check_type("sealed", sealed, Sealed, "the result of seal()")

@@ -82,7 +82,8 @@ class SecretStore:
         ``data`` can also be a result of ``sealer.seal``. The call then uses neither randomness nor
         keys, so it gives the same secret on every member of a replicated state machine.
 
-        Raises ``InvalidArgument`` (name, size) and ``AlreadyExists``.
+        Raises ``InvalidArgument`` for an invalid name or size, and ``AlreadyExists`` if the name is
+        taken.
         """
         check_type("name", name, str, "a string")
         check_type("labels", labels or {}, Mapping, "a dict")
@@ -187,7 +188,8 @@ class SecretStore:
         self._rank.setdefault(grantee, next(self._ranks))
 
     def revoke(self, id_or_name: str, grantee: str) -> None:
-        """Revoke all grants of a secret to ``grantee``. Raises ``NotFound``."""
+        """Revoke all grants of a secret to ``grantee``. Raises ``NotFound`` if the secret does not
+        exist, or is not granted to it."""
         check_type("grantee", grantee, str, "one name or id")
         id = self.get(id_or_name).id
         paths = self._paths.get(id, {}).pop(grantee, None)
@@ -206,7 +208,9 @@ class SecretStore:
         """Decrypt the payload for a task whose spec refers to it, or to which it is granted,
         directly or through its service.
 
-        Raises ``NotFound``, ``PermissionDenied``, ``UnknownSealingKey`` and ``PayloadDamaged``.
+        Raises ``NotFound`` for an unknown secret, ``PermissionDenied`` for any other task,
+        ``UnknownSealingKey`` if the sealer lacks the key, and ``PayloadDamaged`` if the payload was
+        modified.
         """
         check_type("task", task, Task | str, "a Task or the name of a grantee")
         secret = self.get(id_or_name)

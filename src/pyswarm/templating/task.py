@@ -70,7 +70,7 @@ def task_context(task: Task, description: NodeDescription) -> Struct:
 
 
 def expand_task(task: Task, description: NodeDescription) -> Task:
-    """Expand the placeholders of a task. Raises :class:`TemplateError`."""
+    """Expand the placeholders of a task. Raises :class:`TemplateError` if one is invalid."""
     container = task.spec.container
     if container is None:
         return task

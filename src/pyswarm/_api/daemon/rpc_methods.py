@@ -49,7 +49,8 @@ class HostMethods(ApiObject, target="daemon"):
         """Create a swarm with the daemon as its first manager; return the node's id.
 
         ``force_new_cluster`` restarts a swarm that lost its quorum, with this manager alone. Raises
-        ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists``.
+        ``AlreadyInSwarm`` if the daemon is a member of a swarm, ``InvalidArgument`` for an invalid
+        address, pool or setting, and ``AlreadyExists`` if the address is in use.
         """
         if isinstance(default_addr_pools, str):
             raise InvalidArgument("default_addr_pools must be a list of CIDRs")
@@ -80,9 +81,10 @@ class HostMethods(ApiObject, target="daemon"):
     ) -> None:
         """Join a swarm; the token decides the daemon's role.
 
-        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the error with which a manager refuses the
-        node, and ``JoinContinues`` if no manager answers within 20 seconds: joining then continues
-        in the background.
+        Raises ``AlreadyInSwarm`` if the daemon is a member of a swarm, ``InvalidArgument`` for a
+        missing or malformed address or token, the error with which a manager refuses the node, and
+        ``JoinContinues`` if no manager answers within 20 seconds: joining then continues in the
+        background.
         """
         remotes = (remote_addrs,) if isinstance(remote_addrs, str) else tuple(remote_addrs)
         request = JoinSwarm(
@@ -97,12 +99,14 @@ class HostMethods(ApiObject, target="daemon"):
 
     @writes
     async def unlock(self, key: str) -> None:
-        """Start the manager whose disk is locked. Raises ``WrongKey``, ``NotLocked``."""
+        """Start the manager whose disk is locked. Raises ``WrongKey`` if ``key`` does not unlock
+        it, and ``NotLocked`` if it needs no key."""
         await self._host.unlock(key)
 
     @writes
     async def leave(self, *, force: bool = False) -> None:
-        """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm``, ``LeaveRefused``."""
+        """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm`` if the daemon is not a
+        member, and ``LeaveRefused`` if it needs ``force``."""
         await self._host.leave(force=force)
 
 

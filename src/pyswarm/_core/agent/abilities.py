@@ -66,7 +66,7 @@ class HasVolumes(Protocol):
     async def create_volume(
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str] | None = None
     ) -> None:
-        """Create a volume, unless it exists. Raises ``TaskRejected``."""
+        """Create a volume, unless it exists. Raises ``TaskRejected`` if it cannot be created."""
         ...
 
     async def remove_volume(self, name: str) -> None:
@@ -138,7 +138,8 @@ class ReachesTasks(Protocol):
         """Return the address and port on this host at which the task serves its target ``port``.
 
         The result is None until the task listens there. This method is called again whenever a
-        connection is refused. ``protocol`` is ``tcp`` or ``udp``. Raises ``TaskGone``.
+        connection is refused. ``protocol`` is ``tcp`` or ``udp``. Raises ``TaskGone`` if the
+        executor no longer has the task.
         """
         ...
 

@@ -133,8 +133,9 @@ class RegistryClient:
     async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:
         """Return the current digest of ``image``, and its platforms, if the registry names them.
 
-        Raises ``NotFound`` (no such tag), ``Unauthenticated``, ``PermissionDenied``,
-        ``Unavailable`` (no answer in time) and ``InvalidArgument`` (``auth``).
+        Raises ``NotFound`` if there is no such tag, ``Unauthenticated`` or ``PermissionDenied`` if
+        the registry refuses access, ``Unavailable`` if it does not answer in time, and
+        ``InvalidArgument`` if ``auth`` is malformed.
         """
         credentials = Credentials.parse(auth)
         host = HUB_ADDRESS if image.domain == HUB else image.domain
@@ -207,8 +208,8 @@ class RegistryClient:
         """Check the credentials ``auth`` at a registry (a host, perhaps with a port; "" is Docker
         Hub).
 
-        Returns the identity token to use instead of them, or "". Raises ``Unauthenticated``, and
-        ``Unavailable`` without a proper answer.
+        Returns the identity token to use instead of them, or "". Raises ``Unauthenticated`` if the
+        registry refuses them, and ``Unavailable`` without a proper answer.
         """
         credentials = Credentials.parse(auth)
         host = HUB_ADDRESS if server in HUB_NAMES else server

@@ -55,7 +55,7 @@ class TlsNetwork:
         """Return one node's part of the network.
 
         It binds the listening address, so that the address is known before the node runs. Raises
-        ``InvalidArgument`` and ``AlreadyExists`` (the address is taken).
+        ``InvalidArgument`` for an unusable address, and ``AlreadyExists`` if it is in use.
         """
         listen = addresses.listen_address(listen_addr, preferred)
         listener = open_listener(listen)

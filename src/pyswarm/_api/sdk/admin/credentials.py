@@ -44,7 +44,8 @@ class Credentials(ApiObject, target="credentials"):
     async def create(self, name: str, grants: Grants) -> str:
         """Create a credential and return its secret, which cannot be read again.
 
-        Raises ``AlreadyExists`` and ``InvalidArgument``. Names ignore case.
+        Raises ``AlreadyExists`` if the name is taken, and ``InvalidArgument`` for an invalid name
+        or invalid grants. Names ignore case.
         """
         require(self._backend, "credentials")
         require_current_daemon(self._backend, "credentials")

@@ -282,8 +282,9 @@ class NodeHandle(Handle[Node], target="node"):
     async def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
         New labels replace the old ones, but taints and other settings stay. ``label_add`` and
-        ``label_rm`` change single labels. Raises ``InvalidArgument``, ``NotFound``,
-        ``FailedPrecondition``."""
+        ``label_rm`` change single labels. Raises ``InvalidArgument`` for an invalid value, and
+        ``NotFound`` if the node or a label to remove does not exist. Raises ``FailedPrecondition``
+        if the role cannot change, as for the last manager, or a worker whose release is too old."""
 
         def changed(spec: NodeSpec) -> NodeSpec:
             changes, edits = split_list_edits(fields)
@@ -304,7 +305,8 @@ class NodeHandle(Handle[Node], target="node"):
     @writes(in_any_loop=True)
     async def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down from the swarm. With ``force``, it need not be down.
-        Managers refuse it from then on. Raises ``FailedPrecondition``."""
+        Managers refuse it from then on. Raises ``FailedPrecondition`` if it is still a manager, or
+        if it is not down and ``force`` is not set."""
         await self._store_backend.request(core.requests.RemoveNode(self.id, force))
 
     @reads(in_any_loop=True)

@@ -413,8 +413,8 @@ class ObjectHandle(ApiObject, Generic[S]):
         state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
 
         The condition is checked at once and after changes, so it may miss a brief state. The wait
-        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
-        With ``timeout=0``, it reads the object and checks the condition once.
+        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``
+        after ``timeout``. With ``timeout=0``, it reads the object and checks the condition once.
         """
         backend, seconds = self._backend, optional_timeout(timeout)
         require_current_daemon(backend, "wait_for")
@@ -571,7 +571,8 @@ class Objects(ApiObject, Generic[S]):
         ttl: float | str | timedelta | None = None,
         expires_at: float | datetime | None = None,
     ) -> ObjectHandle[S]:
-        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
+        """Create an object. Raises ``AlreadyExists`` if the name is taken, and ``InvalidArgument``
+        for an invalid name, spec or expiry.
 
         With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
         been written for that long. ``expires_at`` is a fixed deadline instead, as a time of

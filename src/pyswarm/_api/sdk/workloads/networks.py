@@ -94,8 +94,9 @@ class Networks(Collection[NetworkHandle], target="networks"):
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
-        ``AlreadyExists``, ``PoolExhausted``, ``FailedPrecondition`` if an IPAM driver fails, and
-        ``DeadlineExceeded`` if it has not answered after 20 seconds.
+        ``AlreadyExists`` if the name is taken, ``PoolExhausted`` if no subnet is free,
+        ``FailedPrecondition`` if an IPAM driver fails, and ``DeadlineExceeded`` if it has not
+        answered after 20 seconds.
 
         With an ``owner`` (a lease or an object), the swarm removes the network once the owner has
         ended and no service or task uses it. Raises ``NotFound`` if the owner has already ended.

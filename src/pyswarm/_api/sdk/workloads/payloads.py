@@ -163,8 +163,9 @@ class _Payloads(Collection[H]):
 
         ``data`` is bytes, a string (stored as UTF-8), a ``pathlib.Path`` or an object with
         ``read``. With a ``driver`` instead (see :meth:`register_driver`), the payload is fetched
-        when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
-        ``NotFound`` (the driver, or the owner).
+        when a task needs it. Raises ``InvalidArgument`` for an invalid name or size,
+        ``AlreadyExists`` if the name is taken, and ``NotFound`` if the driver or the owner does not
+        exist.
 
         With an ``owner`` (a lease or an object), the swarm removes it once the owner has ended and
         no service uses it.
@@ -229,9 +230,9 @@ class _Payloads(Collection[H]):
         ``update_monitor`` or rolls back on failure, it watches them for the monitor period. If an
         update fails after the call, the old version returns, so that ``rollback()`` works.
 
-        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large), ``FailedPrecondition``
-        if the update of a service was paused or rolled back (the old version stays),
-        ``DeadlineExceeded`` after ``timeout`` seconds.
+        Raises ``NotFound`` for an unknown name, ``InvalidArgument`` if the payload is too large,
+        ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
+        stays), ``DeadlineExceeded`` after ``timeout`` seconds.
         """
         check_type("name", name, str, "a string")
         return (await self._rotate({name: data}, timeout, remove_old, rerun_jobs))[name]

@@ -454,7 +454,8 @@ class ServiceHandle(Handle[Service], target="service"):
         ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
 
         With ``follow`` the stream includes tasks that start later, and ends when the service is
-        removed. Raises ``InvalidArgument``.
+        removed. Raises ``InvalidArgument`` for an invalid ``tail`` or ``since``, or if both streams
+        are turned off.
         """
 
         def select_tasks(store: Store) -> Iterable[Task]:
@@ -513,8 +514,10 @@ class Services(Collection[ServiceHandle], target="services"):
         The swarm removes the service when its ``owner`` ends: when that lease is released or
         expires, or that object is removed.
 
-        Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
-        ``AlreadyExists``, ``NotFound`` (a network, or the owner), ``FailedPrecondition``.
+        Secrets, configs and networks may be given by name. Raises ``InvalidArgument`` for an
+        invalid spec, ``AlreadyExists`` if the name is taken, and ``NotFound`` if a network or the
+        owner does not exist. Raises ``FailedPrecondition`` if the swarm cannot run the spec, for
+        example because it has no ingress network or an older manager does not know a setting.
         """
         check_keywords(options)
         if owner_id := id_of_owner(owner):

@@ -544,8 +544,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return the compose file of a stack, and a list of what must be added by hand.
 
         The contents of secrets cannot be read, and some settings have no key in compose files. With
-        ``everything``, all services of the swarm are exported as the stack ``name``. Raises
-        ``NotFound``.
+        ``everything``, all services of the swarm are exported as the stack ``name``. Otherwise, an
+        unknown stack raises ``NotFound``.
         """
         name = trimmed(name)
 

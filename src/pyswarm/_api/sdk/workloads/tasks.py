@@ -104,7 +104,8 @@ class TaskHandle(Handle[Task], target="task"):
 
         Options: ``follow``, ``tail``, ``since``, ``timestamps``, ``details``, ``stdout``,
         ``stderr`` (see :class:`LogOptions`). With ``follow``, the stream ends when the task has
-        ended. Raises ``InvalidArgument``.
+        ended. Raises ``InvalidArgument`` for an invalid ``tail`` or ``since``, or if both streams
+        are turned off.
         """
 
         def select_task(store: Store) -> list[Task]:
@@ -127,7 +128,8 @@ class TaskHandle(Handle[Task], target="task"):
         once, and is killed if this call is cancelled or times out, or its caller dies.
 
         Raises ``FailedPrecondition`` if the task does not run, ``Unimplemented`` for a function
-        task or a Docker swarm, ``Unavailable`` if contact is lost, and ``DeadlineExceeded``.
+        task or a Docker swarm, ``Unavailable`` if contact is lost, and ``DeadlineExceeded`` after
+        ``timeout``.
         """
         stdout, stderr = OutputTail(), OutputTail()
 

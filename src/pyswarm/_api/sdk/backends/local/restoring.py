@@ -104,8 +104,9 @@ def restore(
     ``backup.revived`` names the credentials and tokens that an earlier state makes valid again.
 
     Raises ``AlreadyExists`` for a target that is in use, ``NotFound`` if there is no state for that
-    time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``DamagedBackup`` or ``NotABackup`` for
-    a source that cannot be restored.
+    time, ``WrongSecret`` if the secret does not open the backup, ``Locked`` if the unlock key is
+    needed, ``Unavailable`` if a location cannot be reached, and ``DamagedBackup`` or ``NotABackup``
+    for a source that cannot be restored.
     """
     key = resuming(unlock_key).unlock_key
     job = partial(restore_any, source, target, secret, at, key, advertise_addr, clone=clone)
