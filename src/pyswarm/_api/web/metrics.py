@@ -41,6 +41,7 @@ from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.resources import UNIT
+from pyswarm.scheduler.matching.units import units_of
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -235,10 +236,10 @@ def _device_metrics(contents: Contents) -> Iterator[Metric]:
         for resource in task.spec.resources.reservations.generic:
             taken[task.node_id, resource.kind] += resource.amount
     for node in contents.nodes:
-        for resource in node.description.resources.generic if node.description else ():
-            values = (node.id, node.hostname, resource.kind)
-            offered.add_metric(values, resource.amount / UNIT)
-            reserved.add_metric(values, taken[node.id, resource.kind] / UNIT)
+        for kind, units in units_of(node.description.resources).items() if node.description else ():
+            values = (node.id, node.hostname, kind)
+            offered.add_metric(values, units.total)
+            reserved.add_metric(values, taken[node.id, kind] / UNIT)
     yield from (offered, reserved)
 
 

@@ -19,9 +19,10 @@ from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.model.resources import UNIT
+from pyswarm.model.resources import UNIT, GenericResource
 from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.specs import MODE_WORDS
+from pyswarm.scheduler.matching.units import units_of
 
 Row = dict[str, Any]
 
@@ -175,8 +176,14 @@ def node_row(node: Node) -> Row:
         "address": (node.manager.addr if node.manager is not None else "") or node.addr,
         "platform": "/".join(filter(None, platform)),
         "labels": {**engine_labels, **node.spec.labels},
-        "offers": amounts(description.resources) if description is not None else [],
+        "offers": _offers(description.resources) if description is not None else [],
     }
+
+
+def _offers(resources: Resources) -> list[tuple[str, float]]:
+    """Count a node's devices as the scheduler does, since it may list one kind several times."""
+    generic = (GenericResource(kind, units.total) for kind, units in units_of(resources).items())
+    return amounts(Resources(resources.nano_cpus, resources.memory_bytes, tuple(generic)))
 
 
 def amounts(resources: Resources) -> list[tuple[str, float]]:

@@ -15,6 +15,8 @@ import trio
 from prometheus_client import CollectorRegistry, Gauge
 
 from pyswarm import CallableExecutor, Cluster, blocking
+from pyswarm._api.web.overview import node_row
+from pyswarm.model import GenericResource
 from support.swarms import free_ports, sleeper
 
 # The names, types and labels that Docker 20.10 serves at its `metrics-addr`, except for
@@ -152,3 +154,12 @@ async def test_metrics_count_the_offered_and_the_reserved_devices() -> None:
             await service.force_update().wait_converged(timeout=60)
         assert registry.get_sample_value("pyswarm_devices_offered", labels) == 3
         assert registry.get_sample_value("pyswarm_devices_reserved", labels) == 1.25
+
+
+async def test_devices_that_are_offered_one_by_one_have_one_series_and_one_bar() -> None:
+    generic = [GenericResource("gpu", names=(name,)) for name in "aba"]
+    async with Cluster.init(executor=CallableExecutor(generic=generic)) as cluster:
+        samples = {family.name: family.samples for family in cluster.collector().collect()}
+        assert [sample.value for sample in samples["pyswarm_devices_offered"]] == [2]
+        node = await cluster.nodes.get(cluster.node_id)
+        assert node_row(node.value)["offers"][2:] == [("generic:gpu", 2)]
