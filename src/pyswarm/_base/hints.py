@@ -133,7 +133,10 @@ HINTS: dict[str, dict[str, str]] = {
     "Services.create": {
         "timeout": "Use time_limit= for a job, or `pyswarm.Cluster.with_timeout()` for this call"
     },
-    "Cluster.init": {"timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call"},
+    "Cluster.init": {
+        "gpu gpus generic": "Use an executor such as `pyswarm.ProcessExecutor(generic={'gpu': 1})`",
+        "timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call",
+    },
     "Cluster.connect": {"timeout": "Use `pyswarm.Cluster.with_timeout()` to limit each call"},
     "Cluster.run": {
         "capture_output stdout stderr text check": (

@@ -95,7 +95,7 @@ def offered_resources(
     for kind, amount in generic.items():
         if type(amount) is int and amount >= 0:
             resources.append(GenericResource(kind, amount))
-        elif isinstance(amount, list | tuple) and len(set(map(str, amount))) == len(amount):
+        elif isinstance(amount, list | tuple) and len(set(map(str, amount)) - {""}) == len(amount):
             resources.append(GenericResource(kind, names=tuple(amount)))
         else:
             raise InvalidArgument(

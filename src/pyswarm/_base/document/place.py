@@ -14,6 +14,7 @@ from typing import TypeVar, cast
 from pyswarm._base.document.composer import refusal
 from pyswarm._base.document.nodes import OLD_OCTAL, ScalarNode
 from pyswarm._base.exports import exported_by
+from pyswarm._base.hints import keyword_hint
 from pyswarm._base.spelling import closest_match
 from pyswarm.errors import InvalidArgument, shown
 
@@ -82,6 +83,8 @@ class Place:
     def _unknown(self, key: object, known: Mapping[str, object]) -> InvalidArgument:
         near = closest_match(str(key).lower(), known) if isinstance(key, str) else []
         problem = f"unknown field {shown(key)}" + "".join(f", did you mean {n!r}?" for n in near)
+        if counterpart := keyword_hint("", str(key), known):
+            problem = f"unknown field {shown(key)}. {counterpart}"
         return self.refuse(problem, f"known: {', '.join(known)}", line=getattr(key, "line", 0))
 
     def items(self) -> list[Place]:
