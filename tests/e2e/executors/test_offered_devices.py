@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm import Cluster, InvalidArgument
-from pyswarm.executors import CallableExecutor, ProcessExecutor
+from pyswarm.executors import CallableExecutor, ContainerExecutor, ProcessExecutor
 from pyswarm.testing import placement
 
 
@@ -32,7 +32,9 @@ async def test_the_keyword_of_other_systems_gets_a_hint():
             await cluster.services.create("model", command="true", gpus=1)
 
 
-@pytest.mark.parametrize("offer", [Cluster.init])
+@pytest.mark.parametrize(
+    "offer", [CallableExecutor, ContainerExecutor, ProcessExecutor, Cluster.init]
+)
 def test_that_keyword_also_gets_a_hint_where_devices_are_offered(offer):
     with pytest.raises(TypeError, match="generic="):
         offer(gpus=1)
