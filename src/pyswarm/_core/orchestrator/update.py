@@ -416,7 +416,8 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
 
     The scheduler lets a candidate reserve the room of the task that it ``replaces``. A stop-first
     gang relies on that. A start-first candidate without room may do the same while its incumbent
-    does not run either, or a broken service could be corrected only with spare room.
+    does not run either, or a broken service could be corrected only with spare room. So may one
+    whose update has been changed to stop-first.
     """
     if new.pull_node and settings(service).order is UpdateOrder.START_FIRST and not service.after:
         # The order was changed during the pull, so the incumbent will not give up its room.
@@ -425,6 +426,7 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
         new = tx.update(new, because("update-slot", new.slot or new.node_id))
     if is_start_first := new.desired_state is TaskState.RUNNING:
         may_take_room = is_unplaced(new) and bool(new.err) and old.state < TaskState.RUNNING
+        may_take_room |= _has_become_stop_first(service, new)
         if (replaces := old.id if may_take_room else "") != new.replaces:
             new = tx.change(new, because("update-slot", new.slot or new.node_id), replaces=replaces)
     if new.replaces != old.id:
@@ -440,10 +442,20 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
         slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
         new = replace(new, start_after=max(tx.now, new.start_after), replaces=slowest or old.id)
         tx.update(replace(new, pull_node=""), because("update-slot", new.slot))
-    elif new.kept_room is None:  # a reservation alone would not keep out older waiting tasks
+    elif new.kept_room is None and is_unplaced(new):
+        # A reservation alone would not keep out older waiting tasks.
         kept_room = resources_to_keep(tx, [old])
         tx.change(new, because("update-slot", new.slot or new.node_id), kept_room=kept_room)
     return True
+
+
+def _has_become_stop_first(service: Service, candidate: Task) -> bool:
+    """Return whether the update that created a start-first candidate now has the other order."""
+    status = service.update_status
+    if status is None or not is_updating(service) or candidate.origin is not TaskOrigin.UPDATED:
+        return False
+    is_own = candidate.created_at >= status.started_at
+    return is_own and settings(service).order is UpdateOrder.STOP_FIRST
 
 
 def _update_slot(

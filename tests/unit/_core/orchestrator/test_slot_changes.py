@@ -581,9 +581,15 @@ AT_ONCE = {"update_parallelism": 0}
     (PAUSED, [old("1 a running"), old("1 b starting")], "-1"),
     (PAUSED, ["1 a ready/ready", old("1 b starting")], ""),
     (PAUSED, ["1 a starting", old("1 b starting")], "-1"),
-    ({}, [old("1 a starting"), new("1 - pending", reserved_on="a", **FULL)], "-0"),
-    ({}, [old("1 a starting"), new("1 - pending", reserved_on="a")], ""),
-    ({}, [old("1 a running"), new("1 - pending", reserved_on="a", **FULL)], ""),
+    (FIRST, [old("1 a starting"), new("1 - pending", reserved_on="a", **FULL)], "-0"),
+    (FIRST, [old("1 a starting"), new("1 - pending", reserved_on="a")], ""),
+    (FIRST, [old("1 a running"), new("1 - pending", reserved_on="a", **FULL)], ""),
+    # The order was changed to stop-first after the candidate's creation.
+    ({}, [old("1 a running"), new("1 - pending", reserved_on="a", **FULL)], "-0"),
+    ({}, [old("1 a running"), new("1 b starting")], "-0"),
+    ({}, [old("1 a running"), new("1 - pending", **FULL)], ""),
+    (BUDGET, [old("1 a running"), new("1 b starting")], ""),
+    (PAUSED, [old("1 a running"), new("1 b starting")], ""),
     ({}, [old("1 a running"), new("1 - pending/ready", replaces="0")], "-0"),
     (BUDGET, [old("1 a running"), new("1 b ready/ready", replaces="0")], ""),
 )

@@ -146,7 +146,7 @@ class ConvergenceWatcher:
             if status.state.is_paused:
                 reason = status.message or f"the update is {status.state}"
                 if is_paused_for_approval(status):
-                    return Blocked(service, reason, (), ())
+                    return Blocked(service, reason + _lost_canary_note(view, service), (), ())
                 return _failed_update(view, service, reason, service.spec_version)
             if service.spec_version < self._newest_spec_version:  # only a rollback lowers it
                 reason = f"the update was undone: {status.message}"
@@ -425,6 +425,15 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
         return False
     newest_first = reversed(view.tasks_of_service(service.id))
     return any(is_starting(task) and not task.err for task in newest_first)
+
+
+def _lost_canary_note(view: Reader, service: Service) -> str:
+    """Return a warning if scaling or a lost node has removed all that an approval would judge."""
+    outdated = Outdated(service)
+    tasks = filter(is_wanted, view.tasks_of_service(service.id))
+    if any(not outdated(task, view) for task in tasks):
+        return ""
+    return "; no task has the new spec any more, so raise pause-after to try it again"
 
 
 def _failed_update(view: Reader, service: Service, reason: str, spec_version: int) -> Failed:

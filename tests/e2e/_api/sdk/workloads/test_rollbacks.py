@@ -151,6 +151,35 @@ async def test_an_update_without_room_becomes_unhealthy():
         assert "has not started within" in str(await world.cluster.health())
 
 
+@pytest.mark.parametrize(
+    ("options", "outcome"),
+    [({}, "3v2"), ({"pause_after": 1}, "2v1+1v2"), ({"gang": True, "max_unavailable": 1}, "3v2")],
+)
+async def test_stop_first_frees_a_start_first_update_without_room(options, outcome):
+    async with open_world(1) as world:
+        web = await create(
+            world, replicas=3, max_replicas_per_node=1, update_order="start-first", **options
+        )
+        await release(web, "v2")
+        assert "use stop-first" in (await web.wait_converged()).reason
+        await web.update(update_order="stop-first")
+        await trio.sleep(15)
+        assert world.outcome() == outcome
+
+
+async def test_a_held_update_says_when_scaling_has_removed_its_canary():
+    async with open_world(1) as world:
+        web = await create(world, replicas=3, pause_after=1)
+        await release(web, "v2", seconds=10)
+        assert "no task" not in (await web.wait_converged()).reason
+        await web.scale(0)
+        await web.scale(3)
+        assert "no task has the new spec" in (await web.wait_converged()).reason
+        await web.update(pause_after=2)
+        await trio.sleep(10)
+        assert world.outcome() == "1v1+2v2"
+
+
 @pytest.mark.parametrize("counts", [[1] * 30, range(30)])
 async def test_concurrent_scale_calls_succeed(counts):
     async with open_world(1) as world:
