@@ -95,7 +95,7 @@ HINTS: dict[str, dict[str, str]] = {
     "Lease": {"locked is_acquired": "Use `is_held`", "revoke unlock": "Use `release()`"},
     KEYWORD: {
         "environment": "Use `env`",
-        "gpu gpus num_gpus": "Use `generic={'gpu': 1}`",
+        "gpu gpus num_gpus reserve_gpu reserve_gpus": "Use `generic={'gpu': 1}`",
         "cwd working_dir": "Use `workdir`",
         "cmd entrypoint executable": "Use `command`",
         "shell": "Name the shell in the command: `command=['sh', '-c', script]`",

@@ -90,16 +90,31 @@ def offered_resources(
     """Convert what a node offers, such as ``{"gpu": 2}`` or ``{"gpu": ["a", "b"]}``. Raises
     ``InvalidArgument`` for any other amount."""
     if not isinstance(generic, Mapping):
-        return tuple(generic)
+        return listed_resources(generic)
     resources = []
     for kind, amount in generic.items():
         if type(amount) is int and amount >= 0:
             resources.append(GenericResource(kind, amount))
-        elif isinstance(amount, list | tuple) and len(set(map(str, amount)) - {""}) == len(amount):
+        elif isinstance(amount, list | tuple) and _are_unit_names(amount):
             resources.append(GenericResource(kind, names=tuple(amount)))
         else:
             raise InvalidArgument(
                 f"a node cannot offer {shown(amount)} of the generic resource {shown(kind)}",
-                hint='give a whole number, or different names such as ["GPU-a", "GPU-b"]',
+                hint='give a whole number, or different names without commas, such as ["a", "b"]',
             )
     return tuple(sorted(resources, key=lambda resource: resource.kind))
+
+
+def _are_unit_names(names: Sequence[object]) -> bool:
+    """A task receives its units as one comma-separated variable."""
+    return len({name for name in map(str, names) if name and "," not in name}) == len(names)
+
+
+def listed_resources(generic: object) -> tuple[GenericResource, ...]:
+    """Return a ``generic`` argument that is no mapping. Raises ``InvalidArgument`` unless it
+    consists of :class:`GenericResource` values."""
+    if isinstance(generic, Iterable):
+        resources = tuple(generic)
+        if all(isinstance(resource, GenericResource) for resource in resources):
+            return resources
+    raise InvalidArgument(f"generic must be a mapping such as {{'gpu': 2}}, not {shown(generic)}")

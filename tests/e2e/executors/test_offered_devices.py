@@ -1,10 +1,11 @@
 """Executors offer devices in the forms of placement tests, and first mistakes get a hint."""
 
 import pytest
+import trio
 
 from pyswarm import Cluster, InvalidArgument
 from pyswarm.executors import CallableExecutor, ContainerExecutor, ProcessExecutor
-from pyswarm.testing import placement
+from pyswarm.testing import LocalSwarm, placement
 
 
 @pytest.mark.parametrize(("offer", "units"), [(2, "0,1"), (["a", "b"], "a,b")])
@@ -14,15 +15,47 @@ async def test_a_task_gets_the_offered_devices(offer, units):
         assert done.stdout.strip() == units
 
 
-@pytest.mark.parametrize("offer", [0.5, -1, True, "a", ["a", "a"], [1], [""]])
+@pytest.mark.parametrize("offer", [0.5, -1, True, "a", ["a", "a"], [1], [""], ["a,b"]])
 def test_an_offer_must_be_a_count_or_different_names(offer):
     with pytest.raises(InvalidArgument):
         CallableExecutor(generic={"gpu": offer})
 
 
-async def test_another_letter_case_is_explained():
+@pytest.mark.parametrize("generic", [2, "gpu=2", ["gpu=2"]])
+async def test_another_form_gets_an_example_of_the_mapping(generic):
+    with pytest.raises(InvalidArgument, match="'gpu': 2"):
+        CallableExecutor(generic=generic)
+    async with Cluster.init() as cluster:
+        with pytest.raises(InvalidArgument, match="'gpu': 2"):
+            await cluster.services.create("model", command="true", generic=generic)
+
+
+async def test_a_negative_reservation_gets_a_warning():
+    async with Cluster.init() as cluster:
+        model = await cluster.services.create("m", command="true", replicas=0, generic={"gpu": -1})
+        assert "-1 gpu is ignored" in model.warnings[0]
+
+
+async def test_health_names_the_lack_of_devices_after_a_node_has_lost_one():
+    async def serve(task):
+        await trio.sleep_forever()
+
+    def offering(count):
+        return CallableExecutor({"serve": serve}, generic={"gpu": count})
+
+    async with LocalSwarm(1, 0, executor=lambda _: offering(2), virtual_time=True, seed=1) as swarm:
+        await swarm["node-1"].services.create("m", image="serve", replicas=2, generic={"gpu": 1})
+        await swarm.advance(5)
+        await swarm.crash("node-1")
+        await swarm.restart("node-1", executor=offering(1))
+        await swarm.advance(20)
+        assert "insufficient resources" in str(await swarm["node-1"].health())
+
+
+@pytest.mark.parametrize("kind", ["GPU", "gpus"])
+async def test_another_letter_case_or_a_plural_is_explained(kind):
     async with Cluster.init(executor=CallableExecutor(generic={"gpu": 1})) as cluster:
-        model = await cluster.services.create("model", command="true", generic={"GPU": 1})
+        model = await cluster.services.create("model", command="true", generic={kind: 1})
         assert "offers gpu instead" in str(await model.explain())
 
 

@@ -41,6 +41,7 @@ from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.resources import UNIT
+from pyswarm.scheduler.matching.shape import generic_needs
 from pyswarm.scheduler.matching.units import units_of
 
 if TYPE_CHECKING:
@@ -233,7 +234,7 @@ def _device_metrics(contents: Contents) -> Iterator[Metric]:
     )
     taken = Counter[tuple[str, str]]()
     for task in filter(may_hold_node, contents.tasks):
-        for resource in task.spec.resources.reservations.generic:
+        for resource in generic_needs(task.spec.resources.reservations.generic):
             taken[task.node_id, resource.kind] += resource.amount
     for node in contents.nodes:
         for kind, units in units_of(node.description.resources).items() if node.description else ():

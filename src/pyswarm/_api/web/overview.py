@@ -196,7 +196,7 @@ def amounts(resources: Resources) -> list[tuple[str, float]]:
         (f"generic:{resource.kind}", resource.thousandths / UNIT or resource.amount // UNIT)
         for resource in resources.generic
     ]
-    return [(kind, amount) for kind, amount in pairs if amount]
+    return [(kind, amount) for kind, amount in pairs if amount > 0]
 
 
 def service_row(

@@ -41,7 +41,13 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.backoff import FAILURE_WINDOW_MIN_S, STEADY_S, crash_counts_until, exited_early
+from pyswarm.model.backoff import (
+    FAILURE_WINDOW_MIN_S,
+    STEADY_S,
+    crash_counts_until,
+    ended_by_itself,
+    exited_early,
+)
 from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
@@ -307,7 +313,8 @@ def _without_recovered(
     service: Service, tasks: Collection[Task], nodes: Mapping[str, Node]
 ) -> list[Task]:
     """Return the tasks without the failed tasks whose slot later had a working task. Those failures
-    do not explain why tasks are missing now."""
+    do not explain why tasks are missing now. Nor does a failure that a node has caused, if the
+    slot's next task finds no node."""
     worked_until: dict[int | str, float] = {}
     for task in tasks:
         if task.state >= TaskState.RUNNING and not _has_failed(task):
@@ -316,11 +323,14 @@ def _without_recovered(
             )
             slot, until = _slot_of(service, task), inf if is_running else task.status_at
             worked_until[slot] = max(until, worked_until.get(slot, 0.0))
-    return [
-        task
-        for task in tasks
-        if not _has_failed(task) or task.status_at >= worked_until.get(_slot_of(service, task), 0.0)
-    ]
+    unplaced = {_slot_of(service, task) for task in tasks if is_unplaced(task) and task.err}
+
+    def is_past(failed: Task) -> bool:
+        slot = _slot_of(service, failed)
+        lacks_node = slot in unplaced and not ended_by_itself(failed)
+        return lacks_node or failed.status_at < worked_until.get(slot, 0.0)
+
+    return [task for task in tasks if not (_has_failed(task) and is_past(task))]
 
 
 def _first_overdue(

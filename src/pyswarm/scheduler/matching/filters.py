@@ -144,9 +144,10 @@ class ResourceFilter(ShapeFilter):
 def _lack_of_units(node: NodeInfo, need: GenericResource) -> str:
     units = node.units.get(need.kind)
     for kind in node.units if units is None else ():
-        if kind.casefold() == need.kind.casefold():
+        if kind.casefold().removesuffix("s") == need.kind.casefold().removesuffix("s"):
             wanted = f"{show_amount(need.amount)} {need.kind}"
-            return f"needs {wanted}, {node.name} offers {kind} instead (names are case-sensitive)"
+            rule = "are case-sensitive" if len(kind) == len(need.kind) else "must match exactly"
+            return f"needs {wanted}, {node.name} offers {kind} instead (names {rule})"
     if need.thousandths:
         wanted = f"{show_amount(need.thousandths)} of one {need.kind}"
         if units is None:

@@ -77,6 +77,12 @@ def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each setting of a service that Docker's managers ignore too."""
     yield from _in_wrong_units(spec)
     yield from ignored_preferences(spec)
+    for need in spec.task.resources.reservations.generic:
+        if need.count < 0:
+            yield (
+                f"service {spec.name}: the reservation of {need.count} {need.kind} is ignored; "
+                "reserve a positive number"
+            )
     if isinstance(spec.mode, ReplicatedJob | GlobalJob) and spec.rollback is not None:
         yield f"service {spec.name}: rollback settings are ignored for a job"
     elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
