@@ -7,6 +7,7 @@ A task is *stuck* while a call for it hangs, or is repeated in vain although the
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from math import inf
@@ -21,6 +22,8 @@ from pyswarm.model.faults import EXECUTOR_PLUGIN
 from pyswarm.model.objects import Task
 from pyswarm.model.states import RestartCondition, TaskOrigin
 from pyswarm.model.stored_texts import HUNG_MARK, START_HUNG
+
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 PLUGIN = EXECUTOR_PLUGIN
 
@@ -51,7 +54,14 @@ def start_deadline(task: Task, kind: type[TaskRejected | TaskFailed], step: str)
     with trio.move_on_after(limit_s) as scope:
         yield
     if scope.cancelled_caught:
-        raise kind(f"{START_HUNG}: {step} took more than {limit_s:g} s")
+        raise kind(report_hung_start(task.id, f"{step} took more than {limit_s:g} s"))
+
+
+def report_hung_start(task_id: str, cause: str) -> str:
+    """Log that a start is given up, with the way to avoid that. Return the task's error."""
+    advice = "if it is only slow, set restart_max_attempts, which lifts this time limit"
+    logger.warning("task %s: %s: %s; %s", task_id, START_HUNG, cause, advice)
+    return f"{START_HUNG}: {cause}"
 
 
 class Faults(Protocol):

@@ -32,6 +32,15 @@ async def test_a_service_that_starts_slowly_on_every_node_comes_up(options):
         assert len(engines.running("web")) == (2 if "mode" in options else 1)
 
 
+@pytest.mark.parametrize("attempts", [0, 1000])
+async def test_the_warning_about_a_slow_start_names_the_option_that_waits_for_it(attempts, caplog):
+    async with slow_swarm(100) as (cluster, engines):
+        await cluster.services.create("web", image="app:1", restart_max_attempts=attempts)
+        await trio.sleep(105)
+        assert bool(engines.running("web")) == bool(attempts)
+        assert ("set restart_max_attempts" in caplog.text) == (not attempts)
+
+
 async def test_a_slow_start_does_not_pause_an_update():
     async with slow_swarm(0) as (cluster, engines):
         web = await cluster.services.create("web", image="app:1")
