@@ -323,7 +323,7 @@ def _without_recovered(
             )
             slot, until = _slot_of(service, task), inf if is_running else task.status_at
             worked_until[slot] = max(until, worked_until.get(slot, 0.0))
-    unplaced = {_slot_of(service, task) for task in tasks if is_unplaced(task) and task.err}
+    unplaced = {_slot_of(service, task): None for task in tasks if is_unplaced(task) and task.err}
 
     def is_past(failed: Task) -> bool:
         slot = _slot_of(service, failed)
