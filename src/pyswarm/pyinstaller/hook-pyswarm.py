@@ -3,7 +3,7 @@ dashboard's files, and the source code of the programs that run in another Pytho
 
 import os
 
-from PyInstaller.utils.hooks import collect_data_files
+from PyInstaller.utils.hooks import collect_data_files, collect_submodules
 
 # These would bring in pytest, Hypothesis and click. They are bundled if the application uses them.
 _FOR_DEVELOPMENT = ("pyswarm/testing", "pyswarm/cli", "pyswarm/pyinstaller")
@@ -20,3 +20,5 @@ hiddenimports: list[str] = [
     and not file.endswith("__main__.py")
     and not folder.startswith(_FOR_DEVELOPMENT)
 ]
+# From version 26.2 on, attrs also imports modules on first use, and trio needs one of them.
+hiddenimports += [*collect_submodules("attr"), *collect_submodules("attrs")]
