@@ -597,6 +597,19 @@ def test_an_update_stops_only_the_tasks_that_order_and_budget_allow(keys, tasks,
     assert Scene(UPDATING | keys, tasks).run(Updates).result == expected
 
 
+@pytest.mark.parametrize(
+    "fields", [{"created_at": STARTED_AT - 1}, {"origin": TaskOrigin.RESTARTED}]
+)
+def test_a_candidate_that_the_update_has_not_created_waits_for_its_turn(fields):
+    tasks = [old("1 a running"), new("1 b starting", **fields), new("2 b starting")]
+    assert Scene(UPDATING | TWO, tasks).run(Updates).result == ""
+
+
+def test_a_candidate_with_a_node_keeps_no_room_after_a_change_to_stop_first():
+    scene = Scene(UPDATING | CPU, [old("1 a running"), new("1 b starting")]).run(Updates)
+    assert (scene.result, scene.tx.task("1").kept_room) == ("-0", None)
+
+
 @table(
     ({}, [old("1 a running"), "1 b ready/ready"], ("-0", "0")),
     ({}, [old("1 a running"), "1 b starting"], ("-0", "")),
