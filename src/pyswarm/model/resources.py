@@ -106,12 +106,12 @@ def offered_resources(
 
 
 def _are_unit_names(names: Sequence[object]) -> bool:
-    """A task receives its units as one comma-separated variable."""
+    """Return whether the names are distinct, and can be listed in a comma-separated variable."""
     return len({name for name in map(str, names) if name and "," not in name}) == len(names)
 
 
 def listed_resources(generic: object) -> tuple[GenericResource, ...]:
-    """Return a ``generic`` argument that is no mapping. Raises ``InvalidArgument`` unless it
+    """Return a ``generic`` argument that is not a mapping. Raises ``InvalidArgument`` unless it
     consists of :class:`GenericResource` values."""
     if isinstance(generic, Iterable):
         resources = tuple(generic)

@@ -428,7 +428,7 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
 
 
 def _lost_canary_note(view: Reader, service: Service) -> str:
-    """Return a warning if scaling or a lost node has removed all that an approval would judge."""
+    """Return a warning if scaling or a lost node has removed every task of the new spec."""
     outdated = Outdated(service)
     tasks = filter(is_wanted, view.tasks_of_service(service.id))
     if any(not outdated(task, view) for task in tasks):
