@@ -140,11 +140,11 @@ class FakeEngine:
 class Engines(dict):
     """Makes the executors of a ``LocalSwarm``, and has their engines by node name."""
 
-    def __init__(self):
-        self.history = []
+    def __init__(self, **options):
+        self.history, self.options = [], options
 
     def executor(self, name):
-        self[name] = FakeEngine(name, self.history)
+        self[name] = FakeEngine(name, self.history, **self.options)
         return self[name].executor
 
     def running(self, service):

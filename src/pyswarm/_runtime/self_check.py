@@ -61,7 +61,7 @@ class SelfCheck:
         self._node = node
         self.host: HostCheck = HostCheck(node, executor)
         self.disks: DiskCheck = DiskCheck(node, executor)
-        self._faults_of_tasks = getattr(executor, "_supervisor_faults", tuple)
+        self._faults_of_tasks = getattr(executor, "_own_faults", tuple)
         self.ports: PortCheck = PortCheck(node, executor)
         self._network = NetworkCheck(node)
         self._logged: list[Fault] = []

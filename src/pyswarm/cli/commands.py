@@ -237,7 +237,12 @@ def demo() -> None:
 @click.option(
     "--pull-idle-timeout",
     metavar="DURATION",
-    help="With --engine, give up a pull that makes no progress for this long (default: 90s).",
+    help="With --engine, give up a pull that makes no progress for this long, such as 90s.",
+)
+@click.option(
+    "--fail-stuck-starts",
+    is_flag=True,
+    help="Fail a task whose start hangs for 60 to 90 s, so that another node can take over.",
 )
 @click.option(
     "--plugin-services",

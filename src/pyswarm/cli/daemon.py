@@ -147,6 +147,7 @@ def executor_maker(
     memory_bytes: int | None = None,
     plugin_services: bool = False,
     pull_idle_timeout: str | None = None,
+    fail_stuck_starts: bool = False,
 ) -> Callable[[], Executor]:
     """Return a function that creates the executor of each of the daemon's nodes."""
     if plugin_services and not engine:
@@ -160,9 +161,9 @@ def executor_maker(
     if engine:
         from pyswarm._io.docker_client import find_engine
         from pyswarm.executors.container import ContainerExecutor
-        from pyswarm.executors.container.pulls import STALL_S, stall_seconds
+        from pyswarm.executors.container.pulls import stall_seconds
 
-        address, stall_s = find_engine(engine), stall_seconds(pull_idle_timeout or STALL_S)
+        address, stall_s = find_engine(engine), stall_seconds(pull_idle_timeout or None)
         return lambda: ContainerExecutor(
             address,
             cpus=cpus,
@@ -170,6 +171,7 @@ def executor_maker(
             generic=generic,
             plugin_services=plugin_services,
             pull_idle_timeout=stall_s,
+            fail_stuck_starts=fail_stuck_starts,
         )
 
     def make() -> Executor:
@@ -182,6 +184,7 @@ def executor_maker(
             generic=generic,
             images=images,
             live_restore=live_restore,
+            fail_stuck_starts=fail_stuck_starts,
         )
 
     return make
@@ -216,6 +219,7 @@ def run(options: dict[str, Any]) -> None:
             *capacity(options),
             options["plugin_services"],
             options["pull_idle_timeout"],
+            options["fail_stuck_starts"],
         ),
         name=name,
         labels=pairs(options["label"], "--label"),

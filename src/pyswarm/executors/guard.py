@@ -7,7 +7,6 @@ A task is *stuck* while a call for it hangs, or is repeated in vain although the
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from math import inf
@@ -20,16 +19,13 @@ from pyswarm._core.agent.abilities import ReportsOutages
 from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.model.faults import EXECUTOR_PLUGIN
 from pyswarm.model.objects import Task
-from pyswarm.model.states import RestartCondition, TaskOrigin
 from pyswarm.model.stored_texts import HUNG_MARK, START_HUNG
-
-logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 PLUGIN = EXECUTOR_PLUGIN
 
 START_TIMEOUT_S = 90.0
-"""The built-in executors give up a step of a start after this time. Pulls and health checks have
-limits of their own."""
+"""With ``fail_stuck_starts``, the built-in executors give up a step of a start after this time.
+Pulls and health checks have limits of their own."""
 
 STOPS = ("shutdown", "terminate", "remove")
 
@@ -38,30 +34,23 @@ HANG_S = 20.0
 
 
 def may_give_up_start(task: Task) -> bool:
-    """Return whether a start has a time limit. Nothing tells a slow start from one that hangs, so
-    it is given up only once, and only if that costs no more than a restart."""
-    policy = task.spec.restart
-    is_limited = policy and (policy.max_attempts or policy.condition is RestartCondition.NONE)
+    """Return whether ``fail_stuck_starts`` applies to a task. Nothing tells a slow start from one
+    that hangs, so it is given up only once, and only if another node could take the task."""
     can_move = (task.slot or task.is_in_replicated_job) and not task.volume_node
     has_hung = any(HUNG_MARK in failure.task_id for failure in task.failures)
-    return bool(can_move) and not (is_limited or has_hung or task.origin is TaskOrigin.UPDATED)
+    return bool(can_move) and not has_hung
 
 
 @contextmanager
-def start_deadline(task: Task, kind: type[TaskRejected | TaskFailed], step: str) -> Iterator[None]:
+def start_deadline(
+    is_limited: bool, kind: type[TaskRejected | TaskFailed], step: str
+) -> Iterator[None]:
     """Cancel a step of a start that hangs, and raise ``kind``."""
-    limit_s = START_TIMEOUT_S if may_give_up_start(task) else inf
+    limit_s = START_TIMEOUT_S if is_limited else inf
     with trio.move_on_after(limit_s) as scope:
         yield
     if scope.cancelled_caught:
-        raise kind(report_hung_start(task.id, f"{step} took more than {limit_s:g} s"))
-
-
-def report_hung_start(task_id: str, cause: str) -> str:
-    """Log that a start is given up, with the way to avoid that. Return the task's error."""
-    advice = "if it is only slow, set restart_max_attempts, which lifts this time limit"
-    logger.warning("task %s: %s: %s; %s", task_id, START_HUNG, cause, advice)
-    return f"{START_HUNG}: {cause}"
+        raise kind(f"{START_HUNG}: {step} took more than {limit_s:g} s")
 
 
 class Faults(Protocol):

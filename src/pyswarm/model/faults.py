@@ -22,6 +22,7 @@ ROTATION_STUCK = "rotation-stuck"
 FORWARDING_BLOCKED = "forwarding-blocked"  # becomes "host" when a task has tried to connect
 DISK_FILLING, DISK_FULL = "disk-filling", "disk-full"
 OUTPUT_DROPPED = "output-lost"
+PULL_STALLED = "pull-stalled"
 CLONED = "node-cloned"  # also the code with which the leader refuses the clone a session
 CLONE_RETRY_S = 30.0  # a clone asks rarely, so that it seldom takes the session after an election
 CLONE_ADVICE = "stop the copy, delete its state directory, and let it join as a new node"
@@ -39,6 +40,7 @@ WARNINGS = frozenset(
         SUBNET_OVERLAP,
         DISK_FILLING,
         OUTPUT_DROPPED,
+        PULL_STALLED,
         NODE_BEHIND,
         NODE_SICK,
         FORWARDING_BLOCKED,
@@ -48,7 +50,7 @@ WARNINGS = frozenset(
     }
 )
 WARNING_FORMATS = dict.fromkeys(
-    (LINK, PORT, SUBNET_OVERLAP, DISK_FILLING, OUTPUT_DROPPED, NODE_BEHIND), 10
+    (LINK, PORT, SUBNET_OVERLAP, DISK_FILLING, OUTPUT_DROPPED, PULL_STALLED, NODE_BEHIND), 10
 )
 """The format from which nodes report each newer warning. An older manager shows an unknown code as
 an error, which would stop a rolling upgrade."""

@@ -133,3 +133,25 @@ async def test_the_parallelism_can_be_lowered_while_several_slots_pull():
         await trio.sleep(5)
         await web.update(update_parallelism=1)
         assert len((await web.wait_converged(timeout=300, check=True)).tasks) == 3
+
+
+@pytest.mark.parametrize("kind", ["plain", pytest.param("full nodes", marks=pytest.mark.long)])
+async def test_health_warns_while_an_update_waits_for_a_silent_registry(kind):
+    async def silent(name):
+        await trio.sleep(130)
+        for engine in engines.values():
+            engine.images.add(name)
+            del engine.pull
+        yield {}
+
+    async with serving(kind) as (swarm, web, engines):
+        for engine in engines.values():
+            engine.pull = silent
+        await web.update(image="app:2")
+        await trio.sleep(120)
+        [problem] = (await swarm.managers[0].health()).problems
+        assert (problem.code, problem.severity) == ("pull-stalled", "warning")
+        assert "app:2" in problem.message and not engines.history
+        await web.wait_converged(timeout=100, check=True)
+        await trio.sleep(10)
+        assert not (await swarm.managers[0].health()).problems

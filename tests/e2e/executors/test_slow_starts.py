@@ -10,8 +10,8 @@ from support.fake_engine import Engines
 
 
 @asynccontextmanager
-async def slow_swarm(start_s):
-    engines = Engines()
+async def slow_swarm(start_s, **options):
+    engines = Engines(**options)
     async with LocalSwarm(
         1, 1, executor=engines.executor, virtual_time=True, heartbeat_period=20
     ) as swarm:
@@ -28,17 +28,29 @@ async def slow_swarm(start_s):
 async def test_a_service_that_starts_slowly_on_every_node_comes_up(options):
     async with slow_swarm(100) as (cluster, engines):
         await cluster.services.create("web", image="app:1", **options)
-        await trio.sleep(200)
+        await trio.sleep(105)
         assert len(engines.running("web")) == (2 if "mode" in options else 1)
 
 
-@pytest.mark.parametrize("attempts", [0, 1000])
-async def test_the_warning_about_a_slow_start_names_the_option_that_waits_for_it(attempts, caplog):
-    async with slow_swarm(100) as (cluster, engines):
-        await cluster.services.create("web", image="app:1", restart_max_attempts=attempts)
-        await trio.sleep(105)
-        assert bool(engines.running("web")) == bool(attempts)
-        assert ("set restart_max_attempts" in caplog.text) == (not attempts)
+@pytest.mark.parametrize(("mode", "failures"), [("replicated", 1), ("global", 0)])
+async def test_fail_stuck_starts_gives_up_once_and_only_if_the_task_can_move(mode, failures):
+    async with slow_swarm(100, fail_stuck_starts=True) as (cluster, _):
+        web = await cluster.services.create("web", image="app:1", mode=mode)
+        await web.wait_converged(timeout=200)
+        assert sum("given up" in task.err for task in await web.tasks()) == failures
+
+
+async def test_with_fail_stuck_starts_a_hanging_update_is_rolled_back():
+    async with slow_swarm(0, fail_stuck_starts=True) as (cluster, engines):
+        web = await cluster.services.create(
+            "web", image="app:1", update_order="start-first", update_failure_action="rollback"
+        )
+        await web.wait_converged(timeout=60)
+        for engine in engines.values():
+            engine.start_s = 9999
+        await web.update(env={"VERSION": "2"})
+        await trio.sleep(100)
+        assert str((await web.refresh()).update_status.state) == "rollback_completed"
 
 
 async def test_a_slow_start_does_not_pause_an_update():

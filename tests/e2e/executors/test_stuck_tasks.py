@@ -84,7 +84,7 @@ TMPFS = "source=vv,target=/mnt,volume-driver=local,volume-opt=type=tmpfs,volume-
 
 class Containers:
     def __init__(self):
-        self.engines = Engines()
+        self.engines = Engines(fail_stuck_starts=True, pull_idle_timeout=90)
         self.swarm = LocalSwarm(
             1, 1, executor=self.engines.executor, virtual_time=True, heartbeat_period=5
         )
@@ -124,8 +124,8 @@ class Containers:
 
 
 class Processes:
-    def __init__(self, monkeypatch):
-        self.executors = defaultdict(ProcessExecutor)
+    def __init__(self, monkeypatch, fail_stuck_starts=True):
+        self.executors = defaultdict(lambda: ProcessExecutor(fail_stuck_starts=fail_stuck_starts))
         self.swarm = LocalSwarm(
             1, 1, executor=lambda name: self.executors[name], heartbeat_period=5
         )
@@ -310,11 +310,26 @@ async def test_other_tasks_go_on_and_the_stuck_one_is_named(
             assert len(backend.engines.times("start", "victim")) == 1
 
 
+@pytest.mark.parametrize("call", ["find_user", "Preparer.final_launch"])
+async def test_by_default_a_process_may_take_any_time_to_start(monkeypatch, call):
+    backend = Processes(monkeypatch)
+    backend.executors.default_factory = ProcessExecutor
+    async with running(backend) as cluster:
+        backend.inject(f"{PROCESS}.preparation.{call}", "hangs")
+        monkeypatch.setattr("pyswarm.executors.guard.START_TIMEOUT_S", 0.1)
+        web = await cluster.services.create("web", command=["sleep", "999"])
+        await backend.wait_reached()
+        await trio.sleep(0.5)
+        backend.repair()
+        await web.wait_converged(timeout=60)
+        assert [task.err for task in await web.tasks()] == [""]
+
+
 @pytest.mark.long
 async def test_a_process_whose_start_has_no_time_limit_is_named_and_can_be_stopped(monkeypatch):
-    async with running(backend := Processes(monkeypatch)) as cluster:
+    async with running(backend := Processes(monkeypatch, fail_stuck_starts=False)) as cluster:
         backend.inject(f"{PROCESS}.preparation.find_user", "hangs")
-        web = await cluster.services.create("web", command=["true"], restart_condition="none")
+        web = await cluster.services.create("web", command=["true"])
         with trio.fail_after(60):
             while "task-stuck" not in repr(await cluster.health()):  # noqa: ASYNC110
                 await trio.sleep(backend.poll_s)

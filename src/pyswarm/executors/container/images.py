@@ -41,7 +41,7 @@ class EngineImages:
 
     def __init__(self, client: EngineClient, stall_s: float) -> None:
         self._client = client
-        self._pulls = Pulls(client, stall_s)
+        self.pulls = Pulls(client, stall_s)
         self.known: dict[str, Image] = {}
 
     async def ensure(
@@ -59,12 +59,9 @@ class EngineImages:
         is_current = image is not None and (reference.digest or is_built_locally)
         if not is_current and not IMAGE_ID.fullmatch(name):
             is_present = image is not None
-            problem = await self._pulls.pull(reference, auth, report, is_present=is_present)
+            problem = await self.pulls.pull(reference, auth, report, is_present=is_present)
             if image is None or not problem:
                 image = await self._find(reference)
-        if image is None and STALLED in problem:
-            advice = "if the registry is only slow to answer, raise pull_idle_timeout"
-            logger.warning("%s could not be pulled: %s; %s", name, problem, advice)
         if image is None and NOT_ABOUT_THE_NAME.search(problem):
             raise TaskRejected(f"{PULL_FAILED} {name}: {problem}")
         if image is None:

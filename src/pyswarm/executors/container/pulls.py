@@ -4,10 +4,9 @@ Tasks that need an image that is being pulled wait for it and receive its progre
 started the pull is cancelled, a waiting task takes over. A task with other credentials asks the
 registry again, which is quick, since the layers exist.
 
-A pull is given up when it makes no progress. Two kinds of silence are normal: an engine says little
-while it unpacks a layer, and nothing while a layer waits behind its other downloads. A mirror
-may also be silent until it has fetched a layer, so the next attempt at a missing image waits
-longer.
+A pull can be given up when it makes no progress. Two kinds of silence are normal: an engine says
+little while it unpacks a layer, and nothing while a layer waits behind its other downloads. A
+mirror may also be silent until it has fetched a layer, so a missing image has no limit by default.
 """
 
 from __future__ import annotations
@@ -33,8 +32,7 @@ PROGRESS_INTERVAL_S = 2.0
 swarm a write."""
 
 REGISTRY_SILENCE_S = 30.0  # how long a registry may be silent before the local image is used
-STALL_S = 90.0  # the default for the same, without a local image
-STALLED_MAX = 64  # the number of images whose stalled pulls are remembered
+STALL_S = 90.0  # a longer silence is reported; a busy engine gets at least this time for a layer
 MB = 1_000_000
 UNPACKED_PER_S = MB / 2  # far slower than any working disk
 
@@ -108,17 +106,29 @@ class _Pull:
     progress: PullProgress
     ended: trio.Event = attrs.field(factory=trio.Event)
     silence: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    stalls_at: float = inf  # when its silence is reported
     is_over: bool = False
     problem: str = ""
+
+    def restart_timers(self, silence_s: float) -> float:
+        """Count the silence from now on, and return how long it may last."""
+        now, allowed_s = trio.current_time(), self.progress.allowed_silence(silence_s)
+        self.silence.deadline = now + allowed_s
+        self.stalls_at = now + self.progress.allowed_silence(STALL_S)
+        return allowed_s
 
 
 class Pulls:
     """The pulls of one engine."""
 
-    def __init__(self, client: EngineClient, stall_s: float = STALL_S) -> None:
+    def __init__(self, client: EngineClient, stall_s: float = inf) -> None:
         self._client, self._stall_s = client, stall_s
         self._in_progress: dict[str, _Pull] = {}
-        self._patience_s: dict[str, float] = {}  # for missing images whose last pull has stalled
+
+    def stalled(self) -> list[str]:
+        """Return the images whose pulls make no progress."""
+        pulls = self._in_progress.items()
+        return [name for name, pull in pulls if pull.stalls_at <= trio.current_time()]
 
     async def pull(
         self, image: ImageReference, auth: str, report: Callable[[str], None], *, is_present: bool
@@ -137,15 +147,8 @@ class Pulls:
         pull = self._in_progress[name] = _Pull(auth, PullProgress(name))
         try:
             async with _reporting(report, pull.progress):
-                silence_s = (
-                    REGISTRY_SILENCE_S if is_present else self._patience_s.get(name, self._stall_s)
-                )
+                silence_s = REGISTRY_SILENCE_S if is_present else self._stall_s
                 pull.problem = await self._pull(image, pull, silence_s)
-            self._patience_s.pop(name, None)
-            if pull.silence.cancelled_caught and not is_present:
-                self._patience_s[name] = 2 * silence_s
-                if len(self._patience_s) > STALLED_MAX:
-                    del self._patience_s[next(iter(self._patience_s))]
             pull.is_over = True
         finally:
             del self._in_progress[name]
@@ -155,10 +158,12 @@ class Pulls:
 
     def _extend_queued(self) -> None:
         """Let the queued pulls outlast the one ahead of them, even if that stalls from now on."""
+        ahead_s = max(self._stall_s, STALL_S) if self._stall_s < inf else STALL_S
         for pull in self._in_progress.values():
             if pull.progress.is_queued:
+                pull.stalls_at = trio.current_time() + STALL_S
                 pull.silence.deadline = max(
-                    pull.silence.deadline, trio.current_time() + 2 * STALL_S
+                    pull.silence.deadline, trio.current_time() + 2 * ahead_s
                 )
 
     async def _pull(self, image: ImageReference, pull: _Pull, silence_s: float) -> str:
@@ -166,8 +171,7 @@ class Pulls:
         stream."""
         query = {"fromImage": image.name, "tag": image.digest or image.tag}
         headers = {"X-Registry-Auth": pull.auth} if pull.auth else {}
-        allowed_s = silence_s
-        pull.silence.deadline = trio.current_time() + allowed_s
+        allowed_s = pull.restart_timers(silence_s)
         with pull.silence:
             try:
                 path = "/images/create"
@@ -176,8 +180,7 @@ class Pulls:
                         if problem := streamed_error(message):
                             return problem
                         if pull.progress.note(message):
-                            allowed_s = pull.progress.allowed_silence(silence_s)
-                            pull.silence.deadline = trio.current_time() + allowed_s
+                            allowed_s = pull.restart_timers(silence_s)
                             self._extend_queued()
             except EngineRefusal as refusal:
                 return refusal.message

@@ -160,7 +160,7 @@ async def test_an_old_task_serves_through_a_stalled_pull_and_until_a_good_one_en
         await web.wait_converged(timeout=120)
         [old] = await web.running()
         with monkeypatch.context() as patch:
-            patch.setattr(executor._images._pulls, "_stall_s", 3)
+            patch.setattr(executor._images.pulls, "_stall_s", 3)
             await web.update(image=image, registry_auth=AUTH)
             await web.wait_converged(timeout=120)
         assert any("no progress" in task.err for task in await web.tasks())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Any
 
 import pytest
@@ -59,48 +60,41 @@ DOWNLOADED = [(1, line("Downloading", "a", SIZE, SIZE)), (1, line("Download comp
         pytest.param([(20, line("Retrying in 5 seconds", "a"))] * 9, [], False, id="retries"),
     ],
 )
-async def test_a_pull_is_given_up_only_without_progress(messages, beside, succeeds) -> None:
+@pytest.mark.parametrize("limit", [90, inf])
+async def test_a_pull_is_reported_or_given_up_only_without_progress(
+    messages, beside, succeeds, limit
+) -> None:
+    reported = set()
+
     async def stream(name):
         for pause, message in messages if name == "app:1" else beside:
             await trio.sleep(pause)
+            reported.update(pulls.stalled())
             yield message
 
     async def pull(name):
         return await pulls.pull(ImageReference.parse(name), "", lambda _: None, is_present=False)
 
     engine = FakeEngine("node")
-    engine.pull, pulls = stream, Pulls(engine.executor.client)
+    engine.pull, pulls = stream, Pulls(engine.executor.client, limit)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pull, "other:1")
         problem = await pull("app:1")
-    assert problem == "" if succeeds else "no progress" in problem
+    assert problem == "" if succeeds or limit == inf else "no progress" in problem
+    assert reported == ({"app:1"} if limit == inf and not succeeds else set())
 
 
 @pytest.mark.virtual_time
-async def test_a_mirror_that_is_always_silent_for_minutes_delivers_at_a_later_attempt() -> None:
-    async def stream(name):
-        await trio.sleep(200)
-        yield line("Pull complete", "a")
-
-    engine, image = FakeEngine("node"), ImageReference.parse("app:1")
-    engine.pull, pulls = stream, Pulls(engine.executor.client)
-    problems = [await pulls.pull(image, "", lambda _: None, is_present=False) for _ in range(3)]
-    assert problems == [
-        "the pull made no progress for 90 s",
-        "the pull made no progress for 180 s",
-        "",
-    ]
-
-
-@pytest.mark.virtual_time
-@pytest.mark.parametrize(("limit", "first_task"), [(None, "running"), ("2m", "rejected")])
-async def test_pull_idle_timeout_decides_how_long_a_silent_mirror_may_take(limit, first_task):
+@pytest.mark.parametrize(
+    ("options", "first_task"), [({}, "running"), ({"pull_idle_timeout": "2m"}, "rejected")]
+)
+async def test_pull_idle_timeout_decides_how_long_a_silent_mirror_may_take(options, first_task):
     async def stream(name):
         await trio.sleep(150)
         engine.images.add(name)
         yield line("Pull complete", "a")
 
-    engine = FakeEngine("node", pull_idle_timeout=limit)
+    engine = FakeEngine("node", **options)
     engine.pull = stream
     async with LocalSwarm(1, 0, executor=lambda _: engine.executor, virtual_time=True) as swarm:
         web = await swarm.managers[0].services.create(

@@ -74,6 +74,7 @@ ADVICE: Mapping[str, str] = {
     "disk-filling": "free some space, for example by limiting logs and pruning images",
     "disk-full": "free some space, or repair the disk",
     "output-lost": "free some space, or repair the disk",
+    "pull-stalled": "check the registry; `pull_idle_timeout` gives up such pulls",
     "node-cloned": CLONE_ADVICE,
     "node-sick": "repair it; new tasks go to other nodes meanwhile",
     "task-stuck": "check the devices, file servers and engine that the task uses",
