@@ -37,3 +37,27 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus,
 @pytest.mark.seeds("seed", range(4), others=pytest.mark.release)
 def test_a_swarm_keeps_the_rules(seed):
     check("swarm", history_of("swarm", seed))
+
+
+@pytest.mark.parametrize(
+    ("rule", "steps"),
+    [
+        ({"zone": "a"}, [("change_node", "node-2", {"zone": "b"})]),
+        ({"beside": "db"}, [("remove", "db"), ("rest",), ("fail", 0)]),
+    ],
+)
+def test_a_task_does_not_wait_for_the_kept_room_of_a_job_that_cannot_restart(rule, steps):
+    job = {"mode": "replicated-job"}
+    steps = (
+        ("create", "db", Need(zone="a")),
+        ("rest",),
+        ("create", "blocked", Need(port=81, **rule, **job)),
+        ("create", "small", Need(replicas=4, zone="c", **job)),
+        ("rest",),
+        *steps,
+        ("rest",),
+        ("create", "large", Need(cpus=3, port=81, **job)),
+        ("stream",),
+    )
+    machines = Machine("node-2", 6, 8, 0, "a"), Machine("node-3", 4, 8, 0, "c")
+    check("swarm", History(machines, steps))

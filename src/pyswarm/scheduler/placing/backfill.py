@@ -209,8 +209,18 @@ class Backfill:
         if is_rival and policy.priority < self._priority and state.may_evict and not is_spared:
             return not (self._is_held_back and policy.budget)
         if is_job(task):
+            if isinstance(holder, Reservation) and not self._can_return(holder):
+                return False
             return not (is_own and policy.is_gang) and holds_room(holder)
         return is_rival and queued_at(task) > since and holds_room(holder)
+
+    def _can_return(self, kept: Reservation) -> bool:
+        """Return whether a task may start in its kept room. A job that cannot start never ends."""
+        group, info = self._state.waiting.get(kept.owner.id), self._state.by_id[kept.node_id]
+        if group is None:
+            return True
+        others = without(info, lambda other: other.id == kept.id or is_queued(other))
+        return group.shape.admits(info) and group.shape.neighbours_fit(others)
 
 
 def next_lapse(state: ClusterState) -> float:
