@@ -7,6 +7,7 @@ the executor and the local task database. An effect may be repeated; its receive
 from __future__ import annotations
 
 from enum import Enum
+from typing import ClassVar
 
 import attrs
 
@@ -207,7 +208,7 @@ class TrafficChanged(Effect):
 
     update: Traffic = attrs.field(alias="news")
 
-    news = released_attribute("update")
+    news: ClassVar[property] = released_attribute("update")
 
 
 @attrs.frozen
@@ -220,7 +221,7 @@ class NetworksChanged(Effect):
     full: bool = False
     is_told: bool = True
 
-    news = released_attribute("updates")
+    news: ClassVar[property] = released_attribute("updates")
 
 
 @attrs.frozen

@@ -10,6 +10,7 @@ limit of replicas per node, gives the same answer for both. Node classes are def
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from typing import ClassVar
 
 import attrs
 
@@ -253,7 +254,7 @@ class Shape:
         "tests",
     )
 
-    party = released_attribute("constrained_service")
+    party: ClassVar[property] = released_attribute("constrained_service")
 
     def __init__(self, needs: Needs, excluded: Collection[int] = ()) -> None:
         self.needs: Needs = needs

@@ -7,7 +7,7 @@ did.
 from __future__ import annotations
 
 from collections import deque
-from typing import Any
+from typing import Any, ClassVar
 
 import attrs
 
@@ -76,7 +76,7 @@ class Persisted:
     error: str | None = None
     is_final: bool = False
 
-    seat = released_attribute("member_id")
+    seat: ClassVar[property] = released_attribute("member_id")
 
 
 @frozen
@@ -87,7 +87,7 @@ class SnapshotSaved:
     member_id: int = attrs.field(alias="seat")
     error: str | None = None
 
-    seat = released_attribute("member_id")
+    seat: ClassVar[property] = released_attribute("member_id")
 
 
 @frozen
