@@ -9,6 +9,7 @@ _PAST_EVENTS = (
     "--json prints. `pyswarm service ps SERVICE` shows earlier tasks."
 )
 _DEPLOY = "`pyswarm stack deploy -c FILE NAME` deploys a compose file."
+_RESERVE_GPUS = "Reserve GPUs with `--generic-resource gpu=N`."
 _RESTART = "`pyswarm service update --force SERVICE` replaces every task."
 
 LEADS = {
@@ -16,6 +17,7 @@ LEADS = {
     "compose": _DEPLOY,
     "context": "Choose the swarm with --on ADDRESS or $PYSWARM_ON.",
     "cordon": "Use `pyswarm node update --availability pause NODE`.",
+    "daemon --gpus": "Offer GPUs with `--generic-resource gpu=N`.",
     "delete": "Use `rm`, as in `pyswarm service rm SERVICE`.",
     "describe": "Use `inspect`, as in `pyswarm service inspect --pretty SERVICE`.",
     "drain": "Use `pyswarm node drain NODE`.",
@@ -25,8 +27,10 @@ LEADS = {
     "member": "`pyswarm node ls` lists the nodes.",
     "restart": _RESTART,
     "rollout": "Use `pyswarm service update` or `pyswarm service rollback`.",
+    "run --gpus": _RESERVE_GPUS,
     "run --rm": "The job is always removed. Write `pyswarm run [--image IMAGE] COMMAND`.",
     "scale": "Use `pyswarm service scale SERVICE=N`.",
+    "service create --gpus": _RESERVE_GPUS,
     "service delete": "Use `pyswarm service rm SERVICE`.",
     "service restart": _RESTART,
     "service start": "`pyswarm service scale SERVICE=N` starts tasks.",
