@@ -250,7 +250,11 @@ def _show_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
 def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
     task, container_json = container.task, show_container(spec)
     limits, log = task.spec.resources.limits, task.log_driver or task.spec.log_driver
-    dns = spec.dns
+    dns, swap = spec.dns, task.spec.resources.swap_bytes
+    if swap is None:
+        swap = limits.memory_bytes
+    # A process supports no other security option.
+    no_new_privileges = spec.privileges is not None and spec.privileges.no_new_privileges
     return {
         "Binds": None,
         "ContainerIDFile": "",
@@ -280,7 +284,7 @@ def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, An
         "Privileged": False,
         "PublishAllPorts": False,
         "ReadonlyRootfs": spec.read_only,
-        "SecurityOpt": None,
+        "SecurityOpt": ["no-new-privileges=true"] if no_new_privileges else None,
         "UTSMode": "",
         "UsernsMode": "",
         "ShmSize": SHM_BYTES,
@@ -289,7 +293,7 @@ def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, An
         "CpuShares": 0,
         "Memory": limits.memory_bytes,
         "NanoCpus": limits.nano_cpus,
-        "MemorySwap": 2 * limits.memory_bytes,
+        "MemorySwap": -1 if swap < 0 else limits.memory_bytes + swap,
         "OomKillDisable": False,
         "PidsLimit": limits.pids or spec.pids_limit or None,
         "Ulimits": container_json.get("Ulimits", []),
