@@ -44,12 +44,16 @@ def test_a_swarm_keeps_the_rules(seed):
     [
         ({"zone": "a"}, [("change_node", "node-2", {"zone": "b"})]),
         ({"beside": "db"}, [("remove", "db"), ("rest",), ("fail", 0)]),
+        (
+            {"beside": "db", "team": "y"},  # the custom filter keeps this team out of zone b
+            [("change_node", "node-2", {"zone": "b"}), ("rest",), ("fail", 0)],
+        ),
     ],
 )
 def test_a_task_does_not_wait_for_the_kept_room_of_a_job_that_cannot_restart(rule, steps):
     job = {"mode": "replicated-job"}
     steps = (
-        ("create", "db", Need(zone="a")),
+        ("create", "db", Need(cpus=5)),
         ("rest",),
         ("create", "blocked", Need(port=81, **rule, **job)),
         ("create", "small", Need(replicas=4, zone="c", **job)),
@@ -59,5 +63,5 @@ def test_a_task_does_not_wait_for_the_kept_room_of_a_job_that_cannot_restart(rul
         ("create", "large", Need(cpus=3, port=81, **job)),
         ("stream",),
     )
-    machines = Machine("node-2", 6, 8, 0, "a"), Machine("node-3", 4, 8, 0, "c")
-    check("swarm", History(machines, steps))
+    machines = Machine("node-2", 10, 8, 0, "a"), Machine("node-3", 4, 8, 0, "c")
+    check("swarm", History(machines, steps, filter="label" if "team" in rule else ""))

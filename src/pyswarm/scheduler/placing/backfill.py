@@ -220,6 +220,8 @@ class Backfill:
         if group is None:
             return True
         others = without(info, lambda other: other.id == kept.id or is_queued(other))
+        if self._state._plugins.refusing_filter(others, group) is not None:
+            return False
         return group.shape.admits(info) and group.shape.neighbours_fit(others)
 
 
