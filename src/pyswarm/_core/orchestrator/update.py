@@ -404,7 +404,7 @@ def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -
         return change_slot(tx, because("update-old-task", new.id), stop=[old])
     if is_needless:
         return change_slot(tx, because("update-needless", old.id), stop=[new])
-    if is_new_current:
+    if is_new_current and not _would_skip_pull(tx, service, old, new):
         return _make_room(tx, service, slot, old, new)
     if is_old_current and old.desired_state is TaskState.READY:
         return False  # when the update reaches the slot, it also ends the incumbent's delay
@@ -456,6 +456,14 @@ def _has_become_stop_first(service: Service, candidate: Task) -> bool:
         return False
     is_own = candidate.created_at >= status.started_at
     return is_own and settings(service).order is UpdateOrder.STOP_FIRST
+
+
+def _would_skip_pull(tx: Transaction, service: Service, old: Task, new: Task) -> bool:
+    """Return whether a change to stop-first would stop ``old`` before the new image is pulled. The
+    slot then needs a new candidate, which pulls first."""
+    if new.desired_state is not TaskState.RUNNING or new.state >= TaskState.READY:
+        return False
+    return _has_become_stop_first(service, new) and bool(pulling_node(tx, old, service.spec.task))
 
 
 def _update_slot(
