@@ -25,7 +25,7 @@ PLUGIN = EXECUTOR_PLUGIN
 
 START_TIMEOUT_S = 90.0
 """With ``fail_stuck_starts``, the built-in executors give up a step of a start after this time.
-Pulls and health checks have limits of their own."""
+Pulls and health checks do not count."""
 
 STOPS = ("shutdown", "terminate", "remove")
 
@@ -81,6 +81,12 @@ class ExecutorGuard:
         may_pull = self._is_plugin or self._reports_outages  # an image can have any size
         with self._watch("prepare", inf if may_pull else START_TIMEOUT_S, task.id):
             await self._executor.prepare(task)
+
+    async def pull_for_update(self, task: Task, image: str, auth: str) -> None:
+        """Pull the image of a task that waits for room, if the executor has images."""
+        if pull := getattr(self._executor, "_pull_for_update", None):
+            with self._watch_task("prepare", inf, task.name):
+                await pull(image, auth)
 
     async def start(self, task_id: str) -> Started:
         # A container's start lasts until it is healthy. An engine that hangs is an outage instead.

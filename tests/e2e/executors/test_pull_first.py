@@ -155,3 +155,30 @@ async def test_health_warns_while_an_update_waits_for_a_silent_registry(kind):
         await web.wait_converged(timeout=100, check=True)
         await trio.sleep(10)
         assert not (await swarm.managers[0].health()).problems
+
+
+@pytest.mark.parametrize("kind", ["plain", "full nodes"])
+async def test_an_update_that_is_changed_to_stop_first_still_pulls_first(kind):
+    async with serving(kind, update_order="start-first") as (_, web, engines):
+        await web.update(image="app:slow")
+        await trio.sleep(5)
+        await web.update(update_order="stop-first")
+        await trio.sleep(75)
+        assert 0 < min(gaps(engines)) <= max(gaps(engines)) < 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("kind", "call"), [("full nodes", "GET /images"), ("plain", "PUT .*/archive")]
+)
+async def test_health_names_an_updates_task_that_hangs_while_the_old_one_serves(
+    kind, call, tmp_path
+):
+    (code := tmp_path / "app.py").touch()
+    async with serving(kind, code=[code]) as (swarm, web, engines):
+        for engine in engines.values():
+            engine.faults[call] = "hangs"
+        await web.update(image="app:2")
+        await trio.sleep(120)
+        problems = {one.code: one.message for one in (await swarm.managers[0].health()).problems}
+        assert "task web." in problems["task-stuck"]

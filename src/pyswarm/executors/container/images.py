@@ -45,7 +45,12 @@ class EngineImages:
         self.known: dict[str, Image] = {}
 
     async def ensure(
-        self, name: str, auth: str, report: Callable[[str], None] = drop_line
+        self,
+        name: str,
+        auth: str,
+        report: Callable[[str], None] = drop_line,
+        *,
+        is_restart: bool = False,
     ) -> tuple[str, Image]:
         """Pull the image if needed; return its name in the engine's API, and its description.
         ``report`` receives the progress of the pull.
@@ -58,15 +63,16 @@ class EngineImages:
         is_built_locally = self._client.is_podman and reference.domain == LOCAL_REGISTRY
         is_current = image is not None and (reference.digest or is_built_locally)
         if not is_current and not IMAGE_ID.fullmatch(name):
-            is_present = image is not None
-            problem = await self.pulls.pull(reference, auth, report, is_present=is_present)
+            problem = await self.pulls.pull(
+                reference, auth, report, is_present=image is not None, is_restart=is_restart
+            )
             if image is None or not problem:
                 image = await self._find(reference)
         if image is None and NOT_ABOUT_THE_NAME.search(problem):
             raise TaskRejected(f"{PULL_FAILED} {name}: {problem}")
         if image is None:
             raise TaskRejected(f"{NO_IMAGE}: {name}" + (f" ({problem})" if problem else ""))
-        if problem and name not in self.known:
+        if problem and (name not in self.known or STALLED in problem):
             logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
         self.known[name] = image
         return api_name(reference), image

@@ -6,7 +6,7 @@ registry again, which is quick, since the layers exist.
 
 A pull can be given up when it makes no progress. Two kinds of silence are normal: an engine says
 little while it unpacks a layer, and nothing while a layer waits behind its other downloads. A
-mirror may also be silent until it has fetched a layer, so a missing image has no limit by default.
+mirror may also be silent until it has fetched a layer, so there is no limit by default.
 """
 
 from __future__ import annotations
@@ -104,6 +104,7 @@ class _Pull:
 
     auth: str = attrs.field(repr=False)
     progress: PullProgress
+    limit_s: float  # how long it may make no progress, once the registry has answered
     ended: trio.Event = attrs.field(factory=trio.Event)
     silence: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     stalls_at: float = inf  # when its silence is reported
@@ -131,24 +132,33 @@ class Pulls:
         return [name for name, pull in pulls if pull.stalls_at <= trio.current_time()]
 
     async def pull(
-        self, image: ImageReference, auth: str, report: Callable[[str], None], *, is_present: bool
+        self,
+        image: ImageReference,
+        auth: str,
+        report: Callable[[str], None],
+        *,
+        is_present: bool,
+        is_restart: bool = False,
     ) -> str:
         """Pull ``image``, or wait for a pull in progress; return why it failed, or "".
 
-        ``auth`` is an ``X-Registry-Auth`` header. ``report`` receives the progress. A stalled pull
-        is given up sooner if the image is already present. Raises ``Unavailable``.
+        ``auth`` is an ``X-Registry-Auth`` header. ``report`` receives the progress. If the image is
+        present, a registry that does not answer is given up soon. A slow download is given up that
+        soon only for a restart, since the tag may have moved. Raises ``Unavailable``.
         """
         name = str(image)
+        first_s = REGISTRY_SILENCE_S if is_present else self._stall_s
+        limit_s = first_s if is_restart else self._stall_s
         while (other := self._in_progress.get(name)) is not None:
             async with _reporting(report, other.progress):
                 await other.ended.wait()
-            if other.is_over and other.auth == auth:
+            gave_up_early = other.silence.cancelled_caught and other.limit_s < limit_s
+            if other.is_over and other.auth == auth and not gave_up_early:
                 return other.problem
-        pull = self._in_progress[name] = _Pull(auth, PullProgress(name))
+        pull = self._in_progress[name] = _Pull(auth, PullProgress(name), limit_s)
         try:
             async with _reporting(report, pull.progress):
-                silence_s = REGISTRY_SILENCE_S if is_present else self._stall_s
-                pull.problem = await self._pull(image, pull, silence_s)
+                pull.problem = await self._pull(image, pull, first_s)
             pull.is_over = True
         finally:
             del self._in_progress[name]
@@ -166,12 +176,12 @@ class Pulls:
                     pull.silence.deadline, trio.current_time() + 2 * ahead_s
                 )
 
-    async def _pull(self, image: ImageReference, pull: _Pull, silence_s: float) -> str:
+    async def _pull(self, image: ImageReference, pull: _Pull, first_s: float) -> str:
         """Pull the image. The engine responds with 200 at once, and reports errors in the
         stream."""
         query = {"fromImage": image.name, "tag": image.digest or image.tag}
         headers = {"X-Registry-Auth": pull.auth} if pull.auth else {}
-        allowed_s = pull.restart_timers(silence_s)
+        allowed_s, has_answered = pull.restart_timers(first_s), False
         with pull.silence:
             try:
                 path = "/images/create"
@@ -179,8 +189,8 @@ class Pulls:
                     async for message in reply.values():
                         if problem := streamed_error(message):
                             return problem
-                        if pull.progress.note(message):
-                            allowed_s = pull.restart_timers(silence_s)
+                        if pull.progress.note(message) or not has_answered:
+                            allowed_s, has_answered = pull.restart_timers(pull.limit_s), True
                             self._extend_queued()
             except EngineRefusal as refusal:
                 return refusal.message

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -102,3 +103,44 @@ async def test_pull_idle_timeout_decides_how_long_a_silent_mirror_may_take(optio
         )
         await trio.sleep(160)
         assert [str(task.state) for task in await web.tasks()] == [first_task]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("cause", "answers", "seconds"),
+    [("update", True, 45), ("update", False, 30), ("crash", True, 30)],
+)
+async def test_only_a_restart_uses_the_local_image_once_the_registry_has_answered(
+    cause, answers, seconds
+):
+    async def stream(name):
+        if answers:
+            yield {"status": "Pulling from app", "id": "1"}
+        await trio.sleep(45)
+
+    engine = FakeEngine("node")
+    async with LocalSwarm(1, 0, executor=lambda _: engine.executor, virtual_time=True) as swarm:
+        web = await swarm.managers[0].services.create("web", image="app:1")
+        await web.wait_converged(timeout=60)
+        engine.pull, began = stream, trio.current_time()
+        if cause == "crash":
+            engine.end(*engine.running("web"))
+        else:
+            await web.update(force=True)
+        await trio.sleep(50)
+        assert engine.history[-1][::2] == ("start", pytest.approx(began + seconds, abs=2))
+
+
+@pytest.mark.virtual_time
+async def test_a_new_task_pulls_again_after_a_restart_has_given_up():
+    async def stream(name):
+        yield line("Pulling fs layer", "a")
+        await trio.sleep(45)
+
+    engine = FakeEngine("node")
+    engine.pull, pulls = stream, Pulls(engine.executor.client)
+    pull = partial(pulls.pull, ImageReference.parse("app:1"), "", lambda _: None, is_present=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(pull, is_restart=True))
+        await trio.sleep(1)
+        assert await pull() == ""
