@@ -62,7 +62,7 @@ def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) ->
     if condition == COMPLETED:
         mode = service.spec.mode
         needed = total_completions(mode) if isinstance(mode, ReplicatedJob) else 1
-        return sum(task.state is TaskState.COMPLETE for task in tasks) >= needed
+        return len({task.slot for task in tasks if task.state is TaskState.COMPLETE}) >= needed
     return any(_counts_as_started(task, condition) for task in tasks)
 
 

@@ -223,8 +223,10 @@ class ConvergenceWatcher:
             for in_slot in slots.values()
             if not any(task.state is TaskState.COMPLETE for task in in_slot)
         ]
-        self._progress = Progress(wanted, len(done), _waiting_reasons(unfinished))
-        if len(done) >= wanted:
+        # A slot completes twice if its task was replaced just as it ended.
+        completed = len(slots) - len(unfinished)
+        self._progress = Progress(wanted, completed, _waiting_reasons(unfinished))
+        if completed >= wanted:
             return Converged(service, tuple(done))
         if isinstance(mode, ReplicatedJob) and not mode.max_concurrent:
             return Blocked(service, "the job may run no task, since max_concurrent is 0", (), ())

@@ -8,6 +8,7 @@ import pytest
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.queries.convergence import Blocked, Converged, ConvergenceWatcher, Failed
+from pyswarm._core.orchestrator.depends_on import COMPLETED, awaited_services
 from pyswarm._core.store import Store
 from pyswarm.errors import NotFound
 from pyswarm.model import (
@@ -168,6 +169,18 @@ def test_attempts_of_a_job_on_different_nodes_count_together() -> None:
     first = task(0, **ended, node_id="other")
     second = task(0, **ended, origin=TaskOrigin.RESTARTED, created_at=1.0)
     assert isinstance(ConvergenceWatcher(job).check(store_of(job, first, second)), Failed)
+
+
+def test_a_slot_that_completes_twice_does_not_stand_in_for_another() -> None:
+    job = Service("s", ServiceSpec("job", NEW, ReplicatedJob(2, 2)), spec_version=5)
+    of_job = {"job_iteration": 0, "is_in_replicated_job": True}
+    first = task(0, **of_job, state=TaskState.COMPLETE, node_id="other")
+    second = task(0, **of_job, state=TaskState.COMPLETE, created_at=1.0)
+    running = task(1, **of_job, desired_state=TaskState.COMPLETE)
+    store = store_of(job, first, second, running)
+    assert ConvergenceWatcher(job).check(store) is None
+    dependent = Service("d", ServiceSpec("app", NEW), after=(("s", COMPLETED),))
+    assert awaited_services(store, dependent) == ["s"]
 
 
 def test_failed_update_sets_the_error_of_its_task_apart_from_the_rollback() -> None:
