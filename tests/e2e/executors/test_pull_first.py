@@ -182,3 +182,11 @@ async def test_health_names_an_updates_task_that_hangs_while_the_old_one_serves(
         await trio.sleep(120)
         problems = {one.code: one.message for one in (await swarm.managers[0].health()).problems}
         assert "task web." in problems["task-stuck"]
+
+
+async def test_health_keeps_the_cause_of_a_paused_update_that_stopped_no_task():
+    async with serving("plain") as (swarm, web, _):
+        await web.update(image="app:refused")
+        await trio.sleep(90)
+        [problem] = (await swarm.managers[0].health()).problems
+        assert "cannot pull image app:refused" in problem.message

@@ -153,6 +153,8 @@ def summarize(
     diagnosis = None if is_completed else diagnose_tasks(tasks, service.spec_version)
     if diagnosis is not None and now >= diagnosis.until:
         relevant = _without_recovered(service, tasks, nodes) if is_short else ()
+        if not is_short and (update := service.update_status) and _stop_reason(service):
+            relevant = [task for task in tasks if task.id in update.failed]
         has_cause = any(map(has_problem, relevant))
         diagnosis = diagnose_tasks(relevant, service.spec_version) if has_cause else None
     last = latest_task(filter(has_problem, relevant)) if diagnosis is not None else None
