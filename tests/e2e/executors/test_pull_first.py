@@ -167,6 +167,17 @@ async def test_an_update_that_is_changed_to_stop_first_still_pulls_first(kind):
         assert 0 < min(gaps(engines)) <= max(gaps(engines)) < 2
 
 
+async def test_a_change_to_stop_first_keeps_a_task_that_is_already_starting():
+    async with serving("plain", update_order="start-first") as (_, web, engines):
+        for engine in engines.values():
+            engine.start_s = 10
+        await web.update(image="app:2")
+        await trio.sleep(5)
+        await web.update(update_order="stop-first")
+        await trio.sleep(10)
+        assert len(await web.tasks()) == 2 and len(engines.running("web")) == 1
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "call"), [("full nodes", "GET /images"), ("plain", "PUT .*/archive")]

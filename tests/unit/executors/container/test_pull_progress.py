@@ -144,3 +144,21 @@ async def test_a_new_task_pulls_again_after_a_restart_has_given_up():
         nursery.start_soon(partial(pull, is_restart=True))
         await trio.sleep(1)
         assert await pull() == ""
+
+
+@pytest.mark.virtual_time
+async def test_a_queued_pull_outlasts_a_stalled_one_under_a_long_timeout():
+    async def stream(name):
+        if name == "app:1":
+            yield line("Waiting", "a")
+        else:
+            await trio.sleep(10)
+            yield line("Downloading", "b", 1, SIZE)
+        await trio.sleep(611)
+
+    engine = FakeEngine("node")
+    engine.pull, pulls = stream, Pulls(engine.executor.client, 600)
+    pull = partial(pulls.pull, auth="", report=lambda _: None, is_present=False)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pull, ImageReference.parse("other:1"))
+        assert await pull(ImageReference.parse("app:1")) == ""
