@@ -154,10 +154,10 @@ async def test_a_queued_pull_outlasts_a_stalled_one_under_a_long_timeout():
         else:
             await trio.sleep(10)
             yield line("Downloading", "b", 1, SIZE)
-        await trio.sleep(611)
+        await trio.sleep(311)
 
     engine = FakeEngine("node")
-    engine.pull, pulls = stream, Pulls(engine.executor.client, 600)
+    engine.pull, pulls = stream, Pulls(engine.executor.client, 300)
     pull = partial(pulls.pull, auth="", report=lambda _: None, is_present=False)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pull, ImageReference.parse("other:1"))
