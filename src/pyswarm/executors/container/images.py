@@ -41,7 +41,7 @@ class EngineImages:
 
     def __init__(self, client: EngineClient, stall_s: float) -> None:
         self._client = client
-        self.pulls = Pulls(client, stall_s)
+        self.pulls: Pulls = Pulls(client, stall_s)
         self.known: dict[str, Image] = {}
 
     async def ensure(
