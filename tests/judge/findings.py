@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import attrs
+
 from judge.rules import is_placed, is_wanted, only
 from pyswarm.model import TaskState
 
@@ -71,7 +73,8 @@ class Judge:
         for task in filter(is_wanted, placed):
             self.counts["placements"] += 1
             need, layout = world.need(task), world.layout()
-            layout[task.node_id] = [other for other in layout[task.node_id] if other.id != task.id]
+            others = (other for other in layout[task.node_id] if other.id != task.id)
+            layout[task.node_id] = [self._as_found_by(task, other) for other in others]
             if rule := world.refusal(task, task.node_id, layout):
                 self.report("rule", f"{show(task)} was placed against {rule}")
             if need.is_sticky:
@@ -80,6 +83,17 @@ class Judge:
                 self._have_run.add(task.service_name)
             elif not (task.queued_at or need.per_node or need.per_zone):
                 self._check_order(task)
+
+    def _as_found_by(self, task, other):
+        """A commit hides the order of its decisions. But a service that requires this task as its
+        neighbour can have preempted ``other`` only after this task was placed."""
+        if other not in self._preempted:
+            return other
+        winner = self.world.needs[other.err.removeprefix(PREEMPTED)]
+        ran_before = any(t.service_id == task.service_id for t in self._active_before)
+        if winner.beside == task.service_name and not ran_before:
+            return attrs.evolve(other, desired_state=TaskState.RUNNING)
+        return other
 
     def _check_order(self, task):
         for other in self.world.waiting():
