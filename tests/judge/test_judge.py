@@ -65,3 +65,15 @@ def test_a_task_does_not_wait_for_the_kept_room_of_a_job_that_cannot_restart(rul
     )
     machines = Machine("node-2", 10, 8, 0, "a"), Machine("node-3", 4, 8, 0, "c")
     check("swarm", History(machines, steps, filter="label" if "team" in rule else ""))
+
+
+def test_an_explanation_counts_every_gpu_that_a_gang_has_reserved():
+    steps = (
+        ("create", "job", Need(mode="replicated-job", gpus=2, zone="a")),
+        ("rest",),
+        ("create", "gang", Need(replicas=4, gpus=1, is_gang=True)),
+        ("rest",),
+        ("create", "later", Need(gpus=0.5)),
+        ("rest",),
+    )
+    check("swarm", History((Machine("node-2", 8, 8, 2, "a"), Machine("node-3", 8, 8, 2)), steps))

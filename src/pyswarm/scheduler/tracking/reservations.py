@@ -52,6 +52,14 @@ def reservation_for(task: Task, node: NodeInfo) -> Reservation:
     return Reservation(task, node.id, task.spec.resources.reservations, units, task.endpoint)
 
 
+def _rebuilt(task: Task, info: NodeInfo) -> Reservation:
+    """Return a stored reservation. Its devices are not stored, so it takes unreserved ones."""
+    node = NodeInfo(info.index, info.node, info.class_id)
+    for other in queued_on(info) if task.spec.resources.reservations.generic else ():
+        node._put(other)
+    return reservation_for(task, node)
+
+
 @attrs.define(eq=False, repr=False)
 class Reservations:
     """The tasks that have room set aside, and their reservations on the nodes.
@@ -124,8 +132,7 @@ class Reservations:
         for task_id in self.reserved if self._agenda.must_renew else lifted:
             info = self._nodes.get(self.reserved[task_id])
             if info is not None and RESERVED + task_id not in self.in_force:
-                empty = NodeInfo(info.index, info.node, info.class_id)
-                self._put(lifted.get(task_id) or reservation_for(self.owners[task_id], empty))
+                self._put(lifted.get(task_id) or _rebuilt(self.owners[task_id], info))
 
     # Kept room
 
