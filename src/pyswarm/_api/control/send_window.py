@@ -2,6 +2,9 @@
 
 An urgent frame cannot overtake what has left this process, and a proxy in front of a slow link
 accepts megabytes. So the sender asks for a receipt at regular intervals, and waits for them.
+
+The window grows by what was both sent and confirmed recently. The time of a receipt alone would
+overstate the speed, since receipts arrive in bursts when they queue behind the peer's own data.
 """
 
 from __future__ import annotations
@@ -20,10 +23,15 @@ class SendWindow:
     """The receipts that one connection waits for."""
 
     def __init__(self) -> None:
-        self.outstanding: int = 0
         self._bytes = 0  # sent since the last request
-        self._arrivals: deque[float] = deque()  # the times of the recent receipts
+        self._unconfirmed: deque[float] = deque()  # the times of the requests without a receipt
+        self._confirmed: deque[float] = deque()  # the times of the other recent requests
         self._changed = trio.lowlevel.ParkingLot()
+
+    @property
+    def outstanding(self) -> int:
+        """The number of receipts that are still to come."""
+        return len(self._unconfirmed)
 
     def count(self, size: int) -> bool:
         """Count bytes that are about to be sent, and return whether to ask for a receipt."""
@@ -31,13 +39,12 @@ class SendWindow:
         if self._bytes < RECEIPT_BYTES:
             return False
         self._bytes = 0
-        self.outstanding += 1
+        self._unconfirmed.append(trio.current_time())
         return True
 
     def on_receipt(self) -> None:
         """Note that the peer has read up to the oldest outstanding request."""
-        self.outstanding -= 1
-        self._arrivals.append(trio.current_time())
+        self._confirmed.append(self._unconfirmed.popleft())
         if self._is_open():
             self._changed.unpark_all()
 
@@ -48,6 +55,7 @@ class SendWindow:
                 await self._changed.park()
 
     def _is_open(self) -> bool:
-        while self._arrivals and self._arrivals[0] < trio.current_time() - QUEUE_S:
-            self._arrivals.popleft()
-        return self.outstanding < OUTSTANDING_MIN + len(self._arrivals)
+        # With a full window, half of this period's requests are confirmed.
+        while self._confirmed and self._confirmed[0] < trio.current_time() - 2 * QUEUE_S:
+            self._confirmed.popleft()
+        return self.outstanding < OUTSTANDING_MIN + len(self._confirmed)

@@ -66,10 +66,10 @@ class ProxiedStream(SlowStream):
 
 
 @asynccontextmanager
-async def slow_client(*, has_proxy=False):
+async def slow_client(*, has_proxy=False, seed=0):
     """Yield a client of a swarm with one large config, its uplink and its downlink."""
     async with (
-        LocalSwarm(managers=1, workers=0, virtual_time=True) as swarm,
+        LocalSwarm(managers=1, workers=0, virtual_time=True, seed=seed) as swarm,
         trio.open_nursery() as nursery,
     ):
         manager = await swarm.leader()
@@ -116,8 +116,12 @@ async def test_health_answers_during_a_transfer(transfer):
         assert (await client.health()).is_ready
 
 
-async def test_a_lock_stays_held_during_transfers_through_a_proxy():
-    async with slow_client(has_proxy=True) as (client, _, _), client.lock("deploy") as lease:
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_lock_stays_held_during_transfers_through_a_proxy(seed):
+    async with (
+        slow_client(has_proxy=True, seed=seed) as (client, _, _),
+        client.lock("deploy") as lease,
+    ):
         async with trio.open_nursery() as nursery:
             for number in range(4):
                 nursery.start_soon(download, client)
