@@ -86,11 +86,11 @@ async def test_no_grandchild_survives_when_the_task_ends_by_itself() -> None:
 
 
 async def test_closing_kills_everything_and_leaves_nothing(tmp_path: Path) -> None:
+    earlier = set(psutil.Process().children())
     async with open_bench() as bench:
         _, pids = await family(bench)
     assert not any(map(is_alive, pids))
-    with pytest.raises(ChildProcessError):
-        os.waitpid(-1, os.WNOHANG)  # no zombie either
+    assert set(psutil.Process().children()) <= earlier  # no zombie either
 
 
 async def test_externally_killed_task_exits_with_137(tmp_path: Path) -> None:
@@ -160,9 +160,10 @@ async def test_a_killed_supervisor_spares_a_task_that_has_the_same_id() -> None:
 
 async def test_executor_recovers_after_its_fork_server_is_killed() -> None:
     """The fork server's tasks die with it, and the next task starts normally."""
+    earlier = set(psutil.Process().children())
     async with open_bench() as bench:
         id, pids = await family(bench)
-        (zygote,) = psutil.Process().children()
+        (zygote,) = set(psutil.Process().children()) - earlier
         os.kill(zygote.pid, signal.SIGKILL)
         assert (await bench.executor.wait(id)).code == 137
         await until(lambda: not any(map(is_alive, pids)))
