@@ -62,7 +62,7 @@ class Judge:
         if new.state > TaskState.RUNNING:
             del self.world.tasks[new.id]
         if is_placed(new) and not (old and is_placed(old)):
-            self._placed.append(new)
+            self._placed.append((new, len(self._preempted)))
         if old and is_wanted(old) and not is_wanted(new) and new.err.startswith(PREEMPTED):
             self._preempted.append(new)
 
@@ -70,11 +70,14 @@ class Judge:
 
     def check_placements(self):
         world, placed, self._placed = self.world, self._placed, []
-        for task in filter(is_wanted, placed):
+        for task, preempted_before in placed:
+            if not is_wanted(task):
+                continue
             self.counts["placements"] += 1
             need, layout = world.need(task), world.layout()
             others = (other for other in layout[task.node_id] if other.id != task.id)
-            layout[task.node_id] = [self._as_found_by(task, other) for other in others]
+            later = self._preempted[preempted_before:]
+            layout[task.node_id] = [self._as_found_by(task, other, later) for other in others]
             if rule := world.refusal(task, task.node_id, layout):
                 self.report("rule", f"{show(task)} was placed against {rule}")
             if need.is_sticky:
@@ -84,14 +87,10 @@ class Judge:
             elif not (task.queued_at or need.per_node or need.per_zone):
                 self._check_order(task)
 
-    def _as_found_by(self, task, other):
-        """A commit hides the order of its decisions. But a service that requires this task as its
-        neighbour can have preempted ``other`` only after this task was placed."""
-        if other not in self._preempted:
-            return other
-        winner = self.world.needs[other.err.removeprefix(PREEMPTED)]
-        ran_before = any(t.service_id == task.service_id for t in self._active_before)
-        if winner.beside == task.service_name and not ran_before:
+    def _as_found_by(self, task, other, preempted_later):
+        """A required neighbour is spared only until the task has its node, so the same commit may
+        preempt it afterwards."""
+        if other in preempted_later and other.service_name == self.world.need(task).beside:
             return attrs.evolve(other, desired_state=TaskState.RUNNING)
         return other
 
