@@ -206,7 +206,11 @@ class Updates:
                 self._forget(service_id)
                 return True
             touched = {slot_key(task): None for task in tasks}
-        if is_updating(service) and _has_pulled(tx, service, touched):
+        # An incumbent that stops first may wait for the budget, which depends on all slots.
+        candidates = self._candidates.get(service_id, {})
+        touched.update((key, None) for key, stops_first in candidates.items() if stops_first)
+        slots = (Slot(tx.tasks_of_slot(service_id, *key)) for key in touched)
+        if is_updating(service) and any(_may_make_room(service, slot) for slot in slots):
             # A failure in the same turn may roll the update back, and so spare the old task.
             if (rollout := self._current_rollout(tx, service, touched, now)) is None:
                 self._rollouts.pop(service_id, None)
@@ -249,8 +253,6 @@ class Updates:
     ) -> None:
         """Promote or withdraw the candidates of these slots, and remember those that remain."""
         remaining, outdated = self._candidates.pop(service.id, {}), Outdated(service)
-        # Such a stop may wait for the budget, which depends on all slots.
-        touched.update((key, None) for key, stops_first in remaining.items() if stops_first)
         for key in sorted(touched):
             tasks = tx.tasks_of_slot(service.id, *key)
             if len(tasks) > 1 and not _settle(tx, service, slot := Slot(tasks), outdated):
@@ -380,13 +382,12 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     return len(set(wanted)) == len(wanted)
 
 
-def _has_pulled(view: Reader, service: Service, keys: dict[Key, None]) -> bool:
-    """Return whether the pull for which an old task kept running has ended in one of the slots."""
-    tasks = (task for key in keys for task in view.tasks_of_slot(service.id, *key))
-    pulling = (
-        task for task in tasks if task.pull_node and task.spec_version == service.spec_version
-    )
-    return any(is_wanted(task) and not (has_ended(task) or awaits_image(task)) for task in pulling)
+def _may_make_room(service: Service, slot: Slot) -> bool:
+    """Return whether the update may stop this slot's incumbent before its candidate runs."""
+    new = slot.candidate
+    if new is None or new.spec_version != service.spec_version:
+        return False
+    return slot.reserves_first and not slot.is_moving
 
 
 def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:

@@ -3,6 +3,7 @@
 import pytest
 
 from pyswarm._base.env import Rng
+from pyswarm._core.node.handlers.nodes import record_pull
 from pyswarm._core.orchestrator.slot import Slot, change_slot
 from pyswarm._core.orchestrator.task import new_task
 from pyswarm.model import (
@@ -10,6 +11,7 @@ from pyswarm.model import (
     FailureAction,
     NodeState,
     TaskState,
+    TaskStatus,
     UpdateConfig,
     UpdateOrder,
     UpdateState,
@@ -64,7 +66,8 @@ def test_a_withdrawn_candidate_is_not_mistaken_for_an_incumbent_that_was_lost(fo
     assert world.status(WEB).state is UpdateState.COMPLETED
 
 
-def test_a_pull_that_ends_together_with_a_failure_of_the_update_stops_no_old_task():
+def pulling_in_every_slot(replicas, **fields):
+    """Return a swarm whose update has just begun, the old tasks, and the new ones."""
     world = ReconcilerHarness(1)
 
     def enable_pulls(tx):
@@ -73,20 +76,45 @@ def test_a_pull_that_ends_together_with_a_failure_of_the_update_stops_no_old_tas
         tx.update(replace(node, description=description), WHY)
         tx.update(replace(tx.swarm, format=10), WHY)
 
-    def end_pulls(tx):
-        pulled, refused = (task for task in world.tasks(WEB) if task.pull_node)
-        tx.update(reported(pulled, TaskState.READY, tx.now), WHY)
-        tx.update(reported(refused, TaskState.REJECTED, tx.now, err="no space left"), WHY)
-
     world.turn(enable_pulls)
-    update = UpdateConfig(parallelism=2, failure_action=FailureAction.ROLLBACK)
-    world.create(make_spec(replicas=2, update=update))
+    update = UpdateConfig(parallelism=replicas, failure_action=FailureAction.ROLLBACK)
+    world.create(make_spec(replicas=replicas, update=update, **fields))
     world.run(10)
     before = world.live(WEB)
     world.change(WEB, image="app:2")
+    return world, before, [task for task in world.tasks(WEB) if task.pull_node]
+
+
+@pytest.mark.parametrize("by_pull_task", [False, True])
+def test_a_pull_that_ends_together_with_a_failure_of_the_update_stops_no_old_task(by_pull_task):
+    world, before, (pulled, refused) = pulling_in_every_slot(2)
+
+    def end_pulls(tx):
+        if by_pull_task:
+            record_pull(tx, pulled, TaskStatus(TaskState.READY))
+        else:
+            tx.update(reported(pulled, TaskState.READY, tx.now), WHY)
+        tx.update(reported(refused, TaskState.REJECTED, tx.now, err="no space left"), WHY)
+
     world.turn(end_pulls)
     world.run(30)
     assert [task.id for task in world.live(WEB)] == [task.id for task in before]
+
+
+def test_a_budget_that_is_freed_together_with_a_failure_of_the_update_stops_no_further_task():
+    world, before, new = pulling_in_every_slot(3, labels={"pyswarm.max-unavailable": "1"})
+    started, waiting, refused = new
+    world.report(started, TaskState.READY)
+    world.report(waiting, TaskState.READY)
+    world.report(before[0], TaskState.SHUTDOWN)
+
+    def start_and_fail(tx):
+        tx.update(reported(tx.task(started.id), TaskState.RUNNING, tx.now), WHY)
+        tx.update(reported(refused, TaskState.REJECTED, tx.now, err="no space left"), WHY)
+
+    world.turn(start_and_fail)
+    world.run(30)
+    assert before[1].id in [task.id for task in world.live(WEB)]
 
 
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
