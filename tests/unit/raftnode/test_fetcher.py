@@ -178,6 +178,15 @@ async def test_requests_are_repeated_rarely_while_large_frames_keep_arriving(pie
     assert member.asked_at == expected
 
 
+async def test_requests_are_repeated_as_usual_once_large_frames_stop_arriving():
+    member = Member()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(member.run, 4.5)
+        await trio.sleep(0.5)
+        member.fetcher.download.is_arriving = True
+    assert member.asked_at == [0, 2, 3, 4]
+
+
 async def test_pieces_grow_to_a_maximum_size():
     member = Member(*[(Piece.FILES, ())] * 9)
     download = member.fetcher.download = Download(member, 2, "peer", 1)

@@ -7,6 +7,7 @@ import trio
 from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.raftnode.fetcher import Download
 from pyswarm.raftnode.peers import Frame
+from support import raft_nodes
 from support.disk_machines import disk_group
 
 pytestmark = pytest.mark.virtual_time
@@ -34,6 +35,18 @@ async def test_a_leaders_bytes_keep_it_in_office_for_a_while_but_confirm_no_read
         assert leader.is_leader
         await trio.sleep(10)
         assert not leader.is_leader
+
+
+async def test_a_followers_bytes_keep_a_leader_with_a_plain_machine_in_office():
+    async with raft_nodes.group() as group:
+        leader = await group.leader()
+        await leader.propose(b"x")
+        group.hub[leader.transport.address] = lambda frames: None
+        for _ in range(50):
+            for address in group.hub:
+                leader._on_partial(head_from(address))
+            await trio.sleep(raft_nodes.TICK)
+        assert leader.is_leader
 
 
 async def test_only_the_suppliers_bytes_make_a_download_wait():

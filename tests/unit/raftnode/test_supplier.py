@@ -18,21 +18,25 @@ pytestmark = pytest.mark.virtual_time
 
 FILES, COPIED = (Piece.FILES, ((b"d", None),)), (Piece.COPIED, 5)
 INTERRUPTED = Piece.FAILED, "the transfer was interrupted"
+TOO_FULL = Piece.FAILED, "its disk may be too full"
 
 
 class SlowWorkspace(Workspace):
+    seconds = 0.1
+
     async def run_blocking(self, function, *args):
-        await trio.sleep(0.1)
+        await trio.sleep(self.seconds)
         return function(*args)
 
 
 @asynccontextmanager
-async def supplying(root):
+async def supplying(root, on_disk_space=lambda: None):
     """Yield a state at index 5, and a function that returns the answers to a request."""
     disk, queued, sent = Mock(index=5, awaits_disk_space=False), [], []
     disk.machine.snapshot_to = lambda directory: (directory / "d").mkdir()
     peers = Mock(send=lambda *frame: queued.append(frame), flush=lambda: sent.append(queued.pop()))
     source = Supplier(disk, Mock(configuration={2}), peers, SlowWorkspace(root))
+    source.on_disk_space = on_disk_space
 
     async def ask(position, number=1, size=1, seconds=1):
         source.on_request(nursery, 2, "peer", Request(number, position, size, 5))
@@ -117,6 +121,39 @@ async def test_a_transfer_ends_when_a_command_cannot_be_kept(tmp_path, monkeypat
         disk.on_command(7, b"b")
         (_, reason), answer = await ask(2)
         assert "writes faster" in reason and answer == INTERRUPTED
+
+
+async def test_a_transfer_does_not_expire_before_its_first_piece(tmp_path, monkeypatch):
+    monkeypatch.setattr(SlowWorkspace, "seconds", supplier.ABANDONED_SECONDS + 10)
+    async with supplying(tmp_path) as (_, ask):
+        await ask(0)
+        assert await ask(0, seconds=300) == [(Piece.WAIT, None), FILES]
+
+
+async def test_a_transfer_that_has_ended_does_not_delay_the_next(tmp_path):
+    async with supplying(tmp_path) as (_, ask):
+        await ask(0, seconds=supplier.ABANDONED_SECONDS + 1)
+        assert await ask(0, number=2) == [FILES]
+
+
+async def test_a_machine_with_a_full_disk_continues_when_all_copies_are_removed(tmp_path):
+    listings = []
+    async with supplying(tmp_path, lambda: listings.append(os.listdir(tmp_path))) as (disk, ask):
+        await ask(0)
+        await ask(0, number=2, seconds=0.05)  # the first copy is being removed
+        disk.awaits_disk_space = disk.free_disk_space(OSError("full"))
+        await trio.sleep(1)
+        assert listings == [[]] and not disk.awaits_disk_space
+
+
+async def test_no_copy_begins_for_a_while_after_the_disk_was_full(tmp_path):
+    async with supplying(tmp_path) as (disk, ask):
+        await ask(0)
+        disk.awaits_disk_space = disk.free_disk_space(OSError("full"))
+        _, answer = await ask(0, number=2, seconds=supplier.FULL_DISK_SECONDS)
+        assert answer == TOO_FULL
+        assert await ask(0, number=3) == [TOO_FULL]
+        assert await ask(0, number=4) == [FILES]
 
 
 async def test_a_member_that_has_stopped_leaves_its_machines_files_alone():
