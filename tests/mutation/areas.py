@@ -45,7 +45,9 @@ AREAS = {
         "_core/orchestrator",
         """
         unit/_core/orchestrator scripts/updates e2e/_api/sdk/workloads/test_time_limits.py
-        e2e/_api/sdk/workloads/test_deployment_outcomes.py
+        e2e/_api/sdk/workloads/test_deployment_outcomes.py e2e/_api/sdk/workloads/test_rollbacks.py
+        e2e/_api/sdk/workloads/test_interrupted_updates.py e2e/_runtime/test_sick_nodes.py
+        e2e/_api/sdk/workloads/test_local_volumes.py e2e/executors/test_pull_first.py
         """,
     ),
     "backups": _area("_core/backups", "unit/_core/backups"),

@@ -201,3 +201,14 @@ async def test_health_keeps_the_cause_of_a_paused_update_that_stopped_no_task():
         await trio.sleep(90)
         [problem] = (await swarm.managers[0].health()).problems
         assert "cannot pull image app:refused" in problem.message
+
+
+async def test_an_old_task_counts_for_placement_again_when_its_successor_has_been_withdrawn():
+    async with serving("one per node") as (_, web, _):
+        await web.update(image="app:slow")
+        await trio.sleep(10)
+        await web.rollback()
+        await web.scale(4)
+        await trio.sleep(10)
+        nodes = [task.node_id for task in await web.running()]
+        assert len(nodes) == len(set(nodes)) == 3

@@ -398,3 +398,13 @@ def test_addresses_that_were_held_for_nodes_go_to_waiting_tasks_after_placement(
         world.node(name, availability=Availability.PAUSE)
     service_id = world.create(make_spec(replicas=10, networks=on("small")))
     assert len(addresses(world, service_id)) == 10
+
+
+def test_services_that_do_not_fit_into_a_turn_get_their_ports_in_later_turns() -> None:
+    world = ReconcilerHarness(changes_max=8, twins=False)
+    ports = [PortConfig(target_port=80)]
+    services = [Service(name, make_spec(name, replicas=0, ports=ports)) for name in "abcdef"]
+    world.turn(lambda tx: [tx.create(service, WHY) for service in services])
+    assert not all(published(world, service.id) for service in services)
+    world.run(1)
+    assert all(published(world, service.id) for service in services)
