@@ -23,6 +23,8 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.pulls import Pulls
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
+from pyswarm.model.objects import Task
+from pyswarm.model.states import TaskOrigin
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED, STALLED
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -43,14 +45,14 @@ class EngineImages:
         self._client = client
         self.pulls: Pulls = Pulls(client, stall_s)
         self.known: dict[str, Image] = {}
+        self._pulled_for: dict[str, int] = {}  # by image: the version of the newest spec
 
     async def ensure(
         self,
         name: str,
         auth: str,
         report: Callable[[str], None] = drop_line,
-        *,
-        is_restart: bool = False,
+        task: Task | None = None,
     ) -> tuple[str, Image]:
         """Pull the image if needed; return its name in the engine's API, and its description.
         ``report`` receives the progress of the pull.
@@ -63,9 +65,17 @@ class EngineImages:
         is_built_locally = self._client.is_podman and reference.domain == LOCAL_REGISTRY
         is_current = image is not None and (reference.digest or is_built_locally)
         if not is_current and not IMAGE_ID.fullmatch(name):
+            # A restart may have a newer spec than the local image, and no update would replace it.
+            is_restart = (
+                task is not None
+                and task.origin is TaskOrigin.RESTARTED
+                and task.spec_version <= self._pulled_for.get(name, -1)
+            )
             problem = await self.pulls.pull(
                 reference, auth, report, is_present=image is not None, is_restart=is_restart
             )
+            if task is not None and not problem:
+                self._pulled_for[name] = max(task.spec_version, self._pulled_for.get(name, 0))
             if image is None or not problem:
                 image = await self._find(reference)
         if image is None and NOT_ABOUT_THE_NAME.search(problem):

@@ -12,7 +12,7 @@ import trio
 from pyswarm.executors.container.pulls import PullProgress, Pulls
 from pyswarm.model.images import ImageReference
 from pyswarm.testing import LocalSwarm
-from support.fake_engine import FakeEngine
+from support.fake_engine import Engines, FakeEngine
 
 
 def line(status: str, layer: str, current: int = 0, total: int = 0) -> dict[str, Any]:
@@ -162,3 +162,25 @@ async def test_a_queued_pull_outlasts_a_stalled_one_under_a_long_timeout():
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pull, ImageReference.parse("other:1"))
         assert await pull(ImageReference.parse("app:1")) == ""
+
+
+@pytest.mark.virtual_time
+async def test_a_restart_during_an_update_does_not_use_the_image_from_before_the_update():
+    async def stream(name):
+        yield line("Pulling fs layer", "a")
+        await trio.sleep(100)
+
+    engines = Engines()
+    async with LocalSwarm(1, 1, executor=engines.executor, virtual_time=True) as swarm:
+        web = await swarm.managers[0].services.create("web", image="app:1", mode="global")
+        await web.wait_converged(timeout=60)
+        for engine in engines.values():
+            engine.pull = stream
+        await web.update(force=True)
+        await trio.sleep(3)
+        engines.history.clear()
+        for engine in engines.values():
+            for container in engine.running("web"):
+                engine.end(container)
+        await trio.sleep(50)
+        assert not engines.times("start", "web")
