@@ -67,13 +67,17 @@ def test_a_task_does_not_wait_for_the_kept_room_of_a_job_that_cannot_restart(rul
     check("swarm", History(machines, steps, filter="label" if "team" in rule else ""))
 
 
-def test_an_explanation_counts_every_gpu_that_a_gang_has_reserved():
+@pytest.mark.parametrize("web_gpus", [0, 1])
+def test_an_explanation_counts_every_gpu_that_a_gang_has_reserved(web_gpus):
     steps = (
-        ("create", "job", Need(mode="replicated-job", gpus=2, zone="a")),
+        ("create", "web", Need(gpus=web_gpus, zone="a")),
+        ("rest",),
+        ("create", "job", Need(mode="replicated-job", gpus=2 - web_gpus, zone="a")),
         ("rest",),
         ("create", "gang", Need(replicas=4, gpus=1, is_gang=True)),
         ("rest",),
         ("create", "later", Need(gpus=0.5)),
         ("rest",),
     )
-    check("swarm", History((Machine("node-2", 8, 8, 2, "a"), Machine("node-3", 8, 8, 2)), steps))
+    machines = Machine("node-2", 8, 8, 2 + web_gpus, "a"), Machine("node-3", 8, 8, 2)
+    check("swarm", History(machines, steps))

@@ -21,7 +21,7 @@ import attrs
 
 from pyswarm.model.objects import Endpoint, KeptRoom, Task
 from pyswarm.model.states import PublishMode, TaskState
-from pyswarm.scheduler.matching.node import NodeInfo, host_ports, queued_on
+from pyswarm.scheduler.matching.node import NodeInfo, host_ports, queued_on, without
 from pyswarm.scheduler.matching.reservation import KEPT, RESERVED, Holder, Reservation, resources_of
 from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.scheduler.tracking.inheritance import less_inherited
@@ -53,10 +53,15 @@ def reservation_for(task: Task, node: NodeInfo) -> Reservation:
 
 
 def _rebuilt(task: Task, info: NodeInfo) -> Reservation:
-    """Return a stored reservation. Its devices are not stored, so it takes unreserved ones."""
+    """Return a stored reservation. Its devices are not stored, so it takes unreserved ones,
+    and if possible those that are free or whose tasks will end."""
     node = NodeInfo(info.index, info.node, info.class_id)
-    for other in queued_on(info) if task.spec.resources.reservations.generic else ():
-        node._put(other)
+    if needs := task.spec.resources.reservations.generic:
+        later = without(info, lambda t: isinstance(t, Task) and t.desired_state > TaskState.RUNNING)
+        if later.has(needs):
+            return reservation_for(task, later)
+        for other in queued_on(info):
+            node._put(other)
     return reservation_for(task, node)
 
 
