@@ -195,8 +195,34 @@ async def test_health_names_an_updates_task_that_hangs_while_the_old_one_serves(
         assert "task web." in problems["task-stuck"]
 
 
-async def test_health_keeps_the_cause_of_a_paused_update_that_stopped_no_task():
-    async with serving("plain") as (swarm, web, _):
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+async def test_a_second_update_rolls_back_if_the_pull_of_a_task_that_it_kept_fails(order):
+    async def pull(name):
+        yield {"status": "Pulling"}
+        await trio.sleep(10)  # and the image is still missing
+
+    options = {"update_order": order, "update_failure_action": "rollback"}
+    async with serving("plain", **options) as (_, web, engines):
+        for engine in engines.values():
+            engine.pull = pull
+        await web.update(image="app:2")
+        await trio.sleep(5)
+        await web.update(constraints=["node.hostname!=other"])
+        await trio.sleep(40)
+        await web.refresh()
+        assert web.value.spec.task.container.image == "app:1" and not engines.history
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"update_failure_action": "continue", "restart_condition": "none"},
+        {"update_failure_action": "continue", "restart_delay": 200},
+    ],
+)
+async def test_health_keeps_the_cause_of_a_stuck_update_that_stopped_no_task(options):
+    async with serving("plain", **options) as (swarm, web, _):
         await web.update(image="app:refused")
         await trio.sleep(90)
         [problem] = (await swarm.managers[0].health()).problems

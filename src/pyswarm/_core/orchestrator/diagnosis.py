@@ -152,9 +152,10 @@ def summarize(
     relevant = tasks
     diagnosis = None if is_completed else diagnose_tasks(tasks, service.spec_version)
     if diagnosis is not None and now >= diagnosis.until:
-        relevant = _without_recovered(service, tasks, nodes) if is_short else ()
-        if not is_short and (update := service.update_status) and _stop_reason(service):
-            relevant = [task for task in tasks if task.id in update.failed]
+        if is_short:
+            relevant = _without_recovered(service, tasks, nodes)
+        else:
+            relevant = _failures_of_update(service, tasks, nodes)
         has_cause = any(map(has_problem, relevant))
         diagnosis = diagnose_tasks(relevant, service.spec_version) if has_cause else None
     last = latest_task(filter(has_problem, relevant)) if diagnosis is not None else None
@@ -196,6 +197,20 @@ def _describe(service: Service, obstacle: str, diagnosis: Diagnosis | None) -> s
     if is_paused and needs_last_good(service):
         text += "; roll back to the last good spec"
     return text
+
+
+def _failures_of_update(
+    service: Service, tasks: Collection[Task], nodes: Mapping[str, Node]
+) -> list[Task]:
+    """Return the failed tasks that have paused an update, or that keep it from advancing."""
+    update = service.update_status
+    if update is None or not (update.state.is_under_way or _stop_reason(service)):
+        return []
+    if _stop_reason(service) and (counted := [task for task in tasks if task.id in update.failed]):
+        return counted
+    new = [task for task in tasks if task.spec_version == service.spec_version]
+    failed = filter(_has_failed, _without_recovered(service, new, nodes))
+    return [task for task in failed if task.created_at >= update.started_at]
 
 
 def _unplaced_in_update(service: Service, tasks: Iterable[Task]) -> list[Task]:

@@ -376,14 +376,16 @@ class Rollout:
         old, new = self._old_and_new(tasks, reader)
         if not old or not all(is_running(other, reader) for other in new):
             return False
-        return bool(new) or not self._is_new_failure(task, tasks)
+        return bool(new) or not self._is_new_failure(task, tasks, reader)
 
-    def _is_new_failure(self, task: Task, tasks: list[Task]) -> bool:
+    def _is_new_failure(self, task: Task, tasks: list[Task], reader: Reader) -> bool:
         """Return whether a task of this update has ended by itself since it was last resumed."""
         status = self.service.update_status
         # The user who resumed the update knew of earlier failures.
         is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
-        return ended_by_itself(task) and not is_known and self._is_monitored(task, Slot(tasks))
+        if is_known or not ended_by_itself(task):
+            return False
+        return self._is_monitored(task, Slot(tasks), reader)
 
     def _stand_in(self, slot: Slot) -> Task | None:
         """Return the slot's incumbent, if the tasks of this update before it were interrupted
@@ -414,10 +416,10 @@ class Rollout:
         is_ordinary = task.origin is TaskOrigin.CREATED and not task.takes_over
         return self.has_created(task) or (is_ordinary and bool(slot.incumbent_of(task)))
 
-    def _is_monitored(self, task: Task, slot: Slot) -> bool:
+    def _is_monitored(self, task: Task, slot: Slot, reader: Reader) -> bool:
         """Return whether the update answers for a failure of the task."""
-        if not self._is_new(task):
-            return False
+        if not self._is_new(task):  # the slot waits for a candidate that the update has kept
+            return task is slot.candidate and self.owns(task, reader)
         if self._has_started(task, slot) or task is self._stand_in(slot):
             return True
         if task.takes_over:
@@ -453,7 +455,7 @@ class Rollout:
         kept = has_served and task.created_at <= self.started_at <= task.start_after
         return kept and not self.outdated(task, reader)
 
-    def has_failed(self, task: Task, tasks: list[Task]) -> bool:
+    def has_failed(self, task: Task, tasks: list[Task], reader: Reader) -> bool:
         """Return whether one of a slot's ``tasks`` counts as a failure of this update.
 
         That is the case if this update monitors it, and it ended by itself, either before it ran or
@@ -462,7 +464,7 @@ class Rollout:
         """
         if not is_wanted(task):
             return False
-        if not self._is_new_failure(task, tasks) and not self._is_only_failure(task):
+        if not self._is_new_failure(task, tasks, reader) and not self._is_only_failure(task):
             return False
         return not task.running_at or reported_at(task) - task.running_at <= self._monitor_s
 

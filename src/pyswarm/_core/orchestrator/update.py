@@ -210,7 +210,7 @@ class Updates:
         candidates = self._candidates.get(service_id, {})
         touched.update((key, None) for key, stops_first in candidates.items() if stops_first)
         slots = (Slot(tx.tasks_of_slot(service_id, *key)) for key in touched)
-        if is_updating(service) and any(_may_make_room(service, slot) for slot in slots):
+        if is_updating(service) and any(_may_make_room(tx, service, slot) for slot in slots):
             # A failure in the same turn may roll the update back, and so spare the old task.
             if (rollout := self._current_rollout(tx, service, touched, now)) is None:
                 self._rollouts.pop(service_id, None)
@@ -382,12 +382,11 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     return len(set(wanted)) == len(wanted)
 
 
-def _may_make_room(service: Service, slot: Slot) -> bool:
+def _may_make_room(view: Reader, service: Service, slot: Slot) -> bool:
     """Return whether the update may stop this slot's incumbent before its candidate runs."""
-    new = slot.candidate
-    if new is None or new.spec_version != service.spec_version:
+    if slot.candidate is None or not slot.reserves_first or slot.is_moving:
         return False
-    return slot.reserves_first and not slot.is_moving
+    return not Outdated(service)(slot.candidate, view)
 
 
 def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:
@@ -598,7 +597,7 @@ def _count_failures(
         task
         for tasks in slots
         for task in tasks
-        if rollout.has_failed(task, tasks) and task.id not in counted
+        if rollout.has_failed(task, tasks, tx) and task.id not in counted
     ]
     for task in failed:
         counted[task.id] = None
