@@ -15,6 +15,7 @@ from pyswarm.model import (
     NetworkAttachment,
     NetworkSpec,
     Node,
+    NodeDescription,
     NodeState,
     Task,
     TaskSpec,
@@ -22,7 +23,7 @@ from pyswarm.model import (
     TaskStatus,
     replace,
 )
-from pyswarm.model.session import Assignments, SessionChanged
+from pyswarm.model.session import Assignments, OpenSession, SessionChanged
 from pyswarm.model.stopping import STOPPED, STOPPING
 from support.dispatcher_harness import MANAGERS, PERIOD, DispatcherHarness
 
@@ -222,3 +223,34 @@ def test_a_session_that_waits_for_the_budget_is_opened_in_a_later_step(monkeypat
     own.managers_changed(store, MANAGERS)
     own.resume(store, 100)
     assert [*own.session_ids()] == ["n", "later"]
+
+
+def test_a_task_that_returns_before_the_next_message_is_not_removed():
+    store, running = DispatcherHarness("n").store, task("a", 1)
+    session = Session("s", "n", "n:1", period=5, deadline=15)
+    session.full([running], store)
+    session.removed("a")
+    session.changed(None, running)
+    message = session.difference(store)
+    assert (message.tasks, message.removed_tasks) == ((running,), ())
+
+
+REQUEST = OpenSession("", NodeDescription("n"))
+
+
+@pytest.mark.parametrize(("nodes", "periods"), [(50, 0.5), (300, 2)])
+def test_a_request_counts_as_repeated_for_longer_in_a_larger_swarm(nodes, periods):
+    harness = DispatcherHarness(*map(str, range(nodes)))
+    own, end = harness.dispatcher, 100 + periods * PERIOD
+    own.opened(Node("0"), "a", harness.store, MANAGERS, 100, REQUEST)
+    assert own.is_repeated("0", "a", REQUEST, end - 0.1)
+    assert not own.is_repeated("0", "a", REQUEST, end)
+
+
+def test_only_an_equal_request_from_the_same_address_counts_as_repeated():
+    own = DispatcherHarness("n").dispatcher
+    own.registering["n"] = "a", REQUEST
+    assert not own.is_repeated("n", "b", REQUEST, 120)
+    assert not own.is_repeated("n", "a", replace(REQUEST, session_id="s"), 120)
+    assert own.is_repeated("n", "a", REQUEST, 120)
+    assert own.wake_at() == 120 + 3 * PERIOD
