@@ -46,6 +46,25 @@ def test_a_changed_task_is_placed_by_its_own_spec(before, after, count):
     assert len(placed(scheduler, 1)) == count
 
 
+def test_a_task_that_waits_for_its_own_node_is_tried_again_with_a_smaller_spec():
+    scheduler = with_node(4)
+    for now, cpus, count in (1, 16, 0), (2, 1, 1):
+        task = pending_task(service_spec("web", image="work", reserve_cpu=cpus), 1)
+        scheduler.upsert_task(replace(task, node_id="a"))
+        assert len(placed(scheduler, now)) == count
+
+
+@pytest.mark.parametrize("strategy", ["binpack", "least-fragmentation"])
+def test_nodes_with_the_same_load_differ_in_their_host_ports(strategy):
+    scheduler = with_node(4, strategy=strategy)
+    scheduler.upsert_node(ready_node("b", cpus=4))
+    submit(scheduler, "first", 1, constraints=["node.id==a"], ports=["80:80@host"])
+    submit(scheduler, "other", 1, constraints=["node.id==b"], ports=["81:80@host"])
+    placed(scheduler, 1)
+    submit(scheduler, "web", 1, ports=["80:80@host"])
+    assert placed(scheduler, 2) == ["web.1"]
+
+
 def test_a_new_limit_applies_although_the_service_has_a_cached_ranking():
     scheduler = with_node(8)
     submit(scheduler, "web", 1, slots=(1, 2))

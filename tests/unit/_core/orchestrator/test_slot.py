@@ -117,6 +117,23 @@ def test_a_budget_that_is_freed_together_with_a_failure_of_the_update_stops_no_f
     assert before[1].id in [task.id for task in world.live(WEB)]
 
 
+def test_a_new_leader_places_a_task_during_a_pull_as_the_old_one_would():
+    world, _, _ = pulling_in_every_slot(1)
+    world.node("n2")
+    world.create(make_spec("db"))
+    world.node("n3")
+    world.create(make_spec("cache"))  # the harness compares each turn with a new leader's
+    assert world.tasks(world.create(make_spec("queue")))[0].node_id == "n1"
+
+
+def test_an_old_task_counts_for_placement_again_after_a_change_to_start_first():
+    world, _, _ = pulling_in_every_slot(1)
+    world.node("n2")
+    world.create(make_spec("db"))
+    world.change(WEB, update=UpdateConfig(order=UpdateOrder.START_FIRST))
+    assert world.tasks(world.create(make_spec("cache")))[0].node_id == "n2"
+
+
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
     old, new = (
         replace(task, created_at=1.0) for task in incumbent_and_candidate(after_failed_update())
