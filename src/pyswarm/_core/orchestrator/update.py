@@ -30,7 +30,7 @@ from collections.abc import Callable
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import service_order
-from pyswarm._core.orchestrator.budget import service_budget
+from pyswarm._core.orchestrator.budget import BudgetTracker
 from pyswarm._core.orchestrator.conditions import is_update_deferred
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import may_change_fit
@@ -253,12 +253,14 @@ class Updates:
     ) -> None:
         """Promote or withdraw the candidates of these slots, and remember those that remain."""
         remaining, outdated = self._candidates.pop(service.id, {}), Outdated(service)
+        tracker = BudgetTracker()
         for key in sorted(touched):
             tasks = tx.tasks_of_slot(service.id, *key)
-            if len(tasks) > 1 and not _settle(tx, service, slot := Slot(tasks), outdated):
+            if len(tasks) > 1 and not _settle(tx, service, slot := Slot(tasks), outdated, tracker):
                 remaining[key] = slot.reserves_first
             else:
                 remaining.pop(key, None)
+            tracker.touch(key)
         if remaining:
             self._candidates[service.id] = remaining
 
@@ -389,7 +391,9 @@ def _may_make_room(view: Reader, service: Service, slot: Slot) -> bool:
     return not Outdated(service)(slot.candidate, view)
 
 
-def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:
+def _settle(
+    tx: Transaction, service: Service, slot: Slot, outdated: Outdated, tracker: BudgetTracker
+) -> bool:
     """Promote or withdraw the candidate of an update. Return False if it must keep waiting."""
     old, new = slot.incumbent, slot.candidate
     if old is None or new is None:
@@ -405,13 +409,15 @@ def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -
     if is_needless:
         return change_slot(tx, because("update-needless", old.id), stop=[new])
     if is_new_current and not _would_skip_pull(tx, service, old, new):
-        return _make_room(tx, service, slot, old, new)
+        return _make_room(tx, service, slot, old, new, tracker)
     if is_old_current and old.desired_state is TaskState.READY:
         return False  # when the update reaches the slot, it also ends the incumbent's delay
     return change_slot(tx, because("superseded"), stop=[new])
 
 
-def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Task) -> bool:
+def _make_room(
+    tx: Transaction, service: Service, slot: Slot, old: Task, new: Task, tracker: BudgetTracker
+) -> bool:
     """Stop an incumbent before its candidate runs, if that is due. Return whether it was.
 
     The scheduler lets a candidate reserve the room of the task that it ``replaces``. A stop-first
@@ -435,7 +441,7 @@ def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Ta
         return False
     if (is_start_first or _stops_only_with_room(tx, service)) and not has_room(new, tx):
         return False
-    budget = service_budget(service, tx.tasks_of_service(service.id), tx.node)
+    budget = tracker.budget(tx, service)
     if not change_slot(tx, because("update-old-task", new.id), stop=[old], budget=budget):
         return False
     if not is_start_first:  # the time limit for the stop begins now

@@ -4,6 +4,7 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._core.node.handlers.nodes import record_pull
+from pyswarm._core.orchestrator import budget
 from pyswarm._core.orchestrator.slot import Slot, change_slot
 from pyswarm._core.orchestrator.task import new_task
 from pyswarm.model import (
@@ -17,7 +18,7 @@ from pyswarm.model import (
     UpdateState,
     replace,
 )
-from pyswarm.model.budgets import Budget, available_slots
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, available_slots
 from pyswarm.model.pulls import PULLS_LABEL
 from pyswarm.model.specs import Placement
 from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec, reported
@@ -132,6 +133,25 @@ def test_an_old_task_counts_for_placement_again_after_a_change_to_start_first():
     world.create(make_spec("db"))
     world.change(WEB, update=UpdateConfig(order=UpdateOrder.START_FIRST))
     assert world.tasks(world.create(make_spec("cache")))[0].node_id == "n2"
+
+
+def test_slots_that_wait_for_the_budget_do_not_each_read_all_tasks(monkeypatch):
+    def reads_of_all_tasks(replicas):
+        world, before, new = pulling_in_every_slot(replicas, labels={MAX_UNAVAILABLE: "1"})
+        world.turn(lambda tx: [tx.update(reported(t, TaskState.READY, tx.now), WHY) for t in new])
+        assert sum(task in world.live(WEB) for task in before) == replicas - 1
+        sizes = []
+
+        def counting(tasks, node_of):
+            sizes.append(len(tasks))
+            return available_slots(tasks, node_of)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(budget, "available_slots", counting)
+            world.report(before[0], TaskState.SHUTDOWN)
+        return sum(size >= replicas for size in sizes)
+
+    assert 0 < reads_of_all_tasks(12) == reads_of_all_tasks(6)
 
 
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
