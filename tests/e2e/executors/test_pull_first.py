@@ -213,6 +213,41 @@ async def test_a_second_update_rolls_back_if_the_pull_of_a_task_that_it_kept_fai
         assert web.value.spec.task.container.image == "app:1" and not engines.history
 
 
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+async def test_a_second_update_rolls_back_if_a_task_that_it_kept_crashes_at_its_start(order):
+    options = {"update_order": order, "update_failure_action": "rollback"}
+    async with serving("plain", **options) as (swarm, web, engines):
+        await web.update(image="app:slow")
+        await trio.sleep(5)
+        await web.update(constraints=["node.hostname!=other"])
+        await web.wait_converged(timeout=300)
+        await trio.sleep(3)
+        [task] = await web.running()
+        engine = engines[swarm.name_of(task.node_id)]
+        engine.end(*engine.running("web"), 1)
+        await trio.sleep(20)
+        assert [task.spec.container.image for task in await web.running()] == ["app:1"]
+
+
+async def test_health_keeps_the_failure_of_a_task_that_a_second_update_kept():
+    async def pull(name):
+        yield {"status": "Pulling"}
+        await trio.sleep(10)
+
+    options = {"update_order": "start-first", "update_failure_action": "continue"}
+    async with serving("plain", restart_delay=600, **options) as (swarm, web, engines):
+        for engine in engines.values():
+            engine.pull = pull
+            engine.images.add("app:2")
+            engine.faults["POST /containers/web.*/start"] = "fails"
+        await web.update(image="app:2")
+        await trio.sleep(5)
+        await web.update(constraints=["node.hostname!=other"])
+        await trio.sleep(200)
+        [problem] = (await swarm.managers[0].health()).problems
+        assert problem.code == "service"
+
+
 @pytest.mark.parametrize(
     "options",
     [

@@ -13,7 +13,7 @@ from pyswarm.model.deferred_updates import is_update_deferred as is_update_defer
 from pyswarm.model.label_settings import SCHEDULE, pause_after, schedule_of
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import TaskOrigin, TaskState
 
 
 def is_job(service: Service) -> bool:
@@ -34,6 +34,11 @@ def has_ended(task: Task) -> bool:
 def is_unplaced(task: Task) -> bool:
     """Return whether the task still waits for its addresses or for a node."""
     return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
+
+
+def is_kept(task: Task, started_at: float) -> bool:
+    """Return whether the update that began at ``started_at`` has kept this older task."""
+    return task.origin is TaskOrigin.UPDATED and task.created_at <= started_at <= task.start_after
 
 
 def handled_until(service: Service) -> float:

@@ -19,6 +19,7 @@ import attrs
 from pyswarm._core.orchestrator.conditions import (
     has_never_run,
     is_job,
+    is_kept,
     is_paused_for_approval,
     is_pinned,
     is_unplaced,
@@ -137,6 +138,8 @@ def summarize(
     ]
     serving = [task for task in reported if not _is_node_unready(nodes, task.node_id)]
     slots = _task_per_slot(service, tasks)
+    if is_pinned(service) and not is_job(service):  # if no other slot is left, the failures count
+        slots = [task for task in slots if not _has_failed_on_drained_node(task, nodes)] or slots
     has_no_node = not slots and runs_nowhere(service, tasks)
     stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
     wanted = _wanted_count(service, len(slots or stranded))
@@ -208,9 +211,14 @@ def _failures_of_update(
         return []
     if _stop_reason(service) and (counted := [task for task in tasks if task.id in update.failed]):
         return counted
-    new = [task for task in tasks if task.spec_version == service.spec_version]
-    failed = filter(_has_failed, _without_recovered(service, new, nodes))
-    return [task for task in failed if task.created_at >= update.started_at]
+    version, began = service.spec_version, update.started_at
+    new = [task for task in tasks if task.spec_version == version or is_kept(task, began)]
+    in_use = {_slot_of(service, task) for task in tasks if task.desired_state <= TaskState.RUNNING}
+    return [
+        task
+        for task in filter(_has_failed, _without_recovered(service, new, nodes))
+        if (task.created_at >= began or is_kept(task, began)) and _slot_of(service, task) in in_use
+    ]
 
 
 def _unplaced_in_update(service: Service, tasks: Iterable[Task]) -> list[Task]:
@@ -290,6 +298,13 @@ def _is_serving(task: Task) -> bool:
 def _is_node_unready(nodes: Mapping[str, Node], node_id: str) -> bool:
     node = nodes.get(node_id)
     return node is not None and node.state is not NodeState.READY
+
+
+def _has_failed_on_drained_node(task: Task, nodes: Mapping[str, Node]) -> bool:
+    node = nodes.get(task.node_id)
+    return (
+        task.state in FAILED and node is not None and node.spec.availability is Availability.DRAIN
+    )
 
 
 def _has_completed(service: Service, task: Task) -> bool:

@@ -46,7 +46,7 @@ from math import inf
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.budget import BudgetTracker, after_claims
-from pyswarm._core.orchestrator.conditions import awaits_approval
+from pyswarm._core.orchestrator.conditions import awaits_approval, is_kept
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm._core.orchestrator.task import (
@@ -418,8 +418,11 @@ class Rollout:
 
     def _is_monitored(self, task: Task, slot: Slot, reader: Reader) -> bool:
         """Return whether the update answers for a failure of the task."""
-        if not self._is_new(task):  # the slot waits for a candidate that the update has kept
-            return task is slot.candidate and self.owns(task, reader)
+        if not self._is_new(task):
+            # A kept task tests a new spec too, unless it ran before the update.
+            is_untested = not 0.0 < task.running_at < self.started_at
+            is_test = task is slot.candidate or (is_untested and not is_rollback(self.service))
+            return is_test and self.owns(task, reader)
         if self._has_started(task, slot) or task is self._stand_in(slot):
             return True
         if task.takes_over:
@@ -448,12 +451,11 @@ class Rollout:
         """Return whether this update created the task, or kept it for its slot."""
         if self.has_created(task):
             return True
-        if task.origin is not TaskOrigin.UPDATED:
+        if not is_kept(task, self.started_at):
             return False
         # A task of an earlier update may have been shut down before its restart delay was over.
         has_served = is_wanted(task) or bool(task.running_at) or ended_by_itself(task)
-        kept = has_served and task.created_at <= self.started_at <= task.start_after
-        return kept and not self.outdated(task, reader)
+        return has_served and not self.outdated(task, reader)
 
     def has_failed(self, task: Task, tasks: list[Task], reader: Reader) -> bool:
         """Return whether one of a slot's ``tasks`` counts as a failure of this update.

@@ -108,6 +108,27 @@ async def test_a_global_service_without_a_node_is_unhealthy(mode: str) -> None:
         assert await swarm.problem() == "no node takes its tasks: node-1 is drained"
 
 
+@pytest.mark.parametrize("is_updating", [False, True])
+async def test_a_failed_global_task_counts_only_until_its_node_is_drained(is_updating) -> None:
+    async with monitored(workers=2) as swarm:
+        options = {"update_delay": 1000, "update_failure_action": "continue"}
+        service = await swarm.create(
+            "web", image="web", mode="global", restart_condition="none", **options
+        )
+        await swarm.advance(1)
+        if is_updating:
+            await service.update(image="crashing")
+        else:
+            await swarm.swarm.crash("node-2")
+            await swarm.swarm.restart("node-2")
+        await swarm.advance(200)
+        [failed] = [task for task in await service.tasks() if task.err]
+        assert await swarm.problem()
+        await (await swarm.cluster.nodes.get(failed.node_id)).drain()
+        await swarm.advance(1)
+        assert await swarm.problem() == ""
+
+
 @pytest.mark.parametrize(
     ("change", "seconds", "cause"),
     [
