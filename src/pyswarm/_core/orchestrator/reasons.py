@@ -36,6 +36,7 @@ CODES: dict[str, str] = {
     "update-held": "the update is to pause after its first {0} slots",
     "update-behind": "{0} replicas keep an earlier spec, because their new tasks failed",
     "update-rolled-back": "task {0} failed or ended early",
+    "spec-judged": "task {0} of an earlier spec has ended",
     "update-completed": "all replicas are done, and the last monitor period is over",
     "image-pulled": "the old task's node has pulled its image",
     # restarts

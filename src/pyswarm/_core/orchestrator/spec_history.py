@@ -1,7 +1,8 @@
 """Remembers which specs of a service have worked, so that a rollback can end on one of them.
 
 A *template* is the part of a spec whose change replaces tasks. Its verdict is read from the tasks
-whenever the service gets a spec or its update fails, so a service at rest is never written.
+whenever the service gets a spec, its update fails, or a task of an unproven earlier spec crashes. A
+service at rest is therefore never written.
 
 A release that has only just started may still crash. The history therefore reaches back to the last
 PROVEN spec. That is usually the previous spec, and then no further spec is stored.
@@ -11,7 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import Outdated, is_job, is_live, is_unplaced, reported_at
+from pyswarm._core.orchestrator.update_state import Phase, phase_of
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.defaults import monitor
@@ -58,10 +61,13 @@ def _judge(
         return bool(task.running_at) and until - task.running_at >= monitor(one.spec.update)
 
     is_running = any(task.state is TaskState.RUNNING for task in live)
-    has_all_slots = bool(live) and len(live) == sum(map(is_live, everything))
+    is_current = has_same_template(one.spec, service.spec)
+    # Scaling down can leave only the canaries, which nobody has approved.
+    is_held = is_current and phase_of(service) is Phase.HELD
+    has_all_slots = bool(live) and len(live) == sum(map(is_live, everything)) and not is_held
     is_eligible = has_all_slots or one.verdict.is_good or not has_alternative
     status = service.update_status
-    if status and not status.state.has_ended and has_same_template(one.spec, service.spec):
+    if status and not status.state.has_ended and is_current:
         is_proven = has_all_slots and all(map(has_lasted, live))
     else:
         is_proven = is_eligible and any(map(has_lasted, (*live, *ended)))
@@ -76,6 +82,21 @@ def _judge(
     if live and all(is_unplaced(task) and task.err for task in live):
         return SpecVerdict.FAILED  # a rollback to it would wait for room forever
     return SpecVerdict.STARTED if is_running and has_all_slots else SpecVerdict.UNKNOWN
+
+
+def judge_earlier_spec(tx: Transaction, ended: Task) -> None:
+    """Store the verdict on an earlier spec that had only started, once a task of it has ended. The
+    task's successors have the current spec, and may push it out of the slot's history."""
+    service = tx.service(ended.service_id) if ended_by_itself(ended) else None
+    if service is None or service.spec_history is None or ended.spec == service.spec.task:
+        return
+    known = known_specs(service)
+    for index, one in enumerate(known):
+        is_open = one.verdict is SpecVerdict.STARTED and one.spec.task == ended.spec
+        if is_open and _has_alternative(known, one.spec):
+            known[index] = replace(one, verdict=_judge(tx, service, one, tx.now, True))
+    if known != known_specs(service):
+        tx.update(_with_history(service, known), because("spec-judged", ended.id))
 
 
 def with_failure(tx: Transaction, service: Service) -> Service:

@@ -17,6 +17,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import check_version
 from pyswarm._core.orchestrator.orphan import orphan_tasks
+from pyswarm._core.orchestrator.spec_history import judge_earlier_spec
 from pyswarm._core.orchestrator.task import is_pinned, may_hold_node
 from pyswarm._core.orchestrator.time_limits import begins_time_limit, timed_out_status
 from pyswarm._core.store import Reader, Transaction
@@ -292,7 +293,7 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
     running_at = task.running_at
     if status.state is TaskState.RUNNING and not running_at:
         running_at = tx.now
-    tx.change(
+    task = tx.change(
         task,
         STATUS_REASONS[status.state],
         state=status.state,
@@ -308,6 +309,8 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
         running_at=running_at,
         timed_since=tx.now if begins_time_limit(task, status, tx.format) else task.timed_since,
     )
+    if status.state > TaskState.RUNNING:
+        judge_earlier_spec(tx, task)
 
 
 def _repeats_status(task: Task, status: TaskStatus) -> bool:

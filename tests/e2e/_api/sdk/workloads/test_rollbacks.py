@@ -115,6 +115,31 @@ async def test_the_last_good_spec_outlives_its_tasks_and_the_leader():
         assert world.working == {"v1": 1}
 
 
+async def test_last_good_rejects_a_canary_that_scaling_has_left_alone():
+    async with open_world(1) as world:
+        web = await create(world)
+        await web.update(env={"V": "v2"}, pause_after=1)
+        await trio.sleep(20)
+        await web.scale(1)
+        await trio.sleep(5)
+        assert world.working == {"v2": 1}
+        await web.scale(3)
+        await web.rollback(last_good=True).wait_converged(check=True)
+        assert world.working == {"v1": 3}
+
+
+async def test_last_good_skips_a_release_whose_crashed_tasks_have_left_the_history():
+    async with open_world(1) as world:
+        web = await create(world, update_parallelism=0, restart_delay=1)
+        await release(web, "bad1", seconds=1)
+        await web.update(image="missing", update_parallelism=1)
+        await trio.sleep(120)
+        assert {task.spec.container.image for task in await web.tasks()} == {"missing"}
+        world.starts.clear()
+        await web.rollback(last_good=True).wait_converged(check=True)
+        assert [release for _, release in world.starts] == ["v1"] * 4
+
+
 async def test_before_the_new_format_a_rollback_without_a_target_becomes_a_pause(monkeypatch):
     monkeypatch.setattr(bootstrap, "FORMAT", 9)
     async with open_world(1) as world:
