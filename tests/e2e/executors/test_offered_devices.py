@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from pyswarm import Cluster, InvalidArgument
+from pyswarm import Cluster, DeadlineExceeded, InvalidArgument
 from pyswarm.executors import CallableExecutor, ContainerExecutor, ProcessExecutor
 from pyswarm.testing import LocalSwarm, placement
 
@@ -36,13 +36,15 @@ async def test_a_negative_reservation_gets_a_warning():
         assert "-1 gpu is ignored" in model.warnings[0]
 
 
+async def serve(task):
+    await trio.sleep_forever()
+
+
+def offering(count):
+    return CallableExecutor({"serve": serve}, generic={"gpu": count})
+
+
 async def test_health_names_the_lack_of_devices_after_a_node_has_lost_one():
-    async def serve(task):
-        await trio.sleep_forever()
-
-    def offering(count):
-        return CallableExecutor({"serve": serve}, generic={"gpu": count})
-
     async with LocalSwarm(1, 0, executor=lambda _: offering(2), virtual_time=True, seed=1) as swarm:
         await swarm["node-1"].services.create("m", image="serve", replicas=2, generic={"gpu": 1})
         await swarm.advance(5)
@@ -57,6 +59,13 @@ async def test_another_letter_case_or_a_plural_is_explained(kind):
     async with Cluster.init(executor=CallableExecutor(generic={"gpu": 1})) as cluster:
         model = await cluster.services.create("model", command="true", generic={kind: 1})
         assert "offers gpu instead" in str(await model.explain())
+
+
+async def test_a_run_that_times_out_without_its_devices_names_them():
+    async with LocalSwarm(1, 0, executor=lambda _: offering(2), virtual_time=True, seed=1) as swarm:
+        with pytest.raises(DeadlineExceeded, match="insufficient resources") as caught:
+            await swarm["node-1"].run(["serve"], generic={"GPU": 1}, timeout=5)
+        assert "GPU" in caught.value.hint and "letter case" in caught.value.hint
 
 
 async def test_the_keyword_of_other_systems_gets_a_hint():

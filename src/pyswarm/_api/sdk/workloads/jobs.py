@@ -154,7 +154,10 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
 
     def timeout_error() -> DeadlineExceeded:
         suffix = f": {attempt.obstacle}" if attempt.obstacle else ""
-        return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{suffix}")
+        return DeadlineExceeded(
+            f"the job did not finish within {job.timeout:g} s{suffix}",
+            hint=attempt.hint if attempt.obstacle else "",
+        )
 
     if cluster._jobs.is_closed:
         raise _not_started_error()
@@ -184,6 +187,7 @@ class _Attempt:
     cluster: Cluster
     job: Job
     obstacle: str = ""
+    hint: str = ""  # for that obstacle
     avoided: list[str] = attrs.Factory(list)  # the nodes that could not start earlier attempts
 
     async def run(self) -> CompletedRun:
@@ -263,7 +267,18 @@ class _Attempt:
             if _has_finished(task):
                 self.obstacle = ""
                 return await _result(TaskHandle(self.cluster._backend, task), node, self.job)
-            self.obstacle = task.err
+            self.obstacle, self.hint = task.err, _devices_hint(task)
+
+
+def _devices_hint(task: Task) -> str:
+    """Return a hint for a task with generic resources that has no node; "" for any other task."""
+    kinds = ", ".join(one.kind for one in task.spec.resources.reservations.generic)
+    if task.node_id or not kinds:
+        return ""
+    return (
+        f"the job reserves {kinds}; check that a node offers enough under that name, in the same "
+        "letter case"
+    )
 
 
 @contextmanager
