@@ -166,6 +166,7 @@ class AgentSession:
         if description == self.description:
             return []
         self.description, self._describe_at = description, self._transfer_ends_at
+        self._has_resent_description = False
         return self.send_description(now) if now >= self._describe_at else []
 
     def send_description(self, now: float) -> list[Effect]:
@@ -225,7 +226,7 @@ class AgentSession:
         self._deadline = now + ANSWER_SECONDS
         effects: list[Effect] = [SessionFound(manager.addr)] if was_missed else []
         # An older request may have opened the session, even one from before this node's upgrade.
-        # The description is resent only once, so as not to flood a leader that always reports a
+        # Each description is resent only once, so as not to flood a leader that always reports a
         # different one.
         reported = message.node.description
         is_current = reported is None or reported == introduced(self.description)

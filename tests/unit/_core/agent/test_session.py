@@ -305,6 +305,16 @@ def test_description_changed_while_opening_a_session_is_sent() -> None:
     assert (opened(again), world.agent.session_id) == ([], "session-2"), "once is enough"
 
 
+def test_each_change_of_the_description_during_a_request_reaches_the_leader() -> None:
+    world = AgentHarness()
+    [hello] = opened(world.step(ManagersKnown((LEADER,))))
+    for name in ("node-7", "node-8", "node-9"):
+        world.step(DescriptionChanged(NodeDescription(hostname=name)))
+        registered = Node("n1", description=hello.description)
+        [hello] = opened(world.say(SessionOpened(f"before-{name}", 5.0, registered, (LEADER,))))
+        assert hello.description.hostname == name
+
+
 def test_session_opened_by_a_pre_upgrade_request_is_reopened() -> None:
     """The old request arrives late, and the leader sends no published ports to an old version."""
     world = AgentHarness()
