@@ -33,6 +33,25 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus,
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
+@pytest.mark.parametrize(("members", "starts"), [(4, False), (2, True), (1, True)])
+def test_a_budget_is_not_exceeded_for_room_that_an_earlier_gang_would_take(members, starts):
+    steps = (
+        ("create", "large", Need(cpus=4, replicas=4, priority=1, budget=1)),
+        ("create", "small", Need(replicas=4, gpus=0.5, priority=1, budget=2)),
+        ("create", "job", Need(cpus=3, mode="replicated-job", priority=2)),
+        ("rest",),
+        ("create", "earlier", Need(cpus=3, replicas=2, priority=2, is_gang=True)),
+        ("change", "large", {"cpus": 3}),
+        ("end_jobs", 65, 1),
+        ("rest",),
+        ("create", "later", Need(replicas=members, priority=2, is_gang=True)),
+        ("rest",),
+    )
+    machines = Machine("node-2", 4, 4, 2, "a"), Machine("node-3", 4, 4, 4, "c")
+    judge = run("standalone", History(machines, steps))
+    assert (judge.found, bool(judge.world.active("later"))) == ({}, starts)
+
+
 @pytest.mark.long
 @pytest.mark.seeds("seed", range(4), others=pytest.mark.release)
 def test_a_swarm_keeps_the_rules(seed):

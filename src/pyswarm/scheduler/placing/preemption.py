@@ -7,7 +7,8 @@ frees enough room. A gang is one victim, which frees room on all its nodes.
 
 A victim is *protected* if stopping it would exceed its service's budget. Protected tasks are put
 back before all others, and a node that needs such a victim is used only if no other node has room.
-A task that results from planned work never uses such a node, and waits instead.
+A task that results from planned work never uses such a node, and waits instead. So does a task
+whose room would go to an earlier task that waits in this way.
 
 Apart from that, the best node is the node whose most important victim has the lowest priority, so a
 node that needs no victims comes first. Ties are broken by the service's placement preferences,
@@ -157,6 +158,7 @@ class Preemption:
         self._is_volatile = False  # whether a victim's cost depends on tasks on other nodes
         self._packs = type(state.strategy) is BinPack
         self._respects_budgets = True  # whether tasks of planned work avoid protected victims
+        self._gives_way = False  # whether the other tasks avoid them too
 
     def search(self, waiting: Waiting, own_nodes: Sequence[NodeInfo]) -> Steps[None]:
         """Find room for as many tasks as possible, in their order."""
@@ -175,7 +177,12 @@ class Preemption:
                 yield sum(
                     search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
                 )
-        if self.held_back and first_group(waiting).policy.is_gang:
+        exceeds_budget = any(victim.priority > self._priority for victim in self.victims)
+        may_give_way = exceeds_budget and self._respects_budgets and not self._gives_way
+        if may_give_way and (yield from self._loses_room_to_earlier(waiting)):
+            self._gives_way, self.victims, self._stopped = True, [], {}
+            yield from self.search(waiting, own_nodes)
+        elif self.held_back and first_group(waiting).policy.is_gang:
             # A gang that lacks room even beyond the budgets does not wait for a budget.
             unbounded = Preemption(self._state, self._answers, self._priority, self._own)
             unbounded._respects_budgets = False
@@ -275,7 +282,11 @@ class Preemption:
             if (
                 exceeds_budget
                 and self._respects_budgets
-                and (is_planned(task) or self._are_awaited(vacancies.values(), group))
+                and (
+                    self._gives_way
+                    or is_planned(task)
+                    or self._are_awaited(vacancies.values(), group)
+                )
             ):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = task_of(protected.tasks[0]).service_name
@@ -287,19 +298,68 @@ class Preemption:
                 offer(index, self._vacancy(state.node_at(index), group))
                 yield search_work(state.node_at(index))
 
-    def _are_awaited(self, vacancies: Iterable[Vacancy | None], group: TaskGroup) -> bool:
-        """Return whether the earlier tasks that wait for a budget would take all this room as soon
-        as it is free. Exceeding the budget would then gain nothing for ``group``."""
-        state = self._state
-        held = ((id, state.waiting.get(id)) for id in state._agenda.held_back)
-        earlier = {
+    def _earlier_held_back(self, group: TaskGroup) -> dict[str, TaskGroup]:
+        """Return the tasks ahead of ``group`` that wait for a budget, each with its group."""
+        held = ((id, self._state.waiting.get(id)) for id in self._state._agenda.held_back)
+        return {
             id: other
             for id, other in held
             if other is not None
             and other.service_id != group.service_id
             and other.turn < group.turn
-            if not (other.policy.is_gang or other.has_limits)  # these may be unable to use the room
+            and not other.has_limits  # it may be unable to use the room
         }
+
+    def _loses_room_to_earlier(self, waiting: Waiting) -> Steps[bool]:
+        """Return whether earlier tasks that wait for a budget would take the room of the victims,
+        and leave these tasks too little even after further preemptions. If a gang is involved,
+        that depends on all victims together, so :meth:`_are_awaited` cannot tell."""
+        state, group = self._state, first_group(waiting)
+        held = self._earlier_held_back(group)
+        earlier = sorted(held.values(), key=attrgetter("turn"))
+        if not any(group.policy.is_gang or other.policy.is_gang for other in earlier):
+            return False
+        nodes = untouched = [without(info, self._is_gone) for info in state.by_id.values()]
+        for service_id in dict.fromkeys(other.service_id for other in earlier):
+            is_gang = state.policy(service_id).is_gang
+            tasks = [
+                (other, task)
+                for other in state._groups_of(service_id)
+                for task in other.tasks.values()
+                if is_gang or task.id in held
+            ]
+            filled, placed = yield from self._first_fit(nodes, tasks)
+            if placed == len(tasks) or (placed and not is_gang):
+                nodes = filled
+        if nodes is untouched:
+            return False
+        emptied = [without(info, self._may_preempt) for info in nodes]
+        _, placed = yield from self._first_fit(emptied, waiting)
+        return placed < (len(waiting) if group.policy.is_gang else 1)
+
+    def _first_fit(
+        self, nodes: list[NodeInfo], tasks: Waiting
+    ) -> Steps[tuple[list[NodeInfo], int]]:
+        """Return copies of the nodes on which the tasks have reserved anew, and how many fit."""
+        ids, remaining, filled = {task.id for _, task in tasks}, list(tasks), []
+        for info in nodes:
+            trial = without(info, lambda holder: is_queued(holder) and task_of(holder).id in ids)
+            unplaced = []
+            for group, task in remaining:
+                if group.shape.admits(trial) and self._state.has_room(trial, group):
+                    trial._put(reservation_for(task, trial))
+                else:
+                    unplaced.append((group, task))
+            yield search_work(info) + len(remaining)
+            remaining = unplaced
+            filled.append(trial)
+        return filled, len(tasks) - len(remaining)
+
+    def _are_awaited(self, vacancies: Iterable[Vacancy | None], group: TaskGroup) -> bool:
+        """Return whether the earlier tasks that wait for a budget would take all this room as soon
+        as it is free. Exceeding the budget would then gain nothing for ``group``."""
+        state, held = self._state, self._earlier_held_back(group)
+        earlier = {id: other for id, other in held.items() if not other.policy.is_gang}
         for vacancy in filter(None, vacancies):
             trial = without(vacancy.node, lambda holder: False)
             for id, other in list(earlier.items()):
