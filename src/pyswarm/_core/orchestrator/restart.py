@@ -93,7 +93,7 @@ class Restarts(LoadsInSteps):
         self._to_check: Backlog[str] = Backlog()  # tasks to check
         self._delays: Deadlines[str] = Deadlines()  # by task id
         self._waiting: dict[str, dict[str, None]] = {}  # old task -> successors waiting for its end
-        # Service -> tasks that start after it.
+        # Service -> tasks that start after it, or that stay on a drained node while it serves.
         self._waiting_for_service: dict[str, dict[str, None]] = {}
         self._earlier_runs: dict[str, str] = {}  # job -> a task to wait for, during one call
         self._start_loading(self._load(view), in_steps)
@@ -139,8 +139,8 @@ class Restarts(LoadsInSteps):
     def _on_task(self, tx: Transaction, change: Change) -> None:
         old: Task | None = change.old
         new: Task | None = change.new
-        if self._waiting_for_service and new is not None:
-            self._to_check.update(self._waiting_for_service.pop(new.service_id, ()))
+        if self._waiting_for_service and (task := new or old) is not None:
+            self._to_check.update(self._waiting_for_service.pop(task.service_id, ()))
         if old is not None and old.desired_state is TaskState.READY:
             # The task is queued again below if it still waits.
             for waiting in self._waiting_for_service.values():
@@ -179,6 +179,8 @@ class Restarts(LoadsInSteps):
         stays = service is not None and (
             stays_for_now(tx, service, task, node) or serves_drain(tx, service, node)
         )
+        if stays and task.slot and task.state < TaskState.RUNNING:  # see `holds_gang_together`
+            self._waiting_for_service.setdefault(task.service_id, {})[task.id] = None
         if task.desired_state is TaskState.READY:
             leaves = _is_drained(node) and not stays and not has_ended(task)
             if not leaves and not self._may_start(tx, task, now):
@@ -314,10 +316,11 @@ def _successor(
 ) -> tuple[Task, Reason]:
     """Build the successor of ``task`` from ``template``, and return it with its reason."""
     node, now, is_moved = tx.node(task.node_id), tx.now, _is_moved(tx, service, task)
-    is_planned = is_moved or (
-        node is not None
-        and (node.state is NodeState.DISCONNECTED or (_is_drained(node) and not is_pinned(service)))
-    )
+    # A failed pull is repeated on the same node, even if that is drained, so it needs its delay.
+    has_failed_pull = bool(task.pull_node) and ended_by_itself(task)
+    leaves_drain = _is_drained(node) and not is_pinned(service) and not has_failed_pull
+    is_disconnected = node is not None and node.state is NodeState.DISCONNECTED
+    is_planned = is_moved or is_disconnected or leaves_drain
     # A successor that names its predecessor preempts only within budgets.
     is_failure = has_stopped(task, tx) and task.err != NODE_UNFIT
     # Failures of another spec do not count.

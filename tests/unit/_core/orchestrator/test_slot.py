@@ -19,6 +19,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, available_slots
+from pyswarm.model.draining import GRACEFUL, drained
 from pyswarm.model.pulls import PULLS_LABEL
 from pyswarm.model.specs import Placement
 from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec, reported
@@ -67,7 +68,7 @@ def test_a_withdrawn_candidate_is_not_mistaken_for_an_incumbent_that_was_lost(fo
     assert world.status(WEB).state is UpdateState.COMPLETED
 
 
-def pulling_in_every_slot(replicas, **fields):
+def pulling_in_every_slot(replicas, failure_action=FailureAction.ROLLBACK, **fields):
     """Return a swarm whose update has just begun, the old tasks, and the new ones."""
     world = ReconcilerHarness(1)
 
@@ -78,7 +79,7 @@ def pulling_in_every_slot(replicas, **fields):
         tx.update(replace(tx.swarm, format=10), WHY)
 
     world.turn(enable_pulls)
-    update = UpdateConfig(parallelism=replicas, failure_action=FailureAction.ROLLBACK)
+    update = UpdateConfig(parallelism=replicas, failure_action=failure_action)
     world.create(make_spec(replicas=replicas, update=update, **fields))
     world.run(10)
     before = world.live(WEB)
@@ -152,6 +153,40 @@ def test_slots_that_wait_for_the_budget_do_not_each_read_all_tasks(monkeypatch):
         return sum(size >= replicas for size in sizes)
 
     assert 0 < reads_of_all_tasks(12) == reads_of_all_tasks(6)
+
+
+def drain_gracefully(world, node_id):
+    def drain(tx):
+        node = tx.node(node_id)
+        tx.update(replace(node, spec=drained(node.spec, GRACEFUL)), WHY)
+
+    world.turn(drain)
+
+
+def test_a_pull_that_fails_on_a_drained_node_is_repeated_only_after_the_restart_delay():
+    one_per_node = Placement(max_replicas=1)
+    world, [old], _ = pulling_in_every_slot(1, FailureAction.CONTINUE, placement=one_per_node)
+    world.change(WEB, replicas=2)
+    drain_gracefully(world, "n1")  # it waits for the new replica, which has no node
+    world.change(WEB, image="app:3")
+    pulling = Slot.of(world.store, old).candidate
+    refusal = TaskStatus(TaskState.REJECTED, err="no such image")
+    world.turn(lambda tx: record_pull(tx, tx.task(pulling.id), refusal))
+    again = Slot.of(world.store, pulling).candidate
+    assert again.id != pulling.id and again.pull_node
+    assert again.start_after == again.created_at + 5
+
+
+def test_a_member_that_has_not_started_leaves_a_drained_node_once_its_gang_stops_serving():
+    world = ReconcilerHarness(2)
+    labels = {MAX_UNAVAILABLE: "1", "pyswarm.scheduling.gang": "true"}
+    world.create(make_spec(replicas=2, labels=labels, placement=Placement(max_replicas=1)))
+    serving, starting = world.tasks(WEB)
+    world.report(serving, TaskState.RUNNING)
+    drain_gracefully(world, starting.node_id)
+    assert world.store.task(starting.id).desired_state is TaskState.RUNNING
+    world.report(serving, TaskState.FAILED, "exit code 1")
+    assert world.store.task(starting.id).desired_state is TaskState.SHUTDOWN
 
 
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
