@@ -19,6 +19,7 @@ FORMATS = {
     "1741a440": 7,
     "7da450cb": 8,
     "dd785464": 9,
+    "aa500e071": 10,
 }
 """The storage format of each release, from the oldest to the newest."""
 

@@ -71,4 +71,7 @@ ADDITIONS = {
         secrets.rotate:rerun_jobs secrets.rotate_together:rerun_jobs service.rollback:last_good
         stack.rollback:only_own
     """,
+    11: """
+
+    """,
 }
