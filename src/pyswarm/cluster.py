@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -61,6 +62,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self._viewed: Cluster | None = None
         self._closed = trio.Event()  # set at the end of the cluster's block
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
+        self._result_reads = WeakValueDictionary[str, trio.Semaphore]()  # of those, by node id
         self._candidates = CallsInProgress()  # the singletons and controllers
         self._lock_names: list[str] = []  # of the locks that it holds, and of its autoscalers
         # The running controllers, whose metrics the collector reports.

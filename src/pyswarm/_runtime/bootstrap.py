@@ -56,6 +56,7 @@ from pyswarm._io.ioutil.net.addresses import (
 )
 from pyswarm._io.ioutil.observe import Observer, SafeObserver, log_event
 from pyswarm._io.ioutil.outcomes import TrackedWrites, write_attempt
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._io.ioutil.user_calls import is_async
 from pyswarm._runtime.backups.backup_restore import claim_location, release_store
 from pyswarm._runtime.backups.object_store import BackupLocation, as_policy
@@ -530,7 +531,7 @@ async def _create_node(
     )
     make_machine = partial(NodeMachine, config, SystemClock().monotonic())
     if disk.is_persistent and config.log is not None and config.log.snapshot is not None:
-        machine = await trio.to_thread.run_sync(make_machine)  # it decodes the whole snapshot
+        machine = await in_thread(make_machine)  # it decodes the whole snapshot
     else:
         machine = make_machine()
     disk.belongs_to(identity)
@@ -726,7 +727,7 @@ async def reopen_disk(
         return read()
     # A storage may hang, and has no lock that an abandoned thread would keep.
     is_storage = not isinstance(state_dir, str | os.PathLike)
-    return await trio.to_thread.run_sync(read, abandon_on_cancel=is_storage)
+    return await in_thread(read, abandon=is_storage)
 
 
 async def _open_new_disk(

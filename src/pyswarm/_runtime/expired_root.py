@@ -9,13 +9,13 @@ this, because the cause may be a wrong clock.
 from __future__ import annotations
 
 import attrs
-import trio
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node import RecoveredLog
 from pyswarm._core.node.snapshots import replay_log
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._runtime.location import Location, first_credentials
 from pyswarm._runtime.node_disk import Disk, RecoveredState
 from pyswarm._runtime.recovery import make_new_cluster
@@ -42,7 +42,7 @@ async def make_cluster_with_new_root(
     recovered = await make_new_cluster(disk, recovered, location.addr)
     record, forced, old = recovered.record, recovered.log, disk.certificates.load()
     assert record is not None and forced is not None and old is not None
-    swarm = (await trio.to_thread.run_sync(replay_log, forced)).swarm
+    swarm = (await in_thread(replay_log, forced)).swarm
     swarm, log = await with_valid_root(swarm, forced, record.identity.node_id)
     new = await first_credentials(location, swarm, record.identity)
     assert new is not None
@@ -67,7 +67,7 @@ async def with_valid_root(
     else:
         root = RootCA.create(SystemClock().realtime())
         spec = replace(spec, ca=replace(spec.ca, external_cas=()))
-    store = await trio.to_thread.run_sync(replay_log, log)
+    store = await in_thread(replay_log, log)
     tx = store.begin(log.entries[-1].index + 1, store.stamp)
     state = initial_state(root, fips=swarm.fips)
     swarm = tx.update(replace(tx.swarm, spec=spec, root_ca=state), Reason("new-cluster"))

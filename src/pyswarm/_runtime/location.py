@@ -17,6 +17,7 @@ from pyswarm._core.node.base.record import NodeRecord
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.net import addresses
 from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
@@ -75,7 +76,7 @@ class Location:
         self.network.credentials = credentials
         if now <= credentials.certificate.not_after or log is None or not record.member_id:
             return
-        store = await trio.to_thread.run_sync(expiry.replay_log, log)
+        store = await in_thread(expiry.replay_log, log)
         try:
             self.use_credentials(
                 disk,
@@ -90,7 +91,7 @@ class Location:
                 ) from None
 
     async def _sign_restored(self, disk: Disk, record: NodeRecord, log: RecoveredLog) -> None:
-        swarm = (await trio.to_thread.run_sync(expiry.replay_log, log)).swarm
+        swarm = (await in_thread(expiry.replay_log, log)).swarm
         try:
             self.use_credentials(disk, await first_credentials(self, swarm, record.identity))
         except Unavailable as problem:

@@ -13,6 +13,9 @@ from a lost one. Nodes before 1.3 take a probe for a repetition of the last requ
 A command must never run twice. Its first request therefore only opens the stream, and its second
 starts it. A node that has forgotten the stream, as after a restart, refuses all but the first.
 A log then continues on a new stream, after its last line.
+
+A node answers every request. A stream that waits for a place (:mod:`.log_places`) gets empty
+responses meanwhile, and one that is refused gets the error.
 """
 
 from __future__ import annotations
@@ -31,14 +34,14 @@ from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import LogLine, TaskGone
 from pyswarm._core.agent.executor import Stream
 from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._runtime.callers import current_caller
+from pyswarm._runtime.callers import NAME_CHARACTERS_MAX, client, current_caller
+from pyswarm._runtime.log_places import SUBJECT, LogPlaces, Place
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import wire
 from pyswarm.errors import (
     FailedPrecondition,
     Internal,
     InvalidArgument,
-    ResourceExhausted,
     SwarmError,
     TaskFailed,
     Unavailable,
@@ -47,15 +50,22 @@ from pyswarm.errors import (
 )
 from pyswarm.executors.task_commands import running_command
 from pyswarm.model import Task
+from pyswarm.model.formats import format_of
+from pyswarm.model.limits import Limit, truncated
 
 # The maximum lines in one message: about ten kilobytes, so that a reader can stop soon.
 BATCH_LINES_MAX = 256
 BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
+FOLLOWED_BYTES = 8 * BATCH_BYTES
+"""The messages of all followers share this size, or they could fill the queue to a manager, which
+would then drop the node's other messages."""
 POLL_S = 5.0  # how long a node waits for lines before it answers with an empty batch
 RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time without a new request, a probe is sent
 ATTEMPTS_MAX = 3  # after so many of those periods without a sign of life, the node counts as gone
 IDLE_S = 30.0  # a node stops reading a log after this long without a request or a probe
-STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
+COMMANDS = Limit("commands that a node runs for managers", 256, "run fewer at a time")
+"""A manager's commands in its own tasks do not count. They hold only their caller's streams."""
+CALLERS_FORMAT = 11  # the first format whose nodes accept the name of a log's reader
 CHUNKS_AHEAD = 16  # how much of a command's output waits for its reader: about one message
 URGENT_ARGUMENTS_MAX = 4096  # a command with more characters must not delay heartbeats
 FORGOTTEN = "stream_forgotten"  # a detail of the error for a stream that its node does not know
@@ -83,11 +93,12 @@ class LogQuery:
 @attrs.frozen
 class LogsRequest:
     """A reader requests the next lines. ``stream`` identifies the reader, and ``question`` is the
-    request's sequence number, starting at 1."""
+    request's sequence number, starting at 1. The readers of one ``caller`` share their places."""
 
     stream: int
     question: int
     query: LogQuery
+    caller: str = ""
 
 
 @attrs.frozen
@@ -243,7 +254,7 @@ class _Reader:
 
 
 @attrs.define
-class _Position:
+class LogPosition:
     """How much of a log has been delivered, so that a new stream can continue there."""
 
     query: LogQuery
@@ -270,6 +281,15 @@ class _Position:
         self._time, self._count, self._to_skip = line.time, self._count + 1, 0
         return True
 
+    def only_new(self, put: LineSink) -> LineSink:
+        """Return a sink that notes all lines, and passes the new ones to ``put``."""
+
+        async def put_new(lines: Lines) -> None:
+            if new_lines := tuple(filter(self.advance, lines)):
+                await put(new_lines)
+
+        return put_new
+
 
 class LogBroker(Broker):
     """Sends the logs of this node's tasks, and fetches the logs of tasks on other nodes."""
@@ -279,7 +299,9 @@ class LogBroker(Broker):
             node, nursery, LogsRequest, CommandRequest, LogsCancel, LogsResponse, LogsProbed
         )
         self._serving: dict[tuple[str, int], _Served] = {}
+        self._commands: set[tuple[str, int]] = set()  # those keys that belong to commands
         self._reading: dict[int, _Reader] = {}
+        self._places = LogPlaces(node.observe)
 
     def _take(
         self, sender: str, addr: str, message: Request | LogsCancel | LogsResponse | LogsProbed
@@ -301,11 +323,13 @@ class LogBroker(Broker):
         elif error := self._refusal(message):
             response = LogsResponse(message.stream, message.question, (), True, error.to_wire())
             self._node.send(addr, response, sender)
-        elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
+        elif not self._nursery.cancel_scope.cancel_called:
             send, requests = trio.open_memory_channel[Request](2)
             send.send_nowait(message)
             self._serving[key] = _Served(send)
-            self._nursery.start_soon(self._serve, key, addr, message.query, requests)
+            if isinstance(message, CommandRequest):
+                self._commands.add(key)
+            self._nursery.start_soon(self._serve, key, addr, message, requests)
 
     def _refusal(self, request: Request) -> SwarmError | None:
         """Return why a request cannot open a new stream, if it cannot."""
@@ -314,11 +338,9 @@ class LogBroker(Broker):
                 "the task's node has restarted, or lost contact with the caller",
                 details={FORGOTTEN: True},
             )
-        if isinstance(request, CommandRequest) and len(self._serving) >= STREAMS_MAX:
-            return ResourceExhausted(
-                f"the task's node already serves {STREAMS_MAX} logs and commands",
-                hint="run fewer at a time",
-            )
+        if isinstance(request, CommandRequest) and len(self._commands) >= COMMANDS.maximum:
+            COMMANDS.reached(self._node.observe)
+            return COMMANDS.exhausted(SUBJECT)
         return None
 
     # -- serving
@@ -327,11 +349,11 @@ class LogBroker(Broker):
         self,
         key: tuple[str, int],
         addr: str,
-        query: LogQuery | CommandQuery,
+        first: Request,
         requests: trio.MemoryReceiveChannel[Request],
     ) -> None:
-        is_command = isinstance(query, CommandQuery)
-        response = LogsResponse(key[1], 1 if is_command else 0)
+        response = LogsResponse(key[1], 1 if isinstance(first, CommandRequest) else 0)
+        caller = first.caller if isinstance(first, LogsRequest) else ""
 
         async def next_new_request() -> Request | None:
             while request := await _next_request(requests):
@@ -348,13 +370,21 @@ class LogBroker(Broker):
             with self._serving[key].scope:
                 if (request := await next_new_request()) is None:
                     return
-                async with self._batches(query) as batches:
+                async with self._batches(first.query, caller, is_remote=True) as batches:
                     while request is not None:
-                        response = await _answer(batches, request)
+                        response = await _answer(
+                            batches, request, partial(self._batch_bytes, request)
+                        )
                         self._node.send(addr, response, key[0])
                         request = await next_new_request()
         finally:
             del self._serving[key]
+            self._commands.discard(key)
+
+    def _batch_bytes(self, request: Request) -> int:
+        if isinstance(request, LogsRequest) and request.query.follow:
+            return min(BATCH_BYTES, FOLLOWED_BYTES // (self._places.remote_followers + 1))
+        return BATCH_BYTES
 
     async def _command_output(self, query: CommandQuery) -> AsyncGenerator[LogLine, None]:
         executor, task_id = self._node.bridge.executor, query.task_id
@@ -377,34 +407,45 @@ class LogBroker(Broker):
         yield LogLine(cast("Stream", "exit"), 0.0, b"%d" % code)
 
     @asynccontextmanager
-    async def _batches(self, query: LogQuery | CommandQuery) -> AsyncIterator[_Batches]:
+    async def _batches(
+        self, query: LogQuery | CommandQuery, caller: str, *, is_remote: bool
+    ) -> AsyncIterator[_Batches]:
         """Yield a log or a command's output on this node, in batches."""
         ahead = BATCH_LINES_MAX if isinstance(query, LogQuery) else CHUNKS_AHEAD
         send, receive = trio.open_memory_channel[LogLine](ahead)
-        batches = _Batches(receive)
+        batches = _Batches(receive, Place(caller))
         executor = self._node.bridge.executor
 
-        async def pump() -> None:
-            if isinstance(query, LogQuery):
-                lines = executor.logs(
-                    query.task_id, since=query.since, follow=query.follow, tail=query.tail
+        async def copy(lines: AsyncGenerator[LogLine, None]) -> None:
+            async with aclosing(lines) as open_lines:
+                async for line in open_lines:
+                    if isinstance(query, LogQuery) and not query.includes(line):
+                        continue
+                    try:  # a checkpoint after each line would make batches of one
+                        send.send_nowait(line)
+                    except trio.WouldBlock:
+                        await send.send(line)
+
+        async def copy_log(log: LogQuery) -> None:
+            async with self._places.holding(batches.place, follows=log.follow, is_remote=is_remote):
+                await copy(
+                    executor.logs(log.task_id, since=log.since, follow=log.follow, tail=log.tail)
                 )
-            else:
-                lines = self._command_output(query)
-            async with send:
+                send.close()
+                batches.is_complete = True
+                await batches.ended.wait()  # places also bound the lines in memory and in flight
+
+        async def pump() -> None:
+            with send:
                 try:
-                    async with aclosing(lines) as open_lines:
-                        async for line in open_lines:
-                            if isinstance(query, LogQuery) and not query.includes(line):
-                                continue
-                            try:  # a checkpoint after each line would make batches of one
-                                send.send_nowait(line)
-                            except trio.WouldBlock:
-                                await send.send(line)
+                    if isinstance(query, LogQuery):
+                        await copy_log(query)
+                    else:
+                        await copy(self._command_output(query))
                 except TaskGone:
                     pass  # nothing was written, or all of it is gone: the log is empty
                 except SwarmError as problem:
-                    batches.error = problem
+                    batches.error = None if batches.is_complete else problem
                 except Exception as bug:  # it fails this reader, not the node
                     batches.error = Internal(exception_text(bug))
 
@@ -429,7 +470,7 @@ class LogBroker(Broker):
         Raises ``Unavailable`` if that node does not answer, and the errors of its executor.
         """
         if node_id == self._node.machine.node_id:
-            async with self._batches(query) as batches:
+            async with self._batches(query, _caller_name(), is_remote=False) as batches:
                 while (lines := await batches.take()) is not None:
                     await put(lines)
             if batches.error is not None:
@@ -438,15 +479,10 @@ class LogBroker(Broker):
         if isinstance(query, CommandQuery):
             await self._read_stream(node_id, addr, query, put)
             return
-        position = _Position(query)
-
-        async def put_new(lines: Lines) -> None:
-            if new_lines := tuple(filter(position.advance, lines)):
-                await put(new_lines)
-
+        position = LogPosition(query)
         while True:
             try:
-                await self._read_stream(node_id, addr, position.rest(), put_new)
+                await self._read_stream(node_id, addr, position.rest(), position.only_new(put))
                 return
             except Unavailable as error:
                 if FORGOTTEN not in error.details:
@@ -457,11 +493,13 @@ class LogBroker(Broker):
     ) -> None:
         def send(question: int) -> bool:
             if isinstance(query, LogQuery):
-                return self._node.send(addr, LogsRequest(stream, question, query), node_id)
+                return self._node.send(addr, LogsRequest(stream, question, query, caller), node_id)
             command = query if question == 1 else attrs.evolve(query, argv=())  # the node has them
             return self._node.send(addr, CommandRequest(stream, question, command), node_id)
 
-        stream = next(self._numbers)
+        node = self._node.store.node(node_id)
+        knows_callers = node is not None and format_of(node.description) >= CALLERS_FORMAT
+        stream, caller = next(self._numbers), _caller_name() if knows_callers else ""
         reader = self._reading[stream] = _Reader(node_id, send)
         try:
             async with run_alongside(reader.keep_open):
@@ -478,22 +516,33 @@ class LogBroker(Broker):
             self._node.send(addr, LogsCancel(stream), node_id)
 
 
+def _caller_name() -> str:
+    """Return the name under which the current task's caller gets a share of a node's places."""
+    caller = client.get()
+    return truncated(f"{caller.via} {caller.user}", NAME_CHARACTERS_MAX)
+
+
 class _Batches:
     """Lines of one task that wait for the next request."""
 
-    def __init__(self, receive: trio.MemoryReceiveChannel[LogLine]) -> None:
+    def __init__(self, receive: trio.MemoryReceiveChannel[LogLine], place: Place) -> None:
         self._receive = receive
+        self.place = place
+        self.is_complete = False  # whether all lines have been taken or wait here
+        self.ended = trio.Event()  # set when the reader has seen the end
         self.error: SwarmError | None = None  # the executor's error, which ended the log
 
-    async def take(self) -> Lines | None:
+    async def take(self, enough_bytes: Callable[[], int] = lambda: BATCH_BYTES) -> Lines | None:
         """Wait for at least one line, and return the available lines; None at the end of the
         log."""
         try:
             lines = [await self._receive.receive()]
         except trio.EndOfChannel:
+            self.ended.set()
             return None
-        size = len(lines[0].data)
-        while len(lines) < BATCH_LINES_MAX and size < BATCH_BYTES:
+        self.place.advanced_at = trio.current_time()
+        size, enough = len(lines[0].data), enough_bytes()  # it may have changed during the wait
+        while len(lines) < BATCH_LINES_MAX and size < enough:
             try:
                 lines.append(self._receive.receive_nowait())
             except (trio.WouldBlock, trio.EndOfChannel):
@@ -509,10 +558,12 @@ async def _next_request(requests: trio.MemoryReceiveChannel[Request]) -> Request
     return None
 
 
-async def _answer(batches: _Batches, request: Request) -> LogsResponse:
+async def _answer(
+    batches: _Batches, request: Request, enough_bytes: Callable[[], int]
+) -> LogsResponse:
     """Return the next lines or the end of the log, or an empty response after ``POLL_S``."""
     with trio.move_on_after(POLL_S):
-        lines = await batches.take()
+        lines = await batches.take(enough_bytes)
         if lines is not None:
             return LogsResponse(request.stream, request.question, lines)
         error = batches.error.to_wire() if batches.error is not None else None
@@ -552,7 +603,7 @@ def _decode_line(stream: Any, time: Any, data: Any) -> LogLine:
 
 
 def _decode_request(content: Any) -> LogsRequest:
-    stream, question, task_id, since, follow, tail, stdout, stderr = content
+    stream, question, task_id, since, follow, tail, stdout, stderr, *caller = content
     check = wire.check_plain
     query = LogQuery(
         check(task_id, str),
@@ -562,7 +613,8 @@ def _decode_request(content: Any) -> LogsRequest:
         check(stdout, bool),
         check(stderr, bool),
     )
-    return LogsRequest(check(stream, int), check(question, int), query)
+    name = check(caller[0], str) if caller else ""
+    return LogsRequest(check(stream, int), check(question, int), query, name)
 
 
 def _decode_command(content: Any) -> CommandRequest:
@@ -574,7 +626,8 @@ def _decode_command(content: Any) -> CommandRequest:
 
 
 def _encode_request(request: Request) -> Any:
-    return (request.stream, request.question, *attrs.astuple(request.query))
+    caller = (request.caller,) if isinstance(request, LogsRequest) and request.caller else ()
+    return (request.stream, request.question, *attrs.astuple(request.query), *caller)
 
 
 def _request_lane(request: Request) -> wire.Lane:

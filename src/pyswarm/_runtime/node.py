@@ -23,7 +23,7 @@ Calls and their retries are in :mod:`~.node_calls`, and messages to and from pee
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -69,7 +69,7 @@ from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm._io.ioutil.host.disk_space import DiskSpace
 from pyswarm._io.ioutil.host.temporary import has_temporary_directory
 from pyswarm._io.ioutil.loops import trio_loop
-from pyswarm._io.ioutil.observe import Counters, Observer, SafeObserver, log_event
+from pyswarm._io.ioutil.observe import Counters, Observer, ReachedLimits, SafeObserver, log_event
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm._runtime.backups.backup_progress import RunningBackup
 from pyswarm._runtime.certificate_check import CertificateCheck
@@ -85,6 +85,7 @@ from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
 from pyswarm.errors import Compacted
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.model import Sealed
+from pyswarm.model.limits import LIMIT_REACHED
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
@@ -119,6 +120,7 @@ class RunningNode:
         self.observer: Observer = (
             SafeObserver(observer, name) if observer is not None else Counters()
         )
+        self.reached_limits: ReachedLimits = ReachedLimits()
         self.halted: Halted | None = None
         self.lag_s: float = 0.0
         self.plugin_faults: PluginFaults = PluginFaults(clock.monotonic)
@@ -164,7 +166,7 @@ class RunningNode:
         """Functions that complete an outgoing message of the machine and send it, by message
         class."""
         self.drivers: SecretDrivers = SecretDrivers(
-            machine, self.plugin_faults, lambda done: self.driver.post(done)
+            machine, self.plugin_faults, lambda done: self.driver.post(done), self.observe
         )
         self.driver: Driver = driver_class()(
             machine,
@@ -327,14 +329,18 @@ class RunningNode:
                 self.disk.drop_log()
                 self._listeners.wake_all()  # a demoted manager installs no further commit
             case Observed(event, fields, level):
-                log_event(self.machine.config.description.hostname, event, level, fields)
-                self.observer.event(event, fields)
+                self._log(event, level, fields)
             case Halted():
                 self._on_halted(effect)
             case AgentStopped():
                 pass
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
+
+    def _log(self, event: str, level: str, fields: Mapping[str, Any]) -> None:
+        if event != LIMIT_REACHED or self.reached_limits.note(fields, self.clock.monotonic()):
+            log_event(self.machine.config.description.hostname, event, level, fields)
+            self.observer.event(event, fields)
 
     def _current_sealer(self) -> Sealer:
         keys = self.machine.store.swarm.sealing_keys

@@ -23,6 +23,7 @@ from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.base.record import RECORD, is_init_unfinished
 from pyswarm._core.store.entry import stated_format
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._runtime.tls.keyfiles import CertificateFiles, CertificateRecord
 from pyswarm.errors import Cancelled, InvalidArgument, NewerFormat
 from pyswarm.model import Identity, Task, TaskStatus
@@ -400,8 +401,8 @@ async def set_aside(
     disk.trim_log()
     await disk.aclose()
     if isinstance(state, str | os.PathLike):
-        return str(await trio.to_thread.run_sync(FileDirectory.set_aside, state))
-    return await trio.to_thread.run_sync(set_aside_values, state, disk.format)
+        return str(await in_thread(FileDirectory.set_aside, state))
+    return await in_thread(set_aside_values, state, disk.format)
 
 
 def open_disk(

@@ -19,6 +19,7 @@ from pyswarm._core.agent.abilities import ListsProcesses, ReachesTasks
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm._io.ioutil.host.process_table import listening
 from pyswarm._io.ioutil.net.addresses import HostPort, is_local_address
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm.errors import SwarmError
 from pyswarm.executors.function import CallableExecutor
 from pyswarm.model.specs import Healthcheck
@@ -118,19 +119,19 @@ class NetworkProbes:
         """Return where a task listens. Functions share this process, so only its sockets at the
         target port count for them."""
         if isinstance(self._executor, CallableExecutor):
-            sockets = await trio.to_thread.run_sync(listening, (os.getpid(),), "tcp", (port,))
+            sockets = await in_thread(listening, (os.getpid(),), "tcp", (port,))
             return [address for address in sockets if address[1] == port]
         if isinstance(self._executor, ListsProcesses):
             with suppress(SwarmError):
                 pids = await self._executor.processes(task_id)
-                return await trio.to_thread.run_sync(listening, pids, "tcp")
+                return await in_thread(listening, pids, "tcp")
         return []
 
 
 async def _connect(host: str, port: int, open_in_router: OpenSocket | None) -> trio.SocketStream:
     if open_in_router is None or not host.endswith(ROUTER_ZONE):
         return await trio.open_tcp_stream(host, port)
-    opened = await trio.to_thread.run_sync(open_in_router, socket.SOCK_STREAM)
+    opened = await in_thread(open_in_router, socket.SOCK_STREAM)
     sock = trio.socket.from_stdlib_socket(opened)
     try:
         await sock.connect((host.removesuffix(ROUTER_ZONE), port))

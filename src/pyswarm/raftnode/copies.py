@@ -18,6 +18,7 @@ from typing import IO, TypeAlias, TypeVar
 import trio
 
 from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.ioutil.thread import in_thread
 
 T = TypeVar("T")
 Part: TypeAlias = tuple[bytes, bytes | None]
@@ -37,7 +38,7 @@ class Workspace:
 
     async def run_blocking(self, function: Callable[..., T], *args: object) -> T:
         """Call ``function`` in a thread. A cancellation waits for it."""
-        return await trio.to_thread.run_sync(function, *args)
+        return await in_thread(function, *args)
 
     async def clear(self) -> None:
         """Remove the copies that a crash has left."""

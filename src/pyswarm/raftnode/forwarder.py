@@ -14,7 +14,8 @@ from pyswarm.raftnode.peers import Frame, Peers
 
 RECENT_RESULTS = 4096
 """How many results of applied entries are kept, for forwarded proposals that are applied before the
-leader has answered with their index."""
+leader has answered with their index. That answer is sent before the entry is committed, so only a
+transport that reorders frames reaches this limit. The proposal then has an unknown outcome."""
 
 RECENT_ANSWERS = 4096
 """The number of answers to forwarded proposals that are kept, because a transport may duplicate a

@@ -30,6 +30,7 @@ import trio
 
 from pyswarm._io.ioutil.clock import perf_counter
 from pyswarm._io.ioutil.loops import run_under_trio
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm.errors import Cancelled
 from pyswarm.storage.protocol import Done, SyncTimes
@@ -242,7 +243,7 @@ class DiskThread:
 
     async def _aclose(self) -> None:
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(self.close)
+            await in_thread(self.close)
             await trio.lowlevel.checkpoint()
 
     # -- on the thread

@@ -15,6 +15,7 @@ from pyswarm.executors import CallableExecutor
 from pyswarm.model import IPAMOptions
 from pyswarm.storage import writer
 from pyswarm.testing import LocalSwarm
+from support.limits import lower
 from support.storages import DictStorage
 from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
@@ -158,7 +159,7 @@ async def test_an_allocation_is_released_however_late_its_call_ends():
 
 @pytest.mark.virtual_time
 async def test_calls_that_cannot_be_cancelled_do_not_pile_up(monkeypatch):
-    monkeypatch.setattr(user_calls, "HUNG_CALLS_MAX", 3)
+    lower(monkeypatch, user_calls.HUNG_CALLS, 3)
     calls = []
 
     async def driver(seconds):
@@ -173,6 +174,32 @@ async def test_calls_that_cannot_be_cancelled_do_not_pile_up(monkeypatch):
     for _ in range(2):
         await user_calls.call_driver("node", "driver", driver, 0)
     assert calls == [30, 30, 30, 0, 0]
+
+
+@pytest.mark.virtual_time
+async def test_calls_that_hang_for_some_subjects_stop_the_others_only_in_an_outage(monkeypatch):
+    lower(monkeypatch, user_calls.HUNG_CALLS, 2)
+
+    async def driver(seconds):
+        with trio.CancelScope(shield=True):
+            await trio.sleep(seconds)
+
+    async def is_admitted(subject, seconds):
+        try:
+            with trio.move_on_after(1):
+                await user_calls.call_driver("node", "driver", driver, seconds, subject=subject)
+        except Unavailable:
+            return False
+        return True
+
+    for _ in range(20):  # its probes do not add up to an outage
+        await is_admitted("stuck", 250)
+        assert await is_admitted("good", 0)
+        await trio.sleep(user_calls.HUNG_PROBE_S / 2)
+    assert [await is_admitted(str(number), 250) for number in range(8)] == [True] * 6 + [False] * 2
+    await trio.sleep(user_calls.HUNG_PROBE_S)
+    assert await is_admitted("good", 0) and await is_admitted("stuck", 0)
+    await trio.sleep(250)
 
 
 async def test_a_node_survives_an_executor_that_cannot_describe_it():

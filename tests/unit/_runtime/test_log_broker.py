@@ -32,6 +32,7 @@ class Node:
         self.machine = SimpleNamespace(identity=SimpleNamespace(swarm_id="s"), node_id="w")
         self.bridge = SimpleNamespace(executor=self)
         self.error: SwarmError | None = None
+        self.observe = lambda *event: None
         self.open_logs = 0
         self.sent: list[Any] = []
 

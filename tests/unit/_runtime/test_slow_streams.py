@@ -31,6 +31,7 @@ class Node:
         self.machine = SimpleNamespace(identity=self.identity, node_id=name, manager=self)
         self.bridge = SimpleNamespace(executor=self)
         self.message_handlers, self.halted = {}, None
+        self.store, self.observe = SimpleNamespace(node=lambda id: None), lambda *event: None
         self.sent_bytes = self.sent_messages = 0
         self.lost = ()  # the numbers of the messages that do not arrive
         self._nursery = nursery

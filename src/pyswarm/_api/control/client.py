@@ -436,7 +436,10 @@ class Connection:
                 await frames.write([*self._greeting, *self._repeated_writes()])
                 handshake = await frames.read()
         except (BadFrame, trio.BrokenResourceError, trio.TooSlowError) as problem:
-            raise Unavailable(f"no pyswarm daemon answers there: {problem}") from None
+            reason = str(problem) or "it has stopped, hangs, or is at its limit of connections"
+            raise Unavailable(f"no pyswarm daemon answers there: {reason}") from None
+        if handshake is not None and len(handshake) == 3 and handshake[0] == Op.END:
+            raise decode_error(handshake[2])
         if handshake is None or handshake[0] != MAGIC:
             raise Unavailable("no pyswarm daemon answers there")
         if handshake[1] != VERSION:

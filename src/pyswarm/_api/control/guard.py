@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
 from functools import cache, partial
 from hashlib import sha256
 from math import inf
@@ -45,7 +46,7 @@ from pyswarm._api.control.pacing import (
     Budget,
 )
 from pyswarm._api.control.permissions import Permission, permission_for, redacted
-from pyswarm._api.sdk.backends.protocols import StoreBackend
+from pyswarm._api.sdk.backends.protocols import NodeBackend
 from pyswarm._api.sdk.streams import Source, Stream
 from pyswarm._core.node.coordination.access import FENCES, Access, is_valid
 from pyswarm._core.store.watch import WATCHES_MAX
@@ -79,9 +80,11 @@ WAITING_ANSWERS_MAX = 64
 
 SMALL_ANSWER_BYTES = 1024  # the cost of a call includes an answer of this size
 SHORT_LIST_MAX = 4
-LONG_ANSWERS_MAX = 4
-"""How many longer lists may be on their way at once. Each is a copy of its objects in memory, until
-the client has read it."""
+LONG_ANSWERS = Limit("long answers on their way to a credential", 4, "read answers promptly")
+"""Each is a copy of its objects in memory, until the client has read it. Besides these places, each
+connection has one of its own, so a client that stalls does not stop the others."""
+
+_own_place: ContextVar[trio.CapacityLimiter] = ContextVar("the connection's own place")
 
 
 class Guard:
@@ -89,7 +92,7 @@ class Guard:
     there."""
 
     def __init__(
-        self, access: Access, member: StoreBackend, freshness: Freshness, guards: Iterable[Guard]
+        self, access: Access, member: NodeBackend, freshness: Freshness, guards: Iterable[Guard]
     ) -> None:
         self.access = access
         self.wire_class: type[Wire] = _GuardedWire
@@ -102,7 +105,8 @@ class Guard:
         self.work: Budget = Budget()
         self.leases: Budget = Budget(ahead_of=self.work)
         self.searches: Budget = Budget()
-        self._long_answers = trio.CapacityLimiter(LONG_ANSWERS_MAX)
+        self._long_answers = trio.CapacityLimiter(LONG_ANSWERS.maximum)
+        self._sending: dict[trio.lowlevel.Task, trio.CapacityLimiter] = {}  # each with its place
         self._member = member
         self._freshness = freshness
         self._guards = guards
@@ -131,27 +135,40 @@ class Guard:
         await self._freshness.wait()
         self.check_valid()
 
+    def check_limit(self, limit: Limit, amount: float) -> None:
+        """Report the limit, and raise ``ResourceExhausted``, if ``amount`` is above it."""
+        if amount > limit.maximum:
+            limit.reached(self._member.observe)
+            raise limit.exhausted(self.access)
+
     def overload_error(self) -> ResourceExhausted | None:
         """Return the error if the call that has just been counted is one too many."""
         try:
-            self.access.check_limit(CALLS, self.calls)
-            self.access.check_limit(CALL_BYTES, self.call_bytes)
+            self.check_limit(CALLS, self.calls)
+            self.check_limit(CALL_BYTES, self.call_bytes)
         except ResourceExhausted as error:
             return error
         return None
 
     async def wait_to_send(self, result: object) -> None:
         """Wait until the current task may encode a result. It must call :meth:`note_sent`."""
-        if isinstance(result, list) and len(result) > SHORT_LIST_MAX and not self._is_sending():
-            await self._long_answers.acquire()
+        if isinstance(result, list) and len(result) > SHORT_LIST_MAX:
+            await self._take_place()
+
+    async def _take_place(self) -> None:
+        if (task := trio.lowlevel.current_task()) in self._sending:
+            return
+        own = _own_place.get()
+        places = next((one for one in (own, self._long_answers) if one.available_tokens), own)
+        if not places.available_tokens:
+            LONG_ANSWERS.reached(self._member.observe)
+        await places.acquire()
+        self._sending[task] = places
 
     def note_sent(self) -> None:
         """Note that the current task's answer has left this process, or never will."""
-        if self._is_sending():
-            self._long_answers.release()
-
-    def _is_sending(self) -> bool:
-        return trio.lowlevel.current_task() in self._long_answers.statistics().borrowers
+        if (places := self._sending.pop(trio.lowlevel.current_task(), None)) is not None:
+            places.release()
 
     async def pay_for_answer(self, size: int) -> None:
         """Charge the bytes that were sent, and wait until the next answer may follow."""
@@ -196,7 +213,7 @@ class Guard:
             await self.leases.spend(cost)
             return await call()
         if cost > LONG_S:
-            await self._long_answers.acquire()
+            await self._take_place()
         await self.work.spend(cost)
         result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
@@ -213,8 +230,8 @@ class Guard:
         if method._operation.kind != "streams":
             raise InvalidArgument(f"{method.__name__} does not return a stream")
         open_stream, cost, _ = self._checked(permission, method, args, kwargs)
-        self.access.check_limit(STREAMS, self.streams + 1)
-        self.access.check_limit(ALL_STREAMS, sum(guard.streams for guard in self._guards) + 1)
+        self.check_limit(STREAMS, self.streams + 1)
+        self.check_limit(ALL_STREAMS, sum(guard.streams for guard in self._guards) + 1)
         return Stream(self._member.loop, _GrantedItems(self, permission, open_stream(), cost))
 
     def _checked(
@@ -303,6 +320,7 @@ class GuardedFrames(Frames):
 
     async def dispatch(self, handle: Callable[[list[Any], int], None]) -> None:
         backlog, waiting = trio.open_memory_channel[bytes](inf)
+        _own_place.set(trio.CapacityLimiter(1))  # the tasks of its calls inherit it
         cancelled = set[int]()  # the calls whose cancellations are in the backlog
 
         async def work_off() -> None:

@@ -7,6 +7,7 @@ size and pauses of frames. A disconnected client's calls are cancelled.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
@@ -58,10 +59,14 @@ from pyswarm.errors import (
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.grants import VIA_TASK
+from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RequestScope
 
 if TYPE_CHECKING:
     from pyswarm._api.control.guard import Guard
+
+SOCKET_CLIENTS = Limit("clients of a control socket", 1024, "share one connection in each process")
+"""A web server runs a few workers for each core."""
 
 CALLS_MAX = 1024
 """The limit on the streams of one connection, and on each group of its calls. A web application may
@@ -179,6 +184,14 @@ class ControlServer:
         """End all connections, so that their clients continue on another manager."""
         for client in self._sessions:
             client.send_away()
+
+
+async def refuse_client(stream: SocketStream, limit: Limit) -> None:
+    """Answer a client's handshake with the error that the socket is full."""
+    frames = Frames(stream, bytes_max=REQUEST_BYTES_MAX)
+    with suppress(BadFrame, *DISCONNECT_ERRORS):
+        await frames.read()
+        await frames.write([Op.END, 0, encode_error(limit.exhausted("the daemon"))])
 
 
 def _call_method(method: Any, args: Any, kwargs: Any) -> Any:

@@ -24,9 +24,9 @@ from typing import Any, NoReturn
 import trio
 
 from pyswarm._api.control import rendezvous
-from pyswarm._api.control.server import ControlServer, MakeCluster
+from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster
 from pyswarm._api.daemon.child_reports import Reports
-from pyswarm._api.daemon.shared import PROCESSES_MAX, serve_node
+from pyswarm._api.daemon.shared import serve_node
 from pyswarm._api.sdk.backends.child.description import NodeLaunch, unpack
 from pyswarm._api.sdk.backends.child.methods import OUTPUT, SOCKET, ProcessMethods, Updates
 from pyswarm._api.sdk.backends.local import constructors
@@ -40,8 +40,14 @@ from pyswarm._io.ioutil.host import procfs
 from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
 from pyswarm._io.ioutil.host.temporary import remove_tree
 from pyswarm._io.ioutil.loops import is_unattended, run_under_trio, trio_loop
-from pyswarm._io.ioutil.net.listener import ListenAddress, SocketStream, accept_all, listening
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.net.listener import (
+    ConnectionPlaces,
+    ListenAddress,
+    SocketStream,
+    accept_all,
+    listening,
+)
+from pyswarm._io.ioutil.observe import limit_observer, log_event
 from pyswarm.errors import Internal, InvalidArgument, SwarmError, Unavailable, encode_error
 
 POLL_S = 0.1  # how often to look for reports, a change of the node's role, and a signal
@@ -112,15 +118,14 @@ class NodeProcess:
         is_unattended.set(True)
         methods = ProcessMethods(InProcess(trio_loop()), self)
         serve = partial(self._serve, ControlServer(self, self._make_cluster, methods))
+        places = ConnectionPlaces(SOCKET_CLIENTS, limit_observer("process", self.node))
         with ExitStack() as stack:
             for name in (rendezvous.LOCK, OUTPUT):
                 stack.enter_context(hide_from_tasks(self._directory / name))
             address = ListenAddress(path=str(self._directory / SOCKET))
             async with (
                 listening([address]) as (sock,),
-                run_alongside(
-                    partial(accept_all, sock, serve, trio.CapacityLimiter(PROCESSES_MAX))
-                ),
+                run_alongside(partial(accept_all, sock, serve, places)),
                 run_alongside(self._poll),
             ):
                 self._reports.install(self.launch.log_level)

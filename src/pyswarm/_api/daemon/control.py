@@ -12,15 +12,12 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-import trio
-
-from pyswarm._api.control.server import ControlServer, MakeCluster
+from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster, refuse_client
 from pyswarm._api.daemon.host import Host
 from pyswarm._api.daemon.rpc_methods import HostMethods
 from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.net.listener import ListenAddress, accept_all, listening
-
-CONNECTIONS_MAX = 32  # further connections wait for a free slot; the clients are people and scripts
+from pyswarm._io.ioutil.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
+from pyswarm._io.ioutil.observe import limit_observer
 
 
 @asynccontextmanager
@@ -31,9 +28,9 @@ async def serving(host: Host, path: Path, make_cluster: MakeCluster) -> AsyncIte
     ``Unavailable``.
     """
     control = ControlServer(host, make_cluster, HostMethods(host))
-    limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
+    places = ConnectionPlaces(SOCKET_CLIENTS, limit_observer("daemon", host.node), refuse_client)
     async with (
         listening([ListenAddress(path=os.fspath(path))]) as (sock,),
-        run_alongside(partial(accept_all, sock, control.serve, limiter)),
+        run_alongside(partial(accept_all, sock, control.serve, places)),
     ):
         yield

@@ -23,7 +23,7 @@ from pyswarm._api.daemon.control import serving
 from pyswarm._api.daemon.host import Host, HostConfig, open_host
 from pyswarm._api.daemon.paths import CONTROL, CONTROL_ADDRESS, api_socket
 from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.host import private_paths
+from pyswarm._io.ioutil.host import open_files, private_paths
 from pyswarm._io.ioutil.net.listener import parse_address
 from pyswarm._io.ioutil.net.tls_server import TlsFiles, verifying_context
 from pyswarm._io.ioutil.observe import log_event
@@ -89,8 +89,11 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
     with (
         trio.open_signal_receiver(*SIGNALS, *IGNORED_SIGNALS) as signals,
         plain_errors(),
+        ExitStack() as lifetime,
         ExitStack() as startup,
     ):
+        open_files.raise_limit()  # the limits on connections and logs exceed the usual one
+        lifetime.callback(open_files.release_limit)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)  # the parent may have blocked them
         startup.enter_context(private_paths.opening_sockets())
         async with (

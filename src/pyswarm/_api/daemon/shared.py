@@ -25,7 +25,7 @@ import trio
 from pyswarm._api import sdk
 from pyswarm._api.control import rendezvous
 from pyswarm._api.control.client import Connection
-from pyswarm._api.control.server import ControlServer, MakeCluster
+from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster
 from pyswarm._api.sdk.backends.local.constructors import StartPlan
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
@@ -33,7 +33,7 @@ from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
 from pyswarm._io.ioutil.host.temporary import unlock_file
 from pyswarm._io.ioutil.loops import is_unattended
-from pyswarm._io.ioutil.net.listener import ListenAddress, accept_all, listening
+from pyswarm._io.ioutil.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._runtime.bootstrap import PreparedNode
 from pyswarm._runtime.commit_hint import wait_replayed
@@ -42,7 +42,6 @@ from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 
-PROCESSES_MAX = 1024  # connections that are served at once; a server runs a few workers per core
 RELEASE_S = 2.0  # a dying process does not release its locks and ports all at once
 
 
@@ -150,8 +149,8 @@ async def serve_node(
         on_running(member)
         control = ControlServer(_RunningNode(member), make_cluster, is_for_application=True)
         control.accepts_new_clients = False
-        limiter = trio.CapacityLimiter(PROCESSES_MAX)
-        async with run_alongside(partial(accept_all, sock, control.serve, limiter)):
+        places = ConnectionPlaces(SOCKET_CLIENTS, member.node.observe)
+        async with run_alongside(partial(accept_all, sock, control.serve, places)):
             await wait(member)
             control.accepts_new_clients = True
             await trio.sleep_forever()

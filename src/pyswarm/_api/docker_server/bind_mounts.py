@@ -12,9 +12,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import trio
-
 from pyswarm._io.docker_client.engine import fields, items
+from pyswarm._io.ioutil.thread import in_thread
 
 
 async def submount_warnings(host_config: Mapping[str, Any], *, is_local: bool) -> list[str]:
@@ -25,7 +24,7 @@ async def submount_warnings(host_config: Mapping[str, Any], *, is_local: bool) -
         "does not make bind mounts recursively read-only: bind each of them read-only, or use "
         "Docker 25 or later"
         for source in _read_only_sources(host_config)
-        if not is_local or await trio.to_thread.run_sync(_may_have_submounts, source)
+        if not is_local or await in_thread(_may_have_submounts, source)
     ]
 
 

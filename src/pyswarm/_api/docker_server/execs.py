@@ -1,7 +1,8 @@
 """Stores the commands that clients run beside tasks of this node (``docker exec``), by id.
 
 A command is created and then started once. Its record is deleted a few minutes after the command
-ends, or after its creation if it never starts. Records are deleted sooner if there are too many.
+ends, or after its creation if it never starts. If there are too many records, the oldest is deleted
+sooner, but not while its client may still need it.
 """
 
 from __future__ import annotations
@@ -18,14 +19,15 @@ from pyswarm._core.agent.abilities import Execution, RunsCommands
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.local import Exec, ExecOutput
 from pyswarm._core.docker_api.operations import RunExec
-from pyswarm.errors import ResourceExhausted, SwarmError, Unimplemented
+from pyswarm.errors import SwarmError, Unimplemented
 from pyswarm.executors.process.execution import CANNOT_RUN
 from pyswarm.model.engine import Command
+from pyswarm.model.limits import Limit, Observe
 
 ID_BYTES = 32
-# The most commands that are remembered. A running command is never forgotten, so this also limits
-# how many can run.
-EXECS_MAX = 256
+RUNNING = Limit("commands of `docker exec` that run", 256, "run fewer at a time")
+REMEMBERED = Limit("commands of `docker exec` that are remembered", 4096, "start fewer per second")
+NEEDED_S = 10.0  # the time in which a client starts its command, or asks for the exit code
 # Clients ask for the exit code at once; Docker forgets within a few minutes, too.
 RETENTION_S = 600.0
 
@@ -37,6 +39,12 @@ class _ExecRecord:
     execution: Execution | None = None
 
     @property
+    def is_running(self) -> bool:
+        if self.execution is None:
+            return self.stored.is_running
+        return self.execution.exit_code is None
+
+    @property
     def state(self) -> Exec:
         if self.execution is None:
             return self.stored
@@ -46,7 +54,10 @@ class _ExecRecord:
 class Execs:
     """All commands. ``executor`` runs them, if it can; ``entropy`` creates ids."""
 
-    def __init__(self, executor: Callable[[], Executor], clock: Clock, entropy: Entropy) -> None:
+    def __init__(
+        self, executor: Callable[[], Executor], clock: Clock, entropy: Entropy, observe: Observe
+    ) -> None:
+        self._observe = observe
         self._executor = executor
         self._clock = clock
         self._entropy = entropy
@@ -56,8 +67,7 @@ class Execs:
         """Create a command; return its id. Raises ``Unimplemented`` if tasks are not processes."""
         self._command_executor()
         self._expire_records()
-        if len(self._records) >= EXECS_MAX:
-            self._evict()
+        self._make_room()
         id = self._entropy(ID_BYTES).hex()
         created = Exec(id=id, task_id=task_id, container_id=container_id, command=command)
         self._records[id] = _ExecRecord(created, self._clock.monotonic())
@@ -115,16 +125,23 @@ class Execs:
     def _expire_records(self) -> None:
         now = self._clock.monotonic()
         for id, record in list(self._records.items()):
-            if record.state.is_running:
+            if record.is_running:
                 record.idle_since = now
             elif record.idle_since + RETENTION_S <= now:
                 del self._records[id]
 
-    def _evict(self) -> None:
-        idle = [id for id, record in self._records.items() if not record.state.is_running]
-        if not idle:
-            raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")
-        del self._records[idle[0]]
+    def _make_room(self) -> None:
+        """Raises ``ResourceExhausted`` if no further command can be created."""
+        idle = [id for id, record in self._records.items() if not record.is_running]
+        if len(self._records) - len(idle) >= RUNNING.maximum:
+            RUNNING.reached(self._observe)
+            raise RUNNING.exhausted("this node")
+        if len(self._records) >= REMEMBERED.maximum:
+            oldest = min(idle, key=lambda id: self._records[id].idle_since)
+            if self._records[oldest].idle_since + NEEDED_S > self._clock.monotonic():
+                REMEMBERED.reached(self._observe)
+                raise REMEMBERED.exhausted("this node")
+            del self._records[oldest]
 
 
 class ExecStreams:

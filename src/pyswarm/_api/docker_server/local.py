@@ -32,6 +32,7 @@ from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.local import ProcessListing
 from pyswarm._io.ioutil.host.process_table import host_cpu_seconds
+from pyswarm._io.ioutil.observe import limit_observer
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
 from pyswarm.executors.images import command_line, find_image
@@ -54,7 +55,7 @@ class LocalNode:
         self._node = node
         self._executor = executor
         self._clock = clock
-        self.execs: Execs = Execs(executor, clock, system_entropy)
+        self.execs: Execs = Execs(executor, clock, system_entropy, limit_observer("daemon", node))
 
     def defines_image(self, name: str) -> bool:
         """Return whether the executor knows this image itself, so that no registry has it."""

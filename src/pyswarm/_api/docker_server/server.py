@@ -52,6 +52,7 @@ from pyswarm._io.ioutil.net.httpserver import (
     Streaming,
 )
 from pyswarm._io.ioutil.net.listener import (
+    ConnectionPlaces,
     ListenAddress,
     SocketStream,
     accept_all,
@@ -60,6 +61,7 @@ from pyswarm._io.ioutil.net.listener import (
     parse_address,
 )
 from pyswarm._io.ioutil.net.tls_server import TlsAcceptor, TlsStream
+from pyswarm._io.ioutil.observe import limit_observer
 from pyswarm._io.ioutil.outcomes import TrackedWrites
 from pyswarm._io.registry.resolver import ImageResolver, LoginResolver
 from pyswarm._runtime import callers
@@ -69,9 +71,13 @@ from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.model import NodeDescription
 from pyswarm.model.images import ImageReference, ResolvedImage
+from pyswarm.model.limits import Limit, Observe
 from pyswarm.model.references import with_container
 
 logger: logging.Logger = logging.getLogger("pyswarm.api")
+
+CONNECTIONS = Limit("connections to the Engine API", CONNECTIONS_MAX, "close idle connections")
+"""Further clients wait, as they would for a busy engine. Read-only addresses count apart."""
 
 
 class NodeHostConfig(Protocol):
@@ -397,8 +403,9 @@ async def serve(
     guard, reads = partial(refuse_browsers, tls=has_tls), read_only(respond)
     local, remote = new_server(respond, relay=relay), new_server(guard(respond), relay=remote_relay)
     # Each kind has its own limit, so that read-only clients cannot lock operators out.
-    accept = _acceptors(endpoints, local, remote, tls)
-    accept += _acceptors(read_only_endpoints, new_server(reads), new_server(guard(reads)), tls)
+    acceptors = partial(_acceptors, tls=tls, observe=limit_observer("daemon", host.node))
+    accept = acceptors(endpoints, local, remote)
+    accept += acceptors(read_only_endpoints, new_server(reads), new_server(guard(reads)))
     for_tasks = ApiSockets(
         _first_path(endpoints), _first_path(read_only_endpoints), is_local_engine
     )
@@ -428,13 +435,14 @@ def _acceptors(
     unix: HttpServer,
     tcp: HttpServer,
     tls: ssl.SSLContext | None,
+    observe: Observe,
 ) -> list[Callable[[socket.socket], Awaitable[None]]]:
     """Return the function that serves each endpoint's socket. They share a connection limit."""
     over_unix, over_tcp = partial(_serve_client, unix), partial(_serve_client, tcp)
     if tls is not None:
         assert tls.verify_mode is ssl.CERT_REQUIRED
-        over_tcp = partial(TlsAcceptor(tls, CONNECTIONS_MAX).serve, over_tcp)
-    accept = partial(accept_all, limit=trio.CapacityLimiter(CONNECTIONS_MAX))
+        over_tcp = partial(TlsAcceptor(tls, CONNECTIONS.maximum).serve, over_tcp)
+    accept = partial(accept_all, places=ConnectionPlaces(CONNECTIONS, observe))
     return [
         partial(accept, serve=over_unix if endpoint.path else over_tcp) for endpoint in endpoints
     ]

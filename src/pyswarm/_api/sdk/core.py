@@ -120,7 +120,12 @@ if TYPE_CHECKING:
     )
     from pyswarm._runtime.backups.backup_info import Backup as Backup
     from pyswarm._runtime.bootstrap import StateDir as StateDir
-    from pyswarm._runtime.log_broker import Lines as Lines, LogQuery as LogQuery
+    from pyswarm._runtime.log_broker import (
+        Lines as Lines,
+        LineSink as LineSink,
+        LogPosition as LogPosition,
+        LogQuery as LogQuery,
+    )
     from pyswarm._runtime.network import Network as Network, Transport as Transport
     from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
     from pyswarm._runtime.plugins.secret_drivers import DriverFunction as DriverFunction
@@ -230,7 +235,7 @@ else:
             "pyswarm._runtime.backups.backup": "backup_target write_image",
             "pyswarm._runtime.backups.backup_info": "Backup",
             "pyswarm._runtime.bootstrap": "StateDir",
-            "pyswarm._runtime.log_broker": "Lines LogQuery",
+            "pyswarm._runtime.log_broker": "Lines LineSink LogPosition LogQuery",
             "pyswarm._runtime.network": "Network Transport",
             "pyswarm._runtime.node_calls": "REQUEST_TIMEOUT_S",
             "pyswarm._runtime.plugins.secret_drivers": "DriverFunction",

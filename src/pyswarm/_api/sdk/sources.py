@@ -19,7 +19,7 @@ import attrs
 
 from pyswarm._api.sdk import core
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.determinism import run_blocking
+from pyswarm._io.ioutil.thread import run_blocking
 from pyswarm._io.ioutil.user_calls import call_user
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec

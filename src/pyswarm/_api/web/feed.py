@@ -15,7 +15,7 @@ import json
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
@@ -101,7 +101,7 @@ class Feed:
 
     # -- viewers
 
-    async def watch(self) -> AsyncIterator[bytes]:
+    async def watch(self) -> AsyncGenerator[bytes, None]:
         """Yield all rows, then their changes, as server-sent events; or only a refusal if too many
         viewers are connected."""
         if len(self._viewers) >= VIEWERS_MAX:

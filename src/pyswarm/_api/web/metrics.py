@@ -174,6 +174,11 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
         for purpose, figures in status.disks.items():
             gauge.add_metric((purpose,), figures[figure])
         yield gauge
+    text = "How often a limit of this node has delayed or refused a caller."
+    reached = CounterMetricFamily("pyswarm_limit_reached", text, labels=("limit",))
+    for quantity, count in status.limits_reached.items():
+        reached.add_metric((quantity,), count)
+    yield reached
     if status.backup_lag_s is not None:
         text = "Age of the oldest write that the backup lacks."
         yield _gauge("pyswarm_backup_lag_seconds", text, status.backup_lag_s)

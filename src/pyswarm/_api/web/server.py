@@ -10,13 +10,13 @@ DNS rebinding, and responses have no CORS headers.
 from __future__ import annotations
 
 from base64 import urlsafe_b64encode
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
-from functools import cache
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
+from functools import cache, partial
 from hmac import compare_digest
 from importlib.resources import files
 from os.path import splitext
-from socket import gethostname
+from socket import gethostname, socket
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
@@ -24,6 +24,7 @@ import attrs
 import trio
 
 from pyswarm._api.sdk.admin.dashboard import Dashboard as Dashboard
+from pyswarm._api.sdk.backends.protocols import has_node
 from pyswarm._api.sdk.deadlines import limited_block
 from pyswarm._api.sdk.workloads.logs import TaskLine
 from pyswarm._api.sdk.workloads.services import ServiceHandle
@@ -32,6 +33,7 @@ from pyswarm._api.web.details import service_details, task_details, what_if
 from pyswarm._api.web.feed import Feed, FindCluster, message
 from pyswarm._api.web.lists import table
 from pyswarm._base.env import system_entropy
+from pyswarm._base.machine import Caller
 from pyswarm._core.docker_api.errors import answer_to, failure
 from pyswarm._core.docker_api.messages import Response, Streamed
 from pyswarm._core.docker_api.rendering import document
@@ -39,18 +41,30 @@ from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.host.paths import absolute_path
 from pyswarm._io.ioutil.net.addresses import HostPort, advertise_address, is_ip, is_loopback, split
 from pyswarm._io.ioutil.net.httpserver import HttpServer, Streaming
-from pyswarm._io.ioutil.net.listener import ListenAddress, SocketStream, accept_all, listening
+from pyswarm._io.ioutil.net.listener import (
+    ConnectionPlaces,
+    ListenAddress,
+    SocketStream,
+    accept_all,
+    listening,
+)
 from pyswarm._io.ioutil.net.tls_server import TlsAcceptor
+from pyswarm._io.ioutil.observe import ObservingNode, limit_observer
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
+from pyswarm._runtime import callers
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
 from pyswarm.model import NodeState
+from pyswarm.model.limits import Limit, Observe
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
 DEFAULT_PORT = 8090
-CONNECTIONS_MAX = 256
+CONNECTIONS = Limit("connections to the dashboard", 1024, "close idle connections")
+VIEWS = Limit("live views of the dashboard", 256, "close some of its tabs")
+"""A feed or a log keeps its connection. The other connections remain for pages and scrapes."""
+VIEWER = Caller(via="dashboard")  # its followers of logs get a share of their own
 QUERIES_MAX = 2  # the most explanations and plans that are computed at once
 LOG_LINES = 200  # lines of a log that are shown at first
 LOG_LINES_MIN = 10  # the fewest lines of each task in a service's combined log
@@ -84,7 +98,15 @@ class WebServer:
         self._token = token
         self._host = host
         self._query_limiter = trio.CapacityLimiter(QUERIES_MAX)
+        self._views = 0
         self.feed: Feed = Feed(find)
+        self.observe: Observe = limit_observer("dashboard", self._find_node)
+
+    def _find_node(self) -> ObservingNode | None:
+        with suppress(SwarmError):  # a daemon's node is not a manager
+            if has_node(backend := self._find_cluster()._backend):
+                return backend
+        return None
 
     async def respond(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
@@ -124,17 +146,36 @@ class WebServer:
         head, _, id = path.partition("/")
         match head:
             case "feed":
-                return _event_stream(self.feed.watch())
+                return self._view(self.feed.watch)
             case "metrics":
                 return await self._metrics()
             case "log" | "service-log":
-                return _event_stream(self._log(unquote(id), of_service=head != "log"))
+                return self._view(partial(self._log, unquote(id), of_service=head != "log"))
             case "task" | "service" | "list" | "whatif":
                 async with self._query_limiter:
                     return await self._answer_query(head, unquote(id), query)
         if (file := _static_files().get(path or "index.html")) is None:
             return failure(404, f"there is no page {path!r}")
         return file
+
+    def _view(self, open_events: Callable[[], AsyncGenerator[bytes, None]]) -> Streaming:
+        """Return a stream of server-sent events. Beyond the limit, it only gives the reason."""
+
+        async def events() -> AsyncIterator[bytes]:
+            if self._views >= VIEWS.maximum:
+                VIEWS.reached(self.observe)
+                yield message("end", {"reason": str(VIEWS.exhausted("this server"))})
+                return
+            self._views += 1
+            try:
+                async with aclosing(open_events()) as opened:
+                    async for event in opened:
+                        yield event
+            finally:
+                self._views -= 1
+
+        head = Streamed(None, encode=lambda data: data, content_type="text/event-stream")
+        return Streaming(head, events())
 
     async def _answer_query(
         self, query_kind: str, id: str, query: Mapping[str, Sequence[str]]
@@ -161,7 +202,7 @@ class WebServer:
         contents = await fetch_contents(cluster, status)
         return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
 
-    async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:
+    async def _log(self, id: str, *, of_service: bool) -> AsyncGenerator[bytes, None]:
         """Yield the log of a task or service as server-sent events. The last event gives the reason
         if lines are missing."""
         try:
@@ -185,11 +226,6 @@ class WebServer:
 def _log_row(line: TaskLine) -> dict[str, Any]:
     slot = line.task_name.rpartition(".")[0].rpartition(".")[2]  # a node id in a global service
     return {"at": line.time, "slot": slot, "from": line.stream, "text": line.text}
-
-
-def _event_stream(items: AsyncIterator[bytes]) -> Streaming:
-    head = Streamed(None, encode=lambda data: data, content_type="text/event-stream")
-    return Streaming(head, items)
 
 
 @cache
@@ -285,8 +321,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(web.feed.run)
-        limit = trio.CapacityLimiter(CONNECTIONS_MAX)
-        nursery.start_soon(accept_all, sock, serve, limit)
+        nursery.start_soon(_accept_viewers, sock, serve, web.observe)
         port = sock.getsockname()[1]
         scheme = "https" if uses_tls else "http"
         prefix = f"{where.token}/" if where.token else ""
@@ -294,8 +329,15 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
         nursery.cancel_scope.cancel()
 
 
+async def _accept_viewers(
+    sock: socket, serve: Callable[[SocketStream], Any], observe: Observe
+) -> None:
+    callers.client.set(VIEWER)
+    await accept_all(sock, serve, ConnectionPlaces(CONNECTIONS, observe))
+
+
 def _over_tls(server: HttpServer, certificate: ServerCertificate) -> Callable[[SocketStream], Any]:
-    acceptor = TlsAcceptor(certificate.context(), CONNECTIONS_MAX)
+    acceptor = TlsAcceptor(certificate.context(), CONNECTIONS.maximum)
 
     async def serve(stream: SocketStream) -> None:
         acceptor.context = certificate.context()

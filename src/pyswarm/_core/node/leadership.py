@@ -30,7 +30,7 @@ from pyswarm._core.dispatch.dispatcher import Statuses
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.base.calls import Done
 from pyswarm._core.node.base.clock import ClusterClock, Timings, earlier
-from pyswarm._core.node.base.config import NodeConfig
+from pyswarm._core.node.base.config import QUEUED, NodeConfig, overload_error
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.base.history import HISTORY_FORMAT, Mark, add_mark
 from pyswarm._core.node.base.inputs import AdvanceTokens, Reinstate, Supersede
@@ -115,10 +115,6 @@ from pyswarm.raft import Probe, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.matching.node import RECONNECTING, is_up
 from pyswarm.scheduler.ranking.plugins import PluginErrors
-
-QUEUE_MAX = 10_000
-"""The maximum number of requests that wait for a turn. Further requests are rejected with
-``Unavailable``, to bound memory."""
 
 UNKNOWN_NODES_PER_TURN = TURN_CHANGES_MAX // 2
 """The number of nodes that a new leader sets to *unknown* in one turn."""
@@ -295,8 +291,9 @@ class Leadership:
     def submit(self, request: Request, done: Done, *, is_confirmed: bool = False) -> None:
         """Queue a request for the next turn. ``done`` is called with its outcome. The demotion of a
         voter first waits until the other voters have confirmed that they work."""
-        if len(self._queue) - self._queued_expiries >= QUEUE_MAX:
-            done(None, Unavailable(f"{QUEUE_MAX} requests are waiting", hint="retry later"))
+        if error := overload_error(QUEUED, len(self._queue) - self._queued_expiries, request.body):
+            self._out.reached(QUEUED)
+            done(None, error)
             return
         body, replaced = request.body, []
         swarm = self._store.swarm if self._store.has_swarm else self._config.bootstrap

@@ -587,7 +587,7 @@ class NodeMachine:
             if format < CALLS_FORMAT and request.call_id:
                 request = attrs.evolve(request, call_id="")
             message = partial(ForwardRequest, request=request)
-            self._forwarder.ask(leader, message, done, self._now, deadline, request.id)
+            self._forwarder.ask(leader, message, done, self._now, deadline, request)
 
     def _serve_forwarded(
         self, identity: Identity, addr: str, number: int, request: Request

@@ -23,6 +23,7 @@ from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, port_name
 from pyswarm._io.ioutil.clock import virtual_clock
 from pyswarm._io.ioutil.host.process_table import listening
 from pyswarm._io.ioutil.host.socket_table import listeners
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm.errors import SwarmError
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.session import WILDCARD
@@ -139,7 +140,7 @@ class PortWatcher:
                 if watch.executor is not None:
                     watch.pids = await watch.executor.processes(watch.task.id)
                 live.append(watch)
-        sockets_by_task = await trio.to_thread.run_sync(_sockets, live) if live else []
+        sockets_by_task = await in_thread(_sockets, live) if live else []
         for watch, sockets in zip(live, sockets_by_task, strict=True):
             if sockets != watch.sockets and watch.task.id in self._watches:
                 watch.sockets = sockets

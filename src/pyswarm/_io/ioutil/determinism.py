@@ -18,14 +18,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
-from typing import Any, TypeVar, TypeVarTuple
-
-import trio
+from typing import Any
 
 from pyswarm.errors import Unimplemented
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 SOCKET, SUBPROCESS = "a real socket", "a subprocess"
 
@@ -85,13 +80,9 @@ def deterministic(report: _Report) -> Iterator[None]:
         reports.clear()
 
 
-async def run_blocking(function: Callable[[*Ts], T], *args: *Ts) -> T:
-    """Call ``function`` in a worker thread. In virtual time it runs in the loop, since the order in
-    which threads finish would change the history."""
-    if _thread.report is None:
-        return await trio.to_thread.run_sync(function, *args)
-    await trio.lowlevel.checkpoint()
-    return function(*args)
+def is_deterministic() -> bool:
+    """Return whether this thread is inside :func:`deterministic`."""
+    return _thread.report is not None
 
 
 def _current_report() -> _Report | None:

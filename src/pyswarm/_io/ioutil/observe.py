@@ -10,12 +10,17 @@ from __future__ import annotations
 
 import json
 import logging
+from collections import Counter
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from math import inf
 from typing import Any, Protocol
+
+import trio
 
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.tracebacks import callback_traceback
+from pyswarm.model.limits import Observe
 from pyswarm.model.strings import printable, printable_document
 
 logger: logging.Logger = logging.getLogger("pyswarm.node")
@@ -26,6 +31,8 @@ listener is asked first, in any thread, and returns whether the node is its own.
 
 # The tracebacks of these events begin at the application's function.
 _CALLBACK_EVENTS = ("callback.", "controller.", "singleton.", "autoscale")
+
+LIMIT_LOG_EVERY_S = 60.0  # a limit can be reached thousands of times a second
 
 _LEVELS = {
     "debug": logging.DEBUG,
@@ -96,6 +103,42 @@ class Counters:
     def observe(self, name: str, value: float) -> None:
         self.count(f"{name}.count")
         self.count(f"{name}.sum", value)
+
+
+class ReachedLimits:
+    """Counts how often each limit was reached, and decides when to log it."""
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        self._logged_at: dict[str, float] = {}
+
+    def note(self, fields: Mapping[str, Any], now: float) -> bool:
+        """Count an event ``limit.reached``, and return whether to log it."""
+        quantity = fields["limit"]
+        self.counts[quantity] += 1
+        is_due = now - self._logged_at.get(quantity, -inf) >= LIMIT_LOG_EVERY_S
+        if is_due:
+            self._logged_at[quantity] = now
+        return is_due
+
+
+class ObservingNode(Protocol):
+    def observe(self, event: str, level: str, fields: dict[str, Any]) -> None:
+        """Log an event, and pass it to the node's observer."""
+
+
+def limit_observer(name: str, find_node: Callable[[], ObservingNode | None]) -> Observe:
+    """Return where a server reports its limits: to the node of its process while there is one, and
+    otherwise only to the log."""
+    limits = ReachedLimits()
+
+    def observe(event: str, level: str, fields: dict[str, Any]) -> None:
+        if (node := find_node()) is not None:
+            node.observe(event, level, fields)
+        elif limits.note(fields, trio.current_time()):
+            log_event(name, event, level, fields)
+
+    return observe
 
 
 @exported_by("pyswarm")

@@ -1,8 +1,8 @@
-"""A dedicated thread for short blocking calls.
+"""Threads for a node's blocking calls: trio's worker threads, and dedicated ones.
 
-trio's worker threads are unsuitable for two reasons. They end after ten idle seconds, and a process
-with a parent-death signal dies when the *thread* that started it ends. Also, a closed executor must
-leave no thread behind. Calls run one at a time, in order.
+Some calls need a dedicated thread, for two reasons. Worker threads end after ten idle seconds, and
+a process with a parent-death signal dies when the *thread* that started it ends. Also, a closed
+executor must leave no thread behind. A dedicated thread runs its calls one at a time, in order.
 """
 
 from __future__ import annotations
@@ -19,9 +19,38 @@ from typing import ParamSpec, TypeVar, TypeVarTuple
 import outcome
 import trio
 
+from pyswarm._io.ioutil.clock import simulated_clock
+from pyswarm._io.ioutil.determinism import is_deterministic
+
 P = ParamSpec("P")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+
+THREADS_PER_FUNCTION = 40  # as many as trio's default limiter has for all functions together
+
+_limiters = trio.lowlevel.RunVar[dict[str, trio.CapacityLimiter]]("thread limiters")
+
+
+async def in_thread(function: Callable[[*Ts], T], *args: *Ts, abandon: bool = False) -> T:
+    """Call ``function`` in a worker thread. Each function has a limiter of its own, so it waits
+    neither for the threads of a trio application nor for other functions that hang."""
+    limiter = trio.to_thread.current_default_thread_limiter()
+    if simulated_clock() is None:  # a virtual clock waits only for the threads of that limiter
+        _limiters.set(limiters := _limiters.get({}))
+        name = getattr(getattr(function, "func", function), "__qualname__", "")
+        limiter = limiters.setdefault(name, trio.CapacityLimiter(THREADS_PER_FUNCTION))
+    return await trio.to_thread.run_sync(
+        function, *args, abandon_on_cancel=abandon, limiter=limiter
+    )
+
+
+async def run_blocking(function: Callable[[*Ts], T], *args: *Ts) -> T:
+    """Call ``function`` in a worker thread. In virtual time it runs in the loop, since the order in
+    which threads finish would change the history."""
+    if not is_deterministic():
+        return await in_thread(function, *args)
+    await trio.lowlevel.checkpoint()
+    return function(*args)
 
 
 class DedicatedThread:

@@ -37,6 +37,7 @@ from pyswarm._io.ioutil.loops import (
 )
 from pyswarm._io.ioutil.observe import announce_error, log_event
 from pyswarm.errors import Cancelled, SwarmError, Unavailable, exception_text
+from pyswarm.model.limits import Limit, Observe
 
 SLOW_S = 30.0
 """A call that should be brief is reported when it has run for this long."""
@@ -45,9 +46,13 @@ CANCEL_AGAIN_FRACTION = 0.1
 """The fraction of the grace period after which an unprotected function is cancelled again. For a
 lease, the first repeat thereby comes when the next holder can begin."""
 
-HUNG_CALLS_MAX, HUNG_PROBE_S = 64, 15.0
-"""Nothing can end a thread. A driver with this many hanging calls therefore gets only one call in
-this time, until it answers again."""
+HUNG_CALLS = Limit("hanging calls of a driver", 64, "give the plug-in's client a timeout")
+HUNG_PROBE_S = 15.0
+"""Nothing can end a thread. Beyond that limit, each subject that has a hanging call, such as a
+secret, gets only one call in this time, until the driver answers for it again."""
+
+OUTAGE_FACTOR = 4
+"""With so many times that limit among its subjects, the whole driver counts as hanging."""
 
 _ENDINGS = (trio.Cancelled, asyncio.CancelledError, SystemExit, KeyboardInterrupt, GeneratorExit)
 """The exceptions with which a cancelled function ends without having failed."""
@@ -371,26 +376,57 @@ class _HungCalls:
     """The calls of one driver that have outlasted their callers since it last answered."""
 
     def __init__(self) -> None:
-        self.calls: set[SupervisedCall] = set()
-        self.tried_at = -inf
+        self._calls: dict[str, set[SupervisedCall]] = {}  # by subject
+        self._tried_at: dict[str, float] = {}  # for the subjects that have hanging calls
+        self._last_tried_at = -inf
+
+    def _has(self, count: int) -> bool:
+        # Each subject counts only up to the limit, or its probes would add up to an outage.
+        return sum(min(len(calls), HUNG_CALLS.maximum) for calls in self._calls.values()) >= count
+
+    @property
+    def _is_outage(self) -> bool:
+        return self._has(OUTAGE_FACTOR * HUNG_CALLS.maximum)
+
+    def admit(self, subject: str) -> bool:
+        """Note a new call, or return False if it would only pile up threads."""
+        now = trio.current_time()
+        tried_at = self._last_tried_at if self._is_outage else self._tried_at.get(subject, -inf)
+        if self._has(HUNG_CALLS.maximum) and now - tried_at < HUNG_PROBE_S:
+            return False
+        self._last_tried_at = now
+        if subject in self._tried_at:
+            self._tried_at[subject] = now
+        return True
+
+    def add(self, subject: str, call: SupervisedCall, began_at: float) -> None:
+        self._calls.setdefault(subject, set()).add(call)
+        self._tried_at.setdefault(subject, began_at)
+
+    def discard(self, subject: str, call: SupervisedCall) -> None:
+        (calls := self._calls.get(subject, set())).discard(call)
+        if not calls:
+            self._forget(subject)
+
+    def note_answer(self, subject: str) -> None:
+        """Forget the subject's calls. After an outage, the answer speaks for all subjects."""
+        for forgotten in list(self._calls) if self._is_outage else (subject,):
+            self._forget(forgotten)
+
+    def _forget(self, subject: str) -> None:
+        self._calls.pop(subject, None)
+        self._tried_at.pop(subject, None)
 
 
 _hung_calls = trio.lowlevel.RunVar[defaultdict[tuple[str, str], _HungCalls]]("hung_calls")
 
 
-def _admit_call(node: str, name: str) -> _HungCalls:
-    """Raise ``Unavailable`` if another call of this driver would only pile up threads."""
+def _hung_calls_of(node: str, name: str) -> _HungCalls:
     try:
         drivers = _hung_calls.get()
     except LookupError:
         _hung_calls.set(drivers := defaultdict(_HungCalls))
-    hung, now = drivers[node, name], trio.current_time()
-    if len(hung.calls) >= HUNG_CALLS_MAX and now - hung.tried_at < HUNG_PROBE_S:
-        raise Unavailable(
-            "its earlier calls have not returned", hint="give the plug-in's client a timeout"
-        )
-    hung.tried_at = now
-    return hung
+    return drivers[node, name]
 
 
 class _DriverCall(SupervisedCall):
@@ -411,14 +447,24 @@ async def call_driver(
     function: Callable[..., Any],
     request: object,
     on_late_end: Callable[[], None] = nothing,
+    *,
+    subject: str = "",
+    observe: Observe | None = None,
 ) -> Any:
     """Call a driver of the application, and log an unexpected exception.
 
     A cancelled caller does not wait for the driver, so its timeout holds whatever the driver does.
     The log omits the exception's message, which may contain the driver's credentials.
     ``on_late_end`` is called in this loop when a call ends after its caller has left.
+    Calls that hang for one ``subject`` do not keep the driver from being asked about others.
     """
-    hung = _admit_call(node, name)
+    hung, began_at = _hung_calls_of(node, name), trio.current_time()
+    if not hung.admit(subject):
+        if observe is not None:
+            HUNG_CALLS.reached(observe)
+        raise Unavailable(
+            "its earlier calls have not returned", hint=HUNG_CALLS.hint, details=HUNG_CALLS.details
+        )
     unprotected, returned = trio.Event(), trio.Event()
     unprotected.set()
     call = _DriverCall(node, name, unprotected=unprotected)
@@ -435,16 +481,16 @@ async def call_driver(
                 call.on_late_error(error)
 
     def end_late() -> None:
-        hung.calls.discard(call)
+        hung.discard(subject, call)
         on_late_end()
 
     cancel = trio_loop().spawn(run, on_done=returned.set)
     try:
         await returned.wait()
-        hung.calls.clear()
+        hung.note_answer(subject)
     except trio.Cancelled:
         if not call.ended.is_set():
-            hung.calls.add(call)
+            hung.add(subject, call, began_at)
             call.after_end = end_late
         raise
     finally:

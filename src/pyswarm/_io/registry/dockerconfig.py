@@ -17,6 +17,7 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._io.registry.client import Credentials
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.auth import AUTH_KEYS, auth_header
@@ -37,7 +38,7 @@ async def docker_credentials(
     """
     domains = dict.fromkeys(ImageReference.parse(image).domain for image in images)
     folder = env.get("DOCKER_CONFIG") or Path(env.get("HOME", "/"), ".docker")
-    text = await trio.to_thread.run_sync(_read, Path(folder, "config.json"))
+    text = await in_thread(_read, Path(folder, "config.json"))
     config = _parse(text, str(Path(folder, "config.json")))
     env_config = _parse(env.get("DOCKER_AUTH_CONFIG", ""), "$DOCKER_AUTH_CONFIG")
     headers, warnings = {}, []

@@ -216,7 +216,14 @@ class IpamDrivers:
         async with share, self._limits[name]:
             with trio.move_on_after(CALL_SECONDS_MAX):
                 try:
-                    return await call_driver(hostname, _plugin(name), function, arg, on_late_end)
+                    return await call_driver(
+                        hostname,
+                        _plugin(name),
+                        function,
+                        arg,
+                        on_late_end,
+                        observe=self._node.observe,
+                    )
                 except SwarmError as error:
                     failure = error
                 except Exception as error:  # its text may contain the driver's credentials

@@ -31,6 +31,7 @@ from pyswarm._io.ioutil.user_calls import call_driver
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.model import TaskState
+from pyswarm.model.limits import Observe
 from pyswarm.model.session import Dependency, Driven, Plain
 from pyswarm.secretstore import check_payload_size
 
@@ -106,8 +107,13 @@ class SecretDrivers:
     """The drivers of one node. ``post`` gives their answers to its machine."""
 
     def __init__(
-        self, machine: NodeMachine, faults: PluginFaults, post: Callable[[PayloadsFetched], None]
+        self,
+        machine: NodeMachine,
+        faults: PluginFaults,
+        post: Callable[[PayloadsFetched], None],
+        observe: Observe,
     ) -> None:
+        self._observe = observe
         self._machine = machine
         self._faults = faults
         self._failing: dict[tuple[str, str, str], None] = {}  # (plug-in, kind, id)
@@ -219,7 +225,14 @@ class SecretDrivers:
     async def _call(self, driver: str, request: DriverRequest) -> bytes:
         self.check(driver)
         node_name = self._machine.config.description.hostname
-        result = await call_driver(node_name, f"driver {driver}", self._functions[driver], request)
+        result = await call_driver(
+            node_name,
+            f"driver {driver}",
+            self._functions[driver],
+            request,
+            subject=f"{request.kind} {request.name}",
+            observe=self._observe,
+        )
         data = result.encode() if isinstance(result, str) else bytes(memoryview(result))
         check_payload_size("secret" if request.kind == "secret" else "config", len(data))
         return data

@@ -27,6 +27,7 @@ from pathlib import Path
 
 import trio
 
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._runtime.tls.credentials import BLOB, Credentials, key_matches_certificate
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import lock_key, unlock_key
@@ -197,7 +198,7 @@ class CertificateFiles:
 
     async def save(self, credentials: Credentials) -> None:
         async with self._lock:
-            await trio.to_thread.run_sync(self.put, credentials)
+            await in_thread(self.put, credentials)
 
     async def rewrap_key(
         self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
@@ -208,14 +209,14 @@ class CertificateFiles:
             if not self._key_pem or kek == self._ring.kek:
                 return await rewrap()
             with disk_errors(WHAT):
-                await trio.to_thread.run_sync(self._write_key, self._key_pem, kek, NEXT_KEY)
+                await in_thread(self._write_key, self._key_pem, kek, NEXT_KEY)
             try:
                 return await rewrap()
             finally:
                 is_rewrapped = self._ring.kek == kek
                 self.was_unencrypted |= is_rewrapped and kek is not None
                 with trio.CancelScope(shield=True):
-                    await trio.to_thread.run_sync(self._finish_key_change, is_rewrapped)
+                    await in_thread(self._finish_key_change, is_rewrapped)
 
     def _finish_key_change(self, is_rewrapped: bool) -> None:
         with disk_errors(WHAT):

@@ -29,7 +29,8 @@ from pyswarm.executors.process.sandbox_plan import EMPTY_PLAN
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
-# the most entries that stay visible in one state directory; each needs a mount
+# The most entries that stay visible in one state directory; each needs a mount. No caller's load
+# reaches this, since only the operator puts files there.
 USER_FILES_MAX = 256
 
 NO_MOUNTS: dict[str, object] = {**EMPTY_PLAN, "follows_host": True}

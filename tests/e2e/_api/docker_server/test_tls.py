@@ -30,6 +30,7 @@ from pyswarm._io.ioutil.net.listener import parse_address
 from pyswarm.cli.commands import pyswarm
 from pyswarm.raft import RaftConfig
 from support.docker_cli import HAS_CLI, NEEDS_CLI
+from support.limits import lower
 from support.swarms import executor, free_ports, until
 
 PEM, PKCS8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
@@ -177,7 +178,7 @@ async def test_only_clients_of_the_ca_are_served(tmp_path, pki):
 
 
 async def test_idle_clients_do_not_block_others_and_are_dropped(tmp_path, pki, monkeypatch):
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 8)
+    lower(monkeypatch, server.CONNECTIONS, 8)
     monkeypatch.setattr(tls, "HANDSHAKE_TIMEOUT_S", 3600)
     async with (
         hosted(tmp_path / "a") as host,

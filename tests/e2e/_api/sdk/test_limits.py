@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import docker
 import pytest
 import trio
 
 from pyswarm import AddService, Cluster, Daemon, MemoryNetwork
-from pyswarm._api.control import frames
+from pyswarm._api.control import frames, guard
 from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._api.docker_server.server import serve
-from pyswarm._api.sdk.workloads import jobs
-from pyswarm._core.node.handlers import batch
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     IPAMConfig,
@@ -24,6 +19,7 @@ from pyswarm.model import (
     limits,
     service_spec,
 )
+from support.limits import PAGE, defined_limits, documented_limits
 from support.swarms import executor
 
 LARGE = "x" * 3_000_000
@@ -150,9 +146,9 @@ async def test_daemon_sockets_enforce_limits(tmp_path):
 
 
 def test_the_manual_lists_every_limit():
-    page = (Path(__file__).parents[4] / "docs" / "reference" / "limits.md").read_text()
-    rows = re.findall(r"^\| (.+?) \| ([\d,]+) \|", page, re.MULTILINE)
-    defined = [*vars(limits).values(), batch.PAYLOADS, frames.CALL_BYTES, jobs.ARGUMENT_BYTES]
-    assert {name.lower(): int(number.replace(",", "")) for name, number in rows} == {
-        one.quantity: one.maximum for one in defined if isinstance(one, limits.Limit)
+    # The table of a credential's limits has another form.
+    of_credentials = ("pyswarm._core.node.coordination.access", guard.__name__)
+    defined = [one for one, module in defined_limits().items() if module not in of_credentials]
+    assert documented_limits(PAGE.read_text()) == {
+        one.quantity.lower(): one.maximum for one in (*defined, guard.LONG_ANSWERS)
     }

@@ -47,6 +47,7 @@ def guard():
 
     state, everyone = State(Lock(LEASE, "my-lock", 9.0)), []
     member = SimpleNamespace(store=state.store, is_manager=True, barrier=step("barrier"), loop=None)
+    member.observe = lambda *event: None
     own = guards.Guard(
         access.find_access(state.store, state.grant()),
         member,
@@ -80,13 +81,13 @@ async def run(guard, permission, called, *arguments):
 async def test_a_write_is_charged_as_work(guard):
     assert await run(guard, costing(0.01), method("writes", lambda: [1])) == [1]
     assert guard.steps == [("work", 0.01)]
-    assert not guard._is_sending()
+    assert not guard._sending
 
 
 async def test_a_renewal_is_charged_to_the_budget_of_leases(guard):
     await run(guard, costing(1), method("writes", name="_renew"))
     assert guard.steps == [("leases", 1)]
-    assert not guard._is_sending()
+    assert not guard._sending
 
 
 async def test_a_read_is_confirmed_before_it_is_shown(guard):
@@ -158,10 +159,25 @@ async def test_only_a_write_can_be_repeated(guard, monkeypatch):
     [(0, [0] * 4, 0), (0, "a long text", 0), (0, [0] * 5, 1), (1, [], 1), (1, [0] * 5, 1)],
 )
 async def test_a_long_answer_takes_one_of_few_slots_until_it_is_sent(guard, cost, result, slots):
+    guards._own_place.set(own := trio.CapacityLimiter(1))
     await run(guard, costing(cost), method("writes", lambda: result))
-    assert guard._long_answers.borrowed_tokens == slots
+    assert own.borrowed_tokens == slots
     guard.note_sent()
-    assert guard._long_answers.borrowed_tokens == 0
+    assert own.borrowed_tokens == 0
+
+
+async def test_clients_that_stall_leave_each_connection_a_place(guard):
+    async def connection(answers):
+        guards._own_place.set(trio.CapacityLimiter(1))
+        for _ in range(answers):
+            nursery.start_soon(guard.wait_to_send, [0] * 5)
+
+    async with trio.open_nursery() as nursery:
+        for answers, places in ((9, 1 + guards.LONG_ANSWERS.maximum), (2, 6)):
+            nursery.start_soon(connection, answers)
+            await trio.sleep(1)
+            assert len(guard._sending) == places
+        nursery.cancel_scope.cancel()
 
 
 async def test_an_answer_is_free_up_to_a_kilobyte(guard):

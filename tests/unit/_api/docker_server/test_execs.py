@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm._api.docker_server.execs import EXECS_MAX, RETENTION_S, Execs
+from pyswarm._api.docker_server.execs import NEEDED_S, REMEMBERED, RETENTION_S, RUNNING, Execs
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.operations import RunExec
 from pyswarm.errors import ResourceExhausted, Unimplemented
 from pyswarm.executors.process.execution import CommandFailed
 from pyswarm.model.engine import Command
+from support.limits import lower
 
 WISH = Command(argv=("x",), tty=True, stdin=True, stdout=True)
 
@@ -50,7 +51,13 @@ class ExecHarness:
         self.executions: list[Execution] = []
         clock: Any = SimpleNamespace(monotonic=lambda: self.now)
         ids = count()
-        self.execs = Execs(lambda: self, clock, lambda size: next(ids).to_bytes(size, "big"))
+        self.reached: list[str] = []
+        self.execs = Execs(
+            lambda: self,
+            clock,
+            lambda size: next(ids).to_bytes(size, "big"),
+            lambda event, level, fields: self.reached.append(fields["limit"]),
+        )
 
     async def execute(self, task_id: str, command: Command) -> Execution:
         if self.failure is not None:
@@ -133,21 +140,32 @@ async def test_unused_and_finished_execs_expire() -> None:
     assert harness.execs.show(ended) is None and harness.execs.show(runs) is not None
 
 
-async def test_number_of_execs_is_limited() -> None:
+async def test_running_execs_are_limited_and_displace_no_other() -> None:
     harness = ExecHarness()
     first = harness.create()
-    for _ in range(EXECS_MAX - 1):
+    for _ in range(RUNNING.maximum):
         await harness.execs.start(harness.create())
-    last = harness.create()  # evicts the first exec, which was never started
-    assert harness.execs.show(first) is None
-    await harness.execs.start(last)
-    with pytest.raises(ResourceExhausted):
+    with pytest.raises(ResourceExhausted, match=RUNNING.quantity):
         harness.create()
+    assert harness.execs.show(first) is not None
+    assert harness.reached == [RUNNING.quantity]
+
+
+def test_an_exec_is_not_forgotten_before_its_client_could_start_it(monkeypatch) -> None:
+    lower(monkeypatch, REMEMBERED, 3)
+    harness = ExecHarness()
+    first, second, _ = (harness.create() for _ in range(3))
+    with pytest.raises(ResourceExhausted, match=REMEMBERED.quantity):
+        harness.create()
+    assert harness.execs.show(first) is not None
+    harness.now += NEEDED_S
+    harness.create()
+    assert harness.execs.show(first) is None and harness.execs.show(second) is not None
 
 
 def test_exec_is_unimplemented_for_non_process_tasks() -> None:
     clock: Any = SimpleNamespace(monotonic=lambda: 0.0)
-    execs = Execs(object, clock, bytes)
+    execs = Execs(object, clock, bytes, print)
     with pytest.raises(Unimplemented):
         execs.create("t1", "c1", WISH)
 

@@ -13,7 +13,8 @@ from pyswarm._api.docker_server.server import serve
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._io.docker_client import find_engine
 from pyswarm._io.ioutil.net.httpserver import HttpServer
-from pyswarm._io.ioutil.net.listener import ListenAddress, accept_all, listening
+from pyswarm._io.ioutil.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
+from pyswarm.model.limits import Limit
 from support.daemon_host import hosted
 from support.swarms import free_ports
 
@@ -45,7 +46,9 @@ async def test_an_exec_starts_with_the_size_that_it_was_created_with(scheme, tmp
         listening([ListenAddress(path=path)]) as (sock,),
         trio.open_nursery() as nursery,
     ):
-        nursery.start_soon(accept_all, sock, engine.serve, trio.CapacityLimiter(16))
+        nursery.start_soon(
+            accept_all, sock, engine.serve, ConnectionPlaces(Limit("connections", 16), print)
+        )
         await nursery.start(partial(serve, host, [url], beside=f"unix://{path}"))
         options = {"Cmd": ["sh"], "Tty": True, "ConsoleSize": [32, 98]}
         await post(url, "/v1.52/containers/web/exec", json.dumps(options))

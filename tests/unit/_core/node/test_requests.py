@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from pyswarm._core.node import Barrier, Call, FromPeer
+from pyswarm._core.node.base.config import FORWARDED
 from pyswarm._core.node.base.inputs import CallBatch
 from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm._core.node.machine import NOT_A_MANAGER
@@ -14,6 +15,7 @@ from pyswarm._core.node.manager import NO_LEADER, READ_TIMEOUT_S
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Identity, Role, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveService
+from support.limits import lower
 from support.stepped_cluster import Packet, SteppedCluster, SteppedHost
 
 
@@ -47,10 +49,10 @@ def test_a_follower_forwards_and_passes_the_answer_on() -> None:
 
 
 def test_a_follower_forwards_no_more_than_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyswarm._core.node.base.calls.FORWARDED_MAX", 1)
+    lower(monkeypatch, FORWARDED, 1)
     cluster = SteppedCluster.formed(3)
     cluster.send("m2", service("first"))
-    with pytest.raises(Unavailable, match="1 requests are already in flight") as caught:
+    with pytest.raises(Unavailable, match="limit of 1 requests that a follower") as caught:
         cluster.ask("m2", service("second"))
     assert caught.value.outcome == "not_applied"
     assert cluster.ask("m2", service("third")).spec.name == "third"

@@ -45,7 +45,7 @@ class Leader:
         self.is_leader = True
         self.harness.write(DRIVEN, TASK, Config("id", ConfigSpec("key", driver=Driver("vault"))))
         self.store, self.config = self.harness.store, Mock()
-        self.drivers = SecretDrivers(self, self.faults, self.answers.append)
+        self.drivers = SecretDrivers(self, self.faults, self.answers.append, lambda *event: None)
         self.drivers.register("vault", self.vault)
         self.result, self.asked = b"payload", []
 

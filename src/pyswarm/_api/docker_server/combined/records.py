@@ -13,6 +13,7 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.namespaces import HOLDER_NAME
 from pyswarm.storage.errors import disk_errors
@@ -78,4 +79,4 @@ class ContainerRecords:
             async with self._lock:
                 containers = [attrs.asdict(record) for record in self.all.values()]
                 data = json.dumps({"format": FORMAT, "containers": containers}).encode()
-                await trio.to_thread.run_sync(replace_file, SystemFiles(), self._path, data)
+                await in_thread(replace_file, SystemFiles(), self._path, data)

@@ -116,6 +116,8 @@ class Status(Serializable):
     disks: Mapping[str, Mapping[str, int]] = attrs.field(factory=dict, metadata=since(10))
     """The ``free_bytes``, ``total_bytes``, ``free_inodes`` and ``total_inodes`` of the disks of
     this node's ``state``, ``tasks`` and ``engine`` directories, as far as it has them."""
+    limits_reached: Mapping[str, int] = attrs.field(factory=dict, metadata=since(11))
+    """How often each shared limit has delayed or refused a caller since this node started."""
 
     def _summary(self) -> dict[str, object]:
         summary: dict[str, object] = {"hostname": self.hostname, "role": str(self.role)}

@@ -401,6 +401,9 @@ class NodeBackend(StoreBackend, Protocol):
     log_broker: LogBroker
     usage_broker: UsageBroker
 
+    def observe(self, event: str, level: str, fields: dict[str, Any]) -> None:
+        """Log an event of the node, and pass it to its observer."""
+
     @property
     def drivers(self) -> SecretDrivers:
         """The functions that supply payloads of secrets and configs."""

@@ -28,6 +28,7 @@ from pyswarm._io.ioutil.host.open_files import restore_limit
 from pyswarm._io.ioutil.host.programs import source
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.commands import program_words
 
@@ -118,7 +119,7 @@ class LeasedCommand:
                 raise
             finally:
                 with trio.CancelScope(shield=True):
-                    await trio.to_thread.run_sync(supervisor.wait)
+                    await in_thread(supervisor.wait)
                     await stream.aclose()
                 self._socket, lease._on_renewal = None, nothing
         match self._answer:
@@ -251,7 +252,7 @@ class LeasedCommand:
             pids = roots.union(*map(process_table.descendants, roots))
             return sorted(filter(process_table.is_alive, pids))
 
-        self._known = await trio.to_thread.run_sync(find)
+        self._known = await in_thread(find)
         return process_table.signal_each(self._known, number)
 
     async def _let_rest_finish(self, session: int) -> None:

@@ -15,7 +15,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
 from math import inf
 from operator import attrgetter
@@ -35,6 +35,7 @@ from pyswarm._api.sdk.workloads.pinning import pin_image
 from pyswarm._api.sdk.workloads.services import resolve_references, spec_from_arguments
 from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._base.arguments import check_count
+from pyswarm._base.backoff import backoffs
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
 from pyswarm._io.ioutil.outcomes import with_unknown_outcome
@@ -45,12 +46,13 @@ from pyswarm.errors import (
     InvalidArgument,
     LeaseLost,
     RemoteError,
+    ResourceExhausted,
     SwarmError,
     TaskLost,
     Unavailable,
     shown,
 )
-from pyswarm.model import Lock, SecretReference, SecretSpec, ServiceSpec, Task, TaskState
+from pyswarm.model import Lock, NodeState, SecretReference, SecretSpec, ServiceSpec, Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.commands import program_words
@@ -92,6 +94,14 @@ ARGUMENT_BYTES = Limit(
 RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
 """Upper bounds for a JSON log file: the overhead of one line, and the size of one escaped byte of
 output."""
+
+RESULT_READS_MAX = 16
+"""How many results a cluster reads from one node at once. Runs that end together thus leave streams
+and places for their caller's other work."""
+
+READ_RETRY_MAX_S, READ_PATIENCE_S = 10.0, 300.0
+"""The longest pause between two attempts to read a result, and how long they continue for a node
+that is up but does not answer."""
 
 AVOIDANCE_WEIGHT = 1_000_000  # it outweighs the caller's own affinities
 AVOIDED_MAX = 16  # keeps the label short
@@ -263,11 +273,52 @@ class _Attempt:
 
     async def _wait(self, service: str, version: int) -> CompletedRun:
         while True:
-            task, node = await self.cluster._wait_for_job(service, version, self.obstacle)
+            try:
+                task, node = await self.cluster._wait_for_job(service, version, self.obstacle)
+            except ResourceExhausted:  # other runs have taken all waits of the connection
+                await trio.sleep(RETRY_S)
+                continue
             if _has_finished(task):
-                self.obstacle = ""
-                return await _result(TaskHandle(self.cluster._backend, task), node, self.job)
+                self.obstacle = self.hint = ""
+                handle = TaskHandle(self.cluster._backend, task)
+                _check_has_run(handle, node)
+                return await self._read_result(handle, node)
             self.obstacle, self.hint = task.err, _devices_hint(task)
+
+    async def _read_result(self, task: TaskHandle, node: str) -> CompletedRun:
+        """Read the output of a task that has run. While its node is up, the job is not lost, and
+        must not run again."""
+        reads = self.cluster._origin._result_reads
+        turns = reads.setdefault(task.node_id, trio.Semaphore(RESULT_READS_MAX))
+        pauses, deadline = (
+            backoffs(RETRY_S, READ_RETRY_MAX_S),
+            trio.current_time() + READ_PATIENCE_S,
+        )
+        while True:
+            try:
+                async with turns:
+                    return await _result(task, node, self.job)
+            except ResourceExhausted as error:
+                self.obstacle = f"it has ended, but its output waits to be read: {error.message}"
+                deadline = trio.current_time() + READ_PATIENCE_S
+            except Unavailable as error:
+                if await self._is_down(task.node_id):
+                    raise _task_lost_error(node, "its output could not be read") from error
+                self.obstacle = f"it has ended, but node {node} does not send its output"
+                if trio.current_time() >= deadline or self.cluster._backend.has_stopped:
+                    raise Unavailable(
+                        f"the job ended with exit code {task.exit_code}, but node {node} does not "
+                        "send its output",
+                        hint="the job has run; check that node's engine and its connections",
+                        details={"exit_code": task.exit_code},
+                    ) from error
+            await trio.sleep(next(pauses))
+
+    async def _is_down(self, node_id: str) -> bool:
+        with suppress(Unavailable, DeadlineExceeded, ResourceExhausted):  # the caller asks again
+            node = await self.cluster.nodes.get(node_id, default=None)
+            return node is None or node.state is NodeState.DOWN
+        return False
 
 
 def _devices_hint(task: Task) -> str:
@@ -392,7 +443,8 @@ def _task_lost_error(node: str, reason: str) -> TaskLost:
     )
 
 
-async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
+def _check_has_run(task: TaskHandle, node: str) -> None:
+    """Raise the error for a finished task that has no exit code of its own."""
     if task.err == NODE_RESTARTED:
         raise _task_lost_error(node, "the node restarted")
     if task.state not in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED):
@@ -405,17 +457,17 @@ async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
         never_ran |= task.err.startswith(START_HUNG)
         details = {"rejected_by": task.node_id} if never_ran else None
         raise FailedPrecondition(f"node {node} could not run the job: {task.err}", details=details)
+
+
+async def _result(task: TaskHandle, node: str, job: Job) -> CompletedRun:
     streams = {"stdout": _Tail(), "stderr": _Tail()}
-    try:
-        async with task.logs(stderr=not job.discards_stderr) as lines:
+    async with task.logs(stderr=not job.discards_stderr) as lines:
+        async for line in lines:
+            streams[line.stream].add(line.data)
+    if job.discards_stderr and (task.exit_code or MARK not in streams["stdout"].text()):
+        async with task.logs(stdout=False, tail=ERROR_LINES) as lines:
             async for line in lines:
                 streams[line.stream].add(line.data)
-        if job.discards_stderr and (task.exit_code or MARK not in streams["stdout"].text()):
-            async with task.logs(stdout=False, tail=ERROR_LINES) as lines:
-                async for line in lines:
-                    streams[line.stream].add(line.data)
-    except Unavailable as error:
-        raise _task_lost_error(node, "its output could not be read") from error
     stdout, stderr = streams.values()
     may_be_rotated = stdout.logged_bytes + stderr.logged_bytes >= _rotation_threshold(task.value)
     loss = OUTPUT_LOST if task.value.message.endswith(OUTPUT_LOST) else ""

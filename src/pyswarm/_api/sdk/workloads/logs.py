@@ -1,11 +1,13 @@
 """Reads the logs of one task, or of a service with all tasks that it gets meanwhile.
 
 A task whose log is unavailable (its node is down, or its log driver keeps none) does not delay the
-other tasks. Without ``follow``, the stream ends with an error that says which logs are missing.
+other tasks. Without ``follow``, the stream ends with an error that says which logs are missing. A
+follower keeps trying a node that does not answer, until the swarm declares that node down.
 """
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -25,6 +27,7 @@ from pyswarm.errors import (
     Internal,
     InvalidArgument,
     NotFound,
+    ResourceExhausted,
     SwarmError,
     Unavailable,
     Unimplemented,
@@ -119,6 +122,8 @@ INCOMPLETE = (
 )
 
 BATCHES_AHEAD = 4  # batches fetched before the reader asks for them
+READS_PER_NODE = 8  # the logs that one stream reads from a node at once, besides those it follows
+RETRY_S = 2.0  # the pause before a follower asks a node again
 
 
 @exported_by("pyswarm")
@@ -184,6 +189,8 @@ class _LogStreamSource:
         self._scope = trio.CancelScope()
         self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
         self._seen: dict[str, None] = {}
+        self._unread: defaultdict[str, deque[tuple[Task, core.LogQuery]]] = defaultdict(deque)
+        self._readers = Counter[str]()  # both are by node
         self._error: SwarmError | None = None
         self._missing: dict[str, None] = {}  # the reasons for missing lines, each once
 
@@ -226,30 +233,70 @@ class _LogStreamSource:
                     continue
                 self._missing.pop(unplaced_reason, None)
                 self._seen[task.id] = None
-                nursery.start_soon(self._read, task, attrs.evolve(query, task_id=task.id))
+                self._start_reading(nursery, task, query)
             if not self._log_query.follow or (self._is_single_task and not pending):
                 return
             query = attrs.evolve(query, tail=None)  # all lines of a later task are new
             backend.check_alive()
             await backend.wait_changed()
 
-    async def _read(self, task: Task, query: core.LogQuery) -> None:
+    def _start_reading(self, nursery: trio.Nursery, task: Task, query: core.LogQuery) -> None:
+        """Follow a task at once. A log that has an end waits for its turn."""
+        if query.follow and task.state <= TaskState.RUNNING:
+            nursery.start_soon(self._read, task, attrs.evolve(query, task_id=task.id))
+            return
+        self._unread[task.node_id].append((task, query))
+        if self._readers[task.node_id] < READS_PER_NODE:
+            self._readers[task.node_id] += 1
+            nursery.start_soon(self._read_in_turn, task.node_id)
+
+    async def _read_in_turn(self, node_id: str) -> None:
+        unread = self._unread[node_id]
+        while unread:
+            task, query = unread.popleft()
+            await trio.lowlevel.checkpoint()
+            if not await self._read(task, attrs.evolve(query, task_id=task.id, follow=False)):
+                unread.clear()  # each of them could take a timeout to fail
+        self._readers[node_id] -= 1
+
+    async def _read(self, task: Task, query: core.LogQuery) -> bool:
+        """Pass on a task's lines, or note why not. Return whether its node is available."""
+
         async def put(lines: core.Lines) -> None:
             await self._send.send([self._line(task, line) for line in lines])
 
-        node = self._backend.store.node(task.node_id)
         try:
             if not task.keeps_log:
                 raise Unimplemented(NO_READING)
-            if node is None or node.state is NodeState.DOWN:
-                raise Unavailable("the task's node is down or was removed")
-            await self._backend.log_broker.fetch(task.node_id, node.addr, query, put)
+            await self._fetch(task, query, put)
         except Unavailable:
             self._missing[f"node {task.node_id} is not available"] = None
+            return False
         except SwarmError as error:
             self._missing[f"task {task.id}: {error.message}"] = None
-            if self._is_single_task:
+            # A follower would never reach the end of the stream, where missing logs are reported.
+            is_lost = isinstance(error, Internal) and self._log_query.follow
+            if self._is_single_task or is_lost or isinstance(error, ResourceExhausted):
                 self._error = error
+                self._scope.cancel()
+        return True
+
+    async def _fetch(self, task: Task, query: core.LogQuery, put: core.LineSink) -> None:
+        position = core.LogPosition(query)
+        keeps_trying = self._log_query.follow and not self._is_single_task
+        while True:
+            node = self._backend.store.node(task.node_id)
+            if node is None or node.state is NodeState.DOWN:
+                raise Unavailable("the task's node is down or was removed")
+            try:
+                await self._backend.log_broker.fetch(
+                    node.id, node.addr, position.rest(), position.only_new(put)
+                )
+                return
+            except Unavailable:
+                if not keeps_trying or self._backend.store.task(task.id) is None:
+                    raise
+            await trio.sleep(RETRY_S)
 
     def _line(self, task: Task, line: core.LogLine) -> TaskLine:
         return TaskLine(
@@ -311,7 +358,8 @@ def read_logs(
     The lines of a task come in order. Lines that the reader has not taken stay on the nodes. If
     lines are missing (a node is down, a log driver keeps none), the stream ends with
     ``Unavailable``, whose ``details["reasons"]`` says why; while following a service they are left
-    out. For a single task whose log driver keeps no lines, ``Unimplemented`` is raised.
+    out. For a single task whose log driver keeps no lines, ``Unimplemented`` is raised. The stream
+    ends with ``ResourceExhausted`` if a node has no place for it.
     """
     remaining: dict[str, Any] = dict(options)
     display = {name: bool(remaining.pop(name, False)) for name in ("timestamps", "details")}

@@ -215,6 +215,8 @@ class Autoscaler(ApiObject):
         self._cpu: dict[str, tuple[float, float]] = {}
         """For each task, the time of its last measurement, and its CPU seconds then."""
         self._has_no_usage = False
+        self._unreported: set[str] = set()  # the running tasks that the last measurement lacks
+        self._silent_tasks = 0  # how many of them the measurement before it lacked too
         self._may_need_usage = True  # until the rule has answered, or that has been logged
         self._wait_reason = ""
         self._repeated = RepeatedErrors()
@@ -346,6 +348,10 @@ class Autoscaler(ApiObject):
         elif self._has_no_usage and isinstance(self._rule, core.CpuRule):
             self._record_wait("no task reports its CPU usage; if that lasts, use your own rule")
             return
+        elif answer is None and self._is_held_back(load):
+            reason = "some tasks do not report their CPU usage, and count against a change"
+            self._record_wait(reason, unmeasured=self._silent_tasks, running=load.running)
+            return
         elif self._has_no_usage and self._may_need_usage and answer is None:
             self._may_need_usage = False
             reason = (
@@ -354,6 +360,13 @@ class Autoscaler(ApiObject):
             self._log("autoscale.waiting", "warning", reason=reason)
         self._may_need_usage &= answer is None
         self._wait_reason = ""
+
+    def _is_held_back(self, load: core.Load) -> bool:
+        """Return whether the CPU rule would scale if the silent tasks were like the others."""
+        if not (self._silent_tasks and isinstance(self._rule, core.CpuRule)):
+            return False
+        complete = attrs.evolve(load, unmeasured=load.unmeasured - self._silent_tasks)
+        return self._limits.clamp(complete, self._rule(complete))[0] != load.replicas
 
     def _note_dispute(self, load: core.Load, answer: object, others_change: int) -> None:
         wanted, _ = self._limits.clamp(load, answer)
@@ -391,9 +404,9 @@ class Autoscaler(ApiObject):
         if more := self._repeated.fields(error, trio.current_time()):
             self._log("autoscale.failed", "warning", error=self.last, **more)
 
-    def _record_wait(self, reason: str) -> None:
+    def _record_wait(self, reason: str, **fields: object) -> None:
         if reason != self._wait_reason:
-            self._log("autoscale.waiting", "warning", reason=reason)
+            self._log("autoscale.waiting", "warning", reason=reason, **fields)
         self.last = self._wait_reason = reason
 
     def _log(self, event: str, level: str, **fields: object) -> None:
@@ -422,6 +435,8 @@ class Autoscaler(ApiObject):
             if usage.task_id in started and (usage.cpu_seconds or usage.memory_bytes)
         ]
         self._has_no_usage = bool(started) and not usages
+        unreported = started.keys() - {usage.task_id for usage in usages}
+        self._silent_tasks, self._unreported = len(unreported & self._unreported), unreported
         now, before = trio.current_time(), self._cpu
         warm_up = self._policy.warm_up
         self._cpu = {

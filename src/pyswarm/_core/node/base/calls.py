@@ -15,12 +15,12 @@ from typing import Any
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node.base.config import FORWARD_TIMEOUT_S, FORWARDED_MAX
+from pyswarm._core.node.base.config import FORWARD_TIMEOUT_S, FORWARDED, overload_error
 from pyswarm._core.node.base.messages import ForwardReply
 from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model import RequestRecord
+from pyswarm.model import Request, RequestRecord
 from pyswarm.model.session import ManagerAddress
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error
@@ -88,18 +88,17 @@ class RequestForwarder:
         done: Done,
         now: float,
         deadline: float | None = None,
-        request_id: str = "",
+        request: Request | None = None,
     ) -> None:
         """Send ``message(number)`` with a new number, and call ``done`` with the ``ForwardReply``
         that has the same number. If no answer arrives in time, the outcome is unknown."""
         if leader is None:
             done(None, Unavailable("this node has no connection to the swarm's leader"))
             return
-        if len(self.forwarded) >= FORWARDED_MAX:
-            done(
-                None,
-                Unavailable(f"{FORWARDED_MAX} requests are already in flight", hint="retry later"),
-            )
+        request_id, body = ("", None) if request is None else (request.id, request.body)
+        if error := overload_error(FORWARDED, len(self.forwarded), body):
+            self._out.reached(FORWARDED)
+            done(None, error)
             return
         self._last_number += 1
         expires_at = now + FORWARD_TIMEOUT_S

@@ -13,7 +13,10 @@ import attrs
 
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node.base.admission import AdmissionFunction
+from pyswarm.errors import Unavailable
 from pyswarm.model import Identity, NodeDescription, Swarm
+from pyswarm.model.limits import Limit
+from pyswarm.model.requests import RenewLock
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability
 from pyswarm.raft import Entry, HardState, RaftConfig, Snapshot
@@ -25,9 +28,17 @@ TICK_S = 0.05
 
 FORWARD_TIMEOUT_S = 5.0  # how long a follower waits for the leader's answer to a forwarded request
 
-FORWARDED_MAX = 10_000
-"""The maximum number of forwarded requests that a follower waits for. The leader's queue has the
-same limit."""
+QUEUED = Limit("requests that wait for the leader", 10_000, "send fewer writes at the same time")
+FORWARDED = Limit("requests that a follower has forwarded", QUEUED.maximum, QUEUED.hint)
+"""These bound memory. The node of a further request repeats it until its timeout."""
+
+
+def overload_error(limit: Limit, waiting: int, body: object) -> Unavailable | None:
+    """Return the error if a request may not join those that are ``waiting``. Renewals of leases
+    have as many places again, so that one caller's flood of writes costs nobody a lock."""
+    if waiting < limit.maximum * (2 if isinstance(body, RenewLock) else 1):
+        return None
+    return Unavailable(limit.exhausted("a manager").message, hint=limit.hint, details=limit.details)
 
 
 @attrs.frozen

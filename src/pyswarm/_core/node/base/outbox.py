@@ -7,6 +7,7 @@ from typing import Any
 from pyswarm._base.machine import Effect
 from pyswarm._core.node.base.effects import Observed, Reply, SendTo
 from pyswarm.errors import SwarmError
+from pyswarm.model.limits import Limit
 from pyswarm.model.session import Assignments
 
 TASKS_PER_STEP = 256
@@ -40,6 +41,10 @@ class Outbox:
     def observe(self, event: str, level: str = "info", **fields: Any) -> None:
         """Report an event for logs and metrics."""
         self.effects.append(Observed(event, fields, level))
+
+    def reached(self, limit: Limit) -> None:
+        """Report that a limit has acted."""
+        limit.reached(lambda event, level, fields: self.observe(event, level, **fields))
 
     def has_many_own_tasks(self) -> bool:
         """Return whether a message to this node assigns it too many tasks for the current step."""

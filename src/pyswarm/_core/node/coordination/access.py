@@ -28,7 +28,7 @@ from pyswarm._core.node.coordination.objects import (
 )
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import OWNABLE_KINDS, SIZE_CLASSES
-from pyswarm.errors import PermissionDenied, ResourceExhausted, shown
+from pyswarm.errors import PermissionDenied, shown
 from pyswarm.model import Grants, Lock, NodeState, Resource, Task, TaskState, requests
 from pyswarm.model.code import has_code
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK, account_of
@@ -209,11 +209,7 @@ class Access:
     def check_limit(self, limit: Limit, amount: float) -> None:
         """Raise ``ResourceExhausted`` if ``amount`` is above one of the limits of credentials."""
         if amount > limit.maximum:
-            raise ResourceExhausted(
-                f"{self} has reached the limit of {limit.maximum} {limit.quantity}",
-                hint=limit.hint,
-                details={"limit": limit.quantity, "maximum": limit.maximum},
-            )
+            raise limit.exhausted(self)
 
 
 def is_valid(view: Reader, id: str) -> bool:

@@ -15,15 +15,16 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.node.coordination.partitions import count_in_use
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import Lock, Resource, ResourceSpec, replace
-from pyswarm.model.limits import truncated
+from pyswarm.model.limits import Limit, truncated
 from pyswarm.model.wire import packed, unpacked
 from pyswarm.model.work import WORK_FORMAT, WORK_KIND, WorkFailure, WorkRecord
 
 RECORDED = "work-recorded"
 """The reason of a record's changes. They are not reported as events, since the lock's are."""
 
-RECORDS_MAX = 1000
-"""Beyond this, the record that changed longest ago is dropped. Programs may generate lock names."""
+RECORDS = Limit("failing locks that health reports", 1000, "repair those that it names first")
+"""Programs may generate lock names. A further record replaces one that has stopped changing, or is
+not kept: records that displaced each other would never count the failures that make a problem."""
 
 FAILURES_MAX, FAILURE_CHARACTERS_MAX = 100, 200
 """The limits of a record, which is written whole with each failure."""
@@ -39,6 +40,11 @@ looks healthy in between. This minimum is twice the longest back-off."""
 def all_records(view: Reader) -> list[WorkRecord]:
     """Return the records of all locks."""
     return [_record_of(resource) for resource in view.select("resource", "kind", WORK_KIND)]
+
+
+def is_full(view: Reader) -> bool:
+    """Return whether further locks may be failing without a record."""
+    return len(view.select("resource", "kind", WORK_KIND)) >= RECORDS.maximum
 
 
 def review(
@@ -110,8 +116,11 @@ def _store(tx: Transaction, stored: Resource | None, record: WorkRecord) -> None
     id = _id_of(record.name)
     spec = ResourceSpec(f"{WORK_KIND}/{id}", WORK_KIND, packed(record))
     if stored is None:
-        if len(others := tx.select("resource", "kind", WORK_KIND)) >= RECORDS_MAX:
-            tx.delete("resource", min(others, key=lambda other: other.version).id, reason)
+        if len(others := tx.select("resource", "kind", WORK_KIND)) >= RECORDS.maximum:
+            oldest = min(others, key=lambda other: other.version)
+            if any(tx.now < failure.current_until for failure in _record_of(oldest).failures):
+                return
+            tx.delete("resource", oldest.id, reason)
         tx.create(Resource(id, spec), reason)
     elif spec != stored.spec:
         tx.update(replace(stored, spec=spec), reason)

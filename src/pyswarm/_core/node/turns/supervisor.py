@@ -35,6 +35,7 @@ from pyswarm._core.orchestrator.update import AdmitRollback
 from pyswarm._core.store import Change, Store, Transaction, expire_requests
 from pyswarm.errors import Internal
 from pyswarm.model import replace
+from pyswarm.model.limits import Limit
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.scheduler.policy import MakeScheduler
 
@@ -42,9 +43,9 @@ SUSPECT_KINDS = ("network", "node", "service")
 """The kinds of objects that may be the cause of a failure (*suspects*). If several objects only
 fail together, the object whose kind comes last here is set aside."""
 
-SUSPECTS_PER_TURN_MAX = 16
-"""The maximum number of objects that one turn sets aside or retries, since each costs several
-trials. If more objects fail at once, the reconciler is assumed to be at fault."""
+SUSPECTS = Limit("objects that one turn sets aside", 16, "check your plug-ins, or report a bug")
+"""It also limits how many are retried, since each costs several trials. If more objects fail at
+once, the reconciler is assumed to be at fault. No load reaches this limit, only a bug."""
 
 RETRY_FIRST_S = 5.0
 RETRY_MAX_S = 300.0
@@ -183,9 +184,9 @@ class ReconcilerSupervisor:
                 self.set_aside[suspect] = error
         set_aside_count = 0
         while not isinstance(outcome := (yield from self._trial(requests)), DecidedTurn):
-            suspects = self._suspects(
-                requests, objects_last=set_aside_count < SUSPECTS_PER_TURN_MAX
-            )
+            if set_aside_count == SUSPECTS.maximum:
+                self._out.reached(SUSPECTS)
+            suspects = self._suspects(requests, objects_last=set_aside_count < SUSPECTS.maximum)
             if not suspects:
                 raise outcome
             suspect, problem = yield from self._bisect(requests, suspects, outcome)
@@ -243,7 +244,7 @@ class ReconcilerSupervisor:
     def _due_for_retry(self, requested: Collection[Change], now: float) -> list[str]:
         due = [change.id for change in requested if change.id in self.set_aside]
         if self._retry_at is not None and self._retry_at <= now:
-            due += list(self.set_aside)[:SUSPECTS_PER_TURN_MAX]
+            due += list(self.set_aside)[: SUSPECTS.maximum]
             self._retry_at, self._retries = None, self._retries + 1
         return list(dict.fromkeys(due))
 

@@ -1,22 +1,29 @@
 """The limit on this process's open files, which include its connections.
 
 The soft limit is the one in force, and a process may raise it up to the hard limit. The soft limit
-is low by default, for the sake of programs that use ``select``. A node raises it while it forwards
-connections. Its tasks, and processes that the host program forks, get the original limit, and so
-does the host program once no node needs the raised limit any more.
+is low by default, for the sake of programs that use ``select``. A daemon raises it, and so does a
+node while it forwards connections. Tasks, and processes that the host program forks, get the
+original limit, and so does the host program once no node needs the raised limit any more.
+
+Whatever callers can open in any number must leave a reserve for the node's own work.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 import threading
 from contextlib import suppress
 
+from pyswarm.model.limits import Limit
+
 if sys.platform != "win32":
     import resource
 
 OPEN_MAX = 10_240  # macOS allows this many where its hard limit is "unlimited", see setrlimit(2)
+
+RESERVED_SHARE = 8  # one in so many files is kept for the node's disk, its peers and new tasks
 
 
 class _LimitState:
@@ -52,8 +59,44 @@ def raise_limit() -> int:
             with suppress(OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
                 _state.original, _state.raised = (soft, hard), (wanted, hard)
+    return soft_limit()
+
+
+def soft_limit() -> int:
+    """Return the limit that is in force."""
+    if sys.platform == "win32":
+        return sys.maxsize
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft
+
+
+def reserve() -> int:
+    """Return how many files are kept for the node's own work."""
+    return soft_limit() // RESERVED_SHARE
+
+
+def count_spare() -> int:
+    """Return how many more files can be opened without using the reserve. It may be negative."""
+    try:
+        count = len(os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"))
+    except OSError as problem:  # otherwise the system does not list them
+        count = soft_limit() if problem.errno in (errno.EMFILE, errno.ENFILE) else 0
+    return soft_limit() - reserve() - count
+
+
+def is_half_of_reserve_used(open_fd: int) -> bool:
+    """Return whether that is so, without counting: a new descriptor gets the lowest free number."""
+    try:
+        os.close(lowest := os.dup(open_fd))
+    except OSError:
+        return True
+    return lowest >= soft_limit() - reserve() // 2
+
+
+def shortage() -> Limit:
+    """Return the limit to report when only the reserve is left."""
+    hint = "close some logs or connections, or raise the node's limit, as with `ulimit -n`"
+    return Limit("open files", soft_limit(), hint)
 
 
 def release_limit() -> None:

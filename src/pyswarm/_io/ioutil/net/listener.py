@@ -14,8 +14,9 @@ import ssl
 import stat
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from ipaddress import ip_address
+from math import inf
 from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
@@ -25,11 +26,13 @@ import trio
 
 from pyswarm._base.machine import Caller
 from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.host import open_files
 from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
 from pyswarm._io.ioutil.net.addresses import HostPort, bind_tcp, is_ip
 from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._io.ioutil.net.unix_sockets import socket_address
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
+from pyswarm.model.limits import Limit, Observe
 from pyswarm.model.strings import printable, trimmed
 
 SOCKET_MODE = 0o660
@@ -38,6 +41,8 @@ TLS_PORT = 2376
 BACKLOG = 128
 CHUNK_BYTES = 64 * 1024
 ACCEPT_PAUSE_S = 0.1  # the pause before the next accept, when file descriptors or memory run out
+CONNECTIONS_MIN = 32  # a server accepts so many even if the process is short of files
+FULL_S = 1.0  # how long a full server waits for a free place before it refuses clients
 
 
 @attrs.frozen
@@ -243,29 +248,77 @@ def _remove_stale(path: str) -> None:
     raise OSError(errno.EADDRINUSE, "another process is listening there")
 
 
-async def accept_all(
-    sock: socket.socket,
-    serve: Callable[[SocketStream], Awaitable[None]],
-    limit: trio.CapacityLimiter,
-) -> None:
-    """Run a task for each connection, within the capacity of ``limit``."""
+class ConnectionPlaces:
+    """Counts the connections of one or more sockets against ``limit``. Further clients wait, or are
+    passed to ``refuse`` with the limit."""
 
-    async def serve_connection(stream: SocketStream, holder: object) -> None:
+    def __init__(
+        self,
+        limit: Limit,
+        observe: Observe,
+        refuse: Callable[[SocketStream, Limit], Awaitable[None]] | None = None,
+    ) -> None:
+        self._limit, self._observe, self._refuse = limit, observe, refuse
+        self._count = 0
+        self._freed = trio.lowlevel.ParkingLot()
+        self._full_since = inf
+
+    def _reached_limit(self, sock: socket.socket) -> Limit | None:
+        if self._count >= self._limit.maximum:
+            return self._limit
+        # Connections may use half of the reserve, so that followers of logs cannot keep them out.
+        is_short = self._count >= CONNECTIONS_MIN and open_files.is_half_of_reserve_used(
+            sock.fileno()
+        )
+        return open_files.shortage() if is_short else None
+
+    async def accept(self, sock: socket.socket) -> SocketStream:
+        """Return the next connection that gets a place. It counts until :meth:`release`."""
+        while True:
+            await trio.lowlevel.wait_readable(sock)
+            if (limit := self._reached_limit(sock)) is not None:
+                await self._handle_excess(sock, limit)
+            elif (stream := await _accept_pending(sock)) is not None:
+                self._count, self._full_since = self._count + 1, inf
+                return stream
+
+    async def _handle_excess(self, sock: socket.socket, limit: Limit) -> None:
+        limit.reached(self._observe)
+        self._full_since = min(self._full_since, trio.current_time())
+        if self._refuse is None or trio.current_time() < self._full_since + FULL_S:
+            with trio.move_on_after(FULL_S):  # other parts of the process may close files
+                await self._freed.park()
+        elif (stream := await _accept_pending(sock)) is not None:
+            async with aclosing(stream):
+                with trio.move_on_after(FULL_S):
+                    await self._refuse(stream, limit)
+
+    def release(self) -> None:
+        """Note that a connection has ended."""
+        self._count -= 1
+        self._freed.unpark_all()
+
+
+async def _accept_pending(sock: socket.socket) -> SocketStream | None:
+    try:
+        return SocketStream(sock.accept()[0])
+    except OSError as problem:
+        if problem.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
+            await trio.sleep(ACCEPT_PAUSE_S)
+        return None
+
+
+async def accept_all(
+    sock: socket.socket, serve: Callable[[SocketStream], Awaitable[None]], places: ConnectionPlaces
+) -> None:
+    """Run a task for each connection that gets one of the ``places``."""
+
+    async def serve_connection(stream: SocketStream) -> None:
         try:
             await serve(stream)
         finally:
-            limit.release_on_behalf_of(holder)
+            places.release()
 
     async with trio.open_nursery() as nursery:
         while True:
-            await trio.lowlevel.wait_readable(sock)
-            holder = object()
-            await limit.acquire_on_behalf_of(holder)
-            try:
-                connected, _ = sock.accept()
-            except OSError as problem:
-                limit.release_on_behalf_of(holder)
-                if problem.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
-                    await trio.sleep(ACCEPT_PAUSE_S)
-                continue
-            nursery.start_soon(serve_connection, SocketStream(connected), holder)
+            nursery.start_soon(serve_connection, await places.accept(sock))

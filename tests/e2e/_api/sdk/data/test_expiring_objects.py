@@ -26,6 +26,7 @@ from pyswarm.model.requests import RequestScope
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, manager_and_task
 from support.held_objects import Member, names, one_node
+from support.limits import lower
 from support.state_quota import fill, small_swarm
 
 
@@ -311,7 +312,7 @@ async def test_a_ttl_removes_only_what_its_writer_may_remove():
 
 async def test_many_expiries_neither_fill_the_queue_nor_delay_a_renewal(monkeypatch):
     monkeypatch.setattr(expiry, "EXPIRIES_PER_TURN", 2)
-    monkeypatch.setattr(leadership, "QUEUE_MAX", 10)
+    lower(monkeypatch, leadership.QUEUED, 10)
     async with LocalSwarm(3, 0, virtual_time=True) as swarm:
         cluster = await swarm.leader()
         members = cluster.objects(Member)

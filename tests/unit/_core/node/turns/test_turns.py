@@ -19,11 +19,13 @@ from pyswarm.model.requests import (
     CreateNetwork,
     CreateService,
     RemoveService,
+    RenewLock,
     UpdateNode,
     UpdateService,
 )
 from pyswarm.model.session import OpenSession, SessionOpened
 from pyswarm.model.specs import NetworkSpec
+from support.limits import lower
 from support.stepped_cluster import TICK_S, SteppedCluster, description, is_append
 
 
@@ -179,7 +181,7 @@ def test_records_of_requests_expire() -> None:
 
 
 def test_request_is_rejected_when_the_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leadership, "QUEUE_MAX", 3)
+    lower(monkeypatch, leadership.QUEUED, 3)
     cluster = SteppedCluster.formed(1)
     cluster["m1"].is_disk_held = True
     cluster.send("m1", service("first"))
@@ -188,6 +190,13 @@ def test_request_is_rejected_when_the_queue_is_full(monkeypatch: pytest.MonkeyPa
     error = cluster.error("m1", cluster.send("m1", service("late")))
     assert isinstance(error, Unavailable)
     assert error.outcome == "not_applied"
+    assert error.details["limit"] == leadership.QUEUED.quantity
+
+
+def test_a_renewal_gets_a_place_in_a_full_queue() -> None:
+    limit, renewal = leadership.QUEUED, RenewLock("lease")
+    assert leadership.overload_error(limit, limit.maximum, renewal) is None
+    assert leadership.overload_error(limit, 2 * limit.maximum, renewal) is not None
 
 
 def test_disk_failure_ends_leadership_and_the_write_is_retried() -> None:

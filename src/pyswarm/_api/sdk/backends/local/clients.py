@@ -44,7 +44,7 @@ from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm._runtime.relay import RelayStream
 from pyswarm._runtime.tls.connection import HANDSHAKE_S, PeerConnection, PeerRefused
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
-from pyswarm.errors import PermissionDenied, SwarmError, Unavailable, encode_error
+from pyswarm.errors import PermissionDenied, Unavailable, encode_error
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK
 from pyswarm.model.limits import Limit
 from pyswarm.secretstore.credential_keys import CredentialKeys
@@ -210,13 +210,13 @@ class ClientServer:
     def _admit(self, access: Access, is_current: bool) -> Description:
         """Return the description that accepts or refuses a caller's connection."""
         guard, via = self._guards.get(access.id), access.caller.via
-        try:
-            if not is_current:
-                raise Unavailable(UNCONFIRMED)
-            access.check_limit(CONNECTIONS, len(guard.connections if guard else ()) + 1)
-            access.check_limit(LIMITED_CLIENTS[via], len(self._limited[via]) + 1)
-        except SwarmError as error:
-            return attrs.evolve(self._describe(), refusal=encode_error(error))
+        if not is_current:
+            return attrs.evolve(self._describe(), refusal=encode_error(Unavailable(UNCONFIRMED)))
+        own = guard.connections if guard else ()
+        for limit, connections in ((CONNECTIONS, own), (LIMITED_CLIENTS[via], self._limited[via])):
+            if len(connections) >= limit.maximum:
+                limit.reached(self._member.node.observe)
+                return attrs.evolve(self._describe(), refusal=encode_error(limit.exhausted(access)))
         return self._describe()
 
     async def _serve_limited(

@@ -51,6 +51,7 @@ from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm._io.ioutil.net import addresses
 from pyswarm._io.ioutil.net.resolver import PATIENCE_S
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm._runtime import bootstrap
 from pyswarm._runtime.backups.backup_restore import new_founder
@@ -442,7 +443,7 @@ class ReplicaStartup:
                 await opened.listening.enter_async_context(self._serve_surveys(listen))
                 return None
             case requests.Replay():
-                return await trio.to_thread.run_sync(replay_log, request.log)
+                return await in_thread(replay_log, request.log)
             case requests.StoreRefusal(reason):
                 assert log is not None
                 starts = attrs.evolve(log.hard_state.starts, refusal=reason)

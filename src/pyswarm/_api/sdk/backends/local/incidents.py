@@ -23,8 +23,10 @@ from pyswarm._api.sdk.admin.health_checks import (
     problems_of_service,
     stored_contents,
 )
+from pyswarm._core.node.coordination import work_records
 from pyswarm._core.orchestrator.conditions import is_job
 from pyswarm._io.ioutil.clock import simulated_clock
+from pyswarm._io.ioutil.thread import in_thread
 from pyswarm.errors import exception_text
 from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.strings import abridged
@@ -156,6 +158,8 @@ async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
         return list(assess(status, None).problems), [], 0
     contents = stored_contents(member, suspects, suspect_services=False)
     problems = list(assess(status, contents).problems)
+    if contents is not None and work_records.is_full(member.store):
+        work_records.RECORDS.reached(member.node.observe)
     if contents is None or not (ids := suspects.service_ids()):
         return problems, [], 0
     store = member.store
@@ -170,7 +174,7 @@ async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
         tasks = store.select("task", "service", id)
         examine = partial(_report_and_problems, service, tasks, contents.now, nodes)
         is_long = len(tasks) >= THREAD_TASKS_MIN and simulated_clock() is None
-        report, found = await trio.to_thread.run_sync(examine) if is_long else examine()
+        report, found = await in_thread(examine) if is_long else examine()
         if report.is_settled:
             settled.append(id)
         elif report.state == "incomplete":

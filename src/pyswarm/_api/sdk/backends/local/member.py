@@ -35,10 +35,10 @@ from pyswarm._core.node.queries.suspects import Suspects
 from pyswarm._core.store import Store
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.determinism import run_blocking
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.platforms import IS_WINDOWS
+from pyswarm._io.ioutil.thread import run_blocking
 from pyswarm._runtime.backups.backup import Backup, Image, backup_target, write_image
 from pyswarm._runtime.callers import client_format, current_caller
 from pyswarm._runtime.commit_hint import save_commit_hint
@@ -139,6 +139,9 @@ class Member(NodeBackend):
     @property
     def log_name(self) -> str:
         return self.node.machine.config.description.hostname
+
+    def observe(self, event: str, level: str, fields: dict[str, Any]) -> None:
+        self.node.observe(event, level, fields)
 
     @property
     def is_leader(self) -> bool:

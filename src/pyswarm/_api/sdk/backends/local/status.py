@@ -85,6 +85,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
         state_quota=state_quota,
         certificates_left_s=node.certificate_check.seconds_left(),
         disks={purpose: space.figures() for purpose, space in node.disk_space.items()},
+        limits_reached=dict(node.reached_limits.counts),
     )
 
 

@@ -39,20 +39,23 @@ from pyswarm._io.ioutil.host.task_identity import (
 )
 from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, remove_tree, temporary_place
 from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
-from pyswarm._io.ioutil.net.listener import BACKLOG, SocketStream, accept_all
+from pyswarm._io.ioutil.net.listener import BACKLOG, ConnectionPlaces, SocketStream, accept_all
 from pyswarm._io.ioutil.net.unix_sockets import socket_address
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.relay import CHUNK_BYTES, Relay, RelayStream
 from pyswarm.errors import Cancelled, TaskRejected
 from pyswarm.executors.field_support import Support
 from pyswarm.model import Mount, MountType
+from pyswarm.model.limits import Limit
 from pyswarm.model.session import ManagerAddress
 
 T = TypeVar("T")
 
 DIRECTORY = "state.sockets"  # in the state directory, where such a name is hidden from tasks
 
-CONNECTIONS_MAX = 256
+CONNECTIONS = Limit(
+    "connections of a task to its node", 256, "share one connection in each process"
+)
 """Further connections of one task wait. A manager refuses fewer, and says why."""
 CONNECTION_PAUSE_S = 0.05  # each connection counts for at least this long, which limits their rate
 GREETING_S = 10.0  # how long a task may take to send its first line
@@ -183,8 +186,8 @@ class TaskCredentials:
 
     async def _accept(self, task: _Task, listener: socket.socket) -> None:
         with listener, task.scope:
-            limit = trio.CapacityLimiter(CONNECTIONS_MAX)
-            await accept_all(listener, partial(self._serve, task), limit)
+            places = ConnectionPlaces(CONNECTIONS, self._node.observe)
+            await accept_all(listener, partial(self._serve, task), places)
 
     async def _serve(self, task: _Task, stream: SocketStream) -> None:
         try:
