@@ -126,7 +126,7 @@ def production_of(files: tuple[str, ...]) -> Production:
     """Load stack files as a simulator workload, with the node labels listed under ``x-nodes``."""
     from pyswarm._base.document import read_documents
     from pyswarm._core.sim.workloads import Production
-    from pyswarm.compose.files import REPLACING
+    from pyswarm.compose.entry import REPLACING
 
     loaded = read_stack("stack", StackFiles(files))
     nodes = [

@@ -32,6 +32,10 @@ HINTED_KEYS_MAX = 12  # the most known keys that a hint lists
 OWN_PREFIX = "x-pyswarm-"
 """pyswarm treats a key with this prefix like the key without the prefix, whereas the docker CLI
 skips it."""
+RESET = "!reset"
+REPLACING = ("!override", RESET)
+"""Compose's tags for a value that discards the value from an earlier file. A value with the tag
+``RESET`` is not read either."""
 
 
 class Severity(IntEnum):
@@ -200,6 +204,8 @@ class Entry(Place):
                 if not key.startswith("x-"):
                     self._note_unknown(key, readers)
                 continue
+            if _is_reset(value):
+                continue
             entry = self._child(f".{key}", value)
             if not entry.is_null:
                 raw = entry.attempt(read)
@@ -243,4 +249,12 @@ class Entry(Place):
         """Return the values of this entry's mapping, whose keys are names that the user chose."""
         if self.value.__class__ is not MappingNode:
             raise self.wrong("a mapping")
-        return {str(key): self._child(f".{key}", value) for key, value in self.value.items()}
+        return {
+            str(key): self._child(f".{key}", value)
+            for key, value in self.value.items()
+            if not _is_reset(value)
+        }
+
+
+def _is_reset(node: Any) -> bool:
+    return getattr(node, "tag", "") == RESET

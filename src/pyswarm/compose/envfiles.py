@@ -3,6 +3,9 @@
 A variable without a value takes its value from the shell's environment. In the ``stack`` dialect,
 so does a variable with an empty value, and quotes and comments in a file are part of the value, as
 with the docker CLI. There is a warning wherever the result differs from that of ``docker compose``.
+
+Env files are read only after all stack files are merged, because a later file can discard them.
+``label_file`` and ``labels`` are related in the same way.
 """
 
 from __future__ import annotations
@@ -10,15 +13,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import attrs
 
 from pyswarm._base.document import MappingNode, Place, ScalarNode
 from pyswarm.compose.dotenv import decode_lines, parse_dotenv
 from pyswarm.compose.entry import Entry, Severity
+from pyswarm.compose.mounts import BaseDirectories
 from pyswarm.compose.values import flag, name, one_of, pairs
-from pyswarm.compose.variables import USE_COMPOSE, layered
+from pyswarm.compose.variables import USE_COMPOSE, Dialect, layered
 from pyswarm.errors import InvalidArgument
+
+FILE_KEYS = {"env_file": "environment", "label_file": "labels"}
+"""The keys of a service that name files, with the keys that receive their variables."""
 
 
 @attrs.frozen
@@ -30,6 +38,11 @@ class EnvFile:
     required: bool = True
     is_raw: bool = False
     """Whether values are literal in both dialects (``format: raw``)."""
+    base: BaseDirectories = BaseDirectories("", "")
+    """What ``path`` is relative to."""
+    overridden: frozenset[str] = frozenset()
+    """The variables that the service sets itself, in the same stack file or in a later one. In the
+    ``stack`` dialect, the env file takes precedence for all others."""
 
 
 def env_files(entry: Entry) -> tuple[EnvFile, ...]:
@@ -44,6 +57,37 @@ def env_files(entry: Entry) -> tuple[EnvFile, ...]:
         )
         files.append(EnvFile(raw["path"], item, raw.get("required", True), "format" in raw))
     return tuple(files)
+
+
+def merge_env_files(
+    old: tuple[EnvFile, ...], new: tuple[EnvFile, ...], dialect: Dialect
+) -> tuple[EnvFile, ...]:
+    """Return both lists, joined. For Compose, a path that is repeated keeps its first position."""
+    if dialect == "stack":
+        return (*old, *new)
+    return tuple({(file.base, file.path): file for file in (*old, *new)}.values())
+
+
+def anchor_env_files(service: dict[str, Any], base: BaseDirectories) -> None:
+    """Record in a service's env files what they depend on in their own stack file."""
+    for key, values in FILE_KEYS.items():
+        if key in service:
+            own = frozenset(service.get(values, ()))
+            service[key] = tuple(
+                attrs.evolve(file, base=base, overridden=own) for file in service[key]
+            )
+
+
+def overridden_by(later: Mapping[str, Any], service: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``service``, with env files that yield to the values which a ``later`` file sets."""
+    result = dict(service)
+    for key, values in FILE_KEYS.items():
+        if key in service:
+            names = {name for name, value in later.get(values, {}).items() if value is not None}
+            result[key] = tuple(
+                attrs.evolve(file, overridden=file.overridden | names) for file in service[key]
+            )
+    return result
 
 
 def environment(entry: Entry) -> dict[str, str | None]:

@@ -19,14 +19,20 @@ from pyswarm._base.document import MappingNode, ScalarNode, read_documents
 from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.compose import resources
 from pyswarm.compose.dotenv import parse_dotenv
-from pyswarm.compose.entry import Diagnostics, Entry
-from pyswarm.compose.envfiles import EnvFile, read_variables
-from pyswarm.compose.keys import IgnoredKey, Key, Keys, RejectedKey, merge_values
+from pyswarm.compose.entry import OWN_PREFIX, REPLACING, Diagnostics, Entry
+from pyswarm.compose.envfiles import (
+    FILE_KEYS,
+    EnvFile,
+    anchor_env_files,
+    overridden_by,
+    read_variables,
+)
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, RejectedKey, merge_each, merge_values
 from pyswarm.compose.mounts import BaseDirectories, VolumeUse, parent_directory
 from pyswarm.compose.resources import undefined_error
 from pyswarm.compose.services import HAS_MISTAKES, SERVICE, ObjectUse
 from pyswarm.compose.values import name, one_or_more, text
-from pyswarm.compose.variables import Variables, layered
+from pyswarm.compose.variables import Dialect, Variables, layered
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.labels import FrozenDict
 
@@ -81,18 +87,29 @@ def _services(entry: Entry) -> dict[str, dict[str, Any]]:
         before = entry.notes.refusals
         raw = {} if child.is_null else child.attempt(lambda at: at.fields(SERVICE))
         services[key] = raw or {}
+        if raw is not None and entry.notes.dialect == "compose":
+            services[key] |= _null_commands(child)
         if entry.notes.refusals > before:
             services[key][HAS_MISTAKES] = True
     return services
 
 
-def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    both = {key: merge_values(SERVICE, old[key], raw) for key, raw in new.items() if key in old}
-    return {**old, **new, **both}
+def _null_commands(service: Entry) -> dict[str, None]:
+    """Return the keys for which Compose takes a null as a value: it restores the image's own."""
+    written = {} if service.is_null else service.value
+    return {
+        key: None
+        for key in ("command", "entrypoint")
+        if isinstance(written.get(key), ScalarNode) and written[key].is_null
+    }
+
+
+def _merge_service(old: dict[str, Any], new: dict[str, Any], dialect: Dialect) -> dict[str, Any]:
+    return merge_values(SERVICE, overridden_by(new, old), new, dialect)
 
 
 FILE: Keys = {
-    "services": Key(_services, _merged_services, SERVICE),
+    "services": Key(_services, merge_each(_merge_service), SERVICE),
     "networks": resources.resource_section(resources.NETWORK, "network"),
     "volumes": resources.resource_section(resources.VOLUME, "volume"),
     "secrets": resources.resource_section(resources.SECRET, "secret"),
@@ -104,17 +121,29 @@ FILE: Keys = {
 }
 
 
-REPLACING = ("!override", "!reset")
-"""Compose's tags for a value that is not merged with the value from an earlier file."""
-
-
-def clear_replaced(raw: dict[str, Any], node: MappingNode) -> None:
-    """Remove the earlier values that a later file replaces as a whole."""
-    for key, value in node.items():
+def without_replaced(raw: Any, node: Any) -> Any:
+    """Return the earlier values ``raw``, without those that the tags in ``node`` discard."""
+    if not isinstance(node, MappingNode):
+        return raw
+    if isinstance(raw, ObjectUse):
+        return attrs.evolve(raw, raw=without_replaced(raw.raw, node))
+    if not isinstance(raw, dict):
+        return raw
+    result = dict(raw)
+    for written, value in node.items():
+        key = written if written in raw else written.removeprefix(OWN_PREFIX)
         if getattr(value, "tag", ""):
-            raw.pop(key, None)
-        elif isinstance(value, MappingNode) and isinstance(raw.get(key), dict):
-            clear_replaced(raw[key], value)
+            result.pop(key, None)
+        elif key == "extra_hosts" and isinstance(result.get(key), tuple):
+            result[key] = _without_hosts(result[key], value)
+        elif key in result:
+            result[key] = without_replaced(result[key], value)
+    return result
+
+
+def _without_hosts(lines: tuple[str, ...], node: Any) -> tuple[str, ...]:
+    named: Mapping[Any, Any] = node if isinstance(node, MappingNode) else {}
+    return tuple(line for line in lines if not hasattr(named.get(line.partition(" ")[2]), "tag"))
 
 
 @attrs.define(eq=False, repr=False)
@@ -171,15 +200,19 @@ class ProjectFiles:
         for include in raw.pop("include", ()):
             with include.entry.collecting_errors():
                 self._include(include, file)
-        services, origins = raw.get("services", {}), {}
-        for key in services:
-            with entry.at("services").at(key).collecting_errors():
-                services[key], origins[key] = self._service(key, services, entry, self._within)
-            if key not in origins:
-                services[key], origins[key] = {HAS_MISTAKES: True}, (entry.at("services").at(key),)
-            self.origins[key] = (*self.origins.get(key, ()), *origins[key])
-        clear_replaced(self.raw, entry.value)
-        self.raw = merge_values(FILE, self.raw, raw)
+        self.raw = without_replaced(self.raw, entry.value)
+        self.origins = {key: self.origins[key] for key in self.raw.get("services", {})}
+        written, services = raw.get("services", {}), {}
+        for key in written:
+            origin = entry.at("services").at(key)
+            origins: tuple[Entry, ...] = (origin,)
+            services[key] = {HAS_MISTAKES: True}
+            with origin.collecting_errors():
+                services[key], origins = self._service(key, written, entry, self._within)
+            self.origins[key] = (*self.origins.get(key, ()), *origins)
+        if "services" in raw:
+            raw["services"] = services
+        self.raw = merge_values(FILE, self.raw, raw, self.notes.dialect)
 
     def _parse(self, file: str, named_by: Entry | None) -> tuple[Entry, dict[str, Any] | None]:
         """Return the root of a file and its parsed values. The values are None if the file cannot
@@ -220,36 +253,42 @@ class ProjectFiles:
             raise entry.refuse(f"{prefix}larger than {SIZE_MAX >> 20} MiB")
         return data
 
+    def read_env_files(self) -> None:
+        """Replace each service's env files by their variables, once all files are merged."""
+        for service in self.raw.get("services", {}).values():
+            for files, values in FILE_KEYS.items():
+                if files in service:
+                    service[values] = self._variables(service.pop(files), service.get(values, {}))
+
     def _variables(
-        self, files: Sequence[EnvFile], service_values: Mapping[str, str | None]
-    ) -> dict[str, str]:
-        variables: dict[str, str] = {}
+        self, files: Sequence[EnvFile], own: Mapping[str, str | None]
+    ) -> dict[str, str | None]:
+        """Return the variables of ``files``, merged with the service's ``own``."""
+        earlier: dict[str, str] = {}
+        merged = dict(own)
         for file in files:
-            path = self.base.path(file.path)
+            path = file.base.path(file.path)
             try:
-                variables |= read_variables(
-                    self.content(path, file.entry), path, file, service_values, variables
-                )
+                found = read_variables(self.content(path, file.entry), path, file, own, earlier)
             except InvalidArgument as error:
                 if file.required or error.details["file"] == path:
                     self.notes.mistake(error)
-        return variables
+                continue
+            earlier |= found
+            for key, value in found.items():
+                if key not in own or (self.notes.dialect == "stack" and key not in file.overridden):
+                    merged[key] = value
+        return merged
 
     # -- extends and include
 
     def _service(
         self, key: str, services: Mapping[str, Any], root: Entry, within: tuple[str, ...]
     ) -> tuple[dict[str, Any], tuple[Entry, ...]]:
-        """Return a service's values, merged with its env files and with the service that it
-        ``extends``, together with the entries in which it is defined."""
+        """Return a service's values, merged with the service that it ``extends``, together with
+        the entries in which it is defined."""
         service, origin = dict(services[key]), root.at("services").at(key)
-        for files, values in (("env_file", "environment"), ("label_file", "labels")):
-            if files in service:
-                service_values = service.get(values, {})
-                service[values] = {
-                    **self._variables(service.pop(files), service_values),
-                    **service_values,
-                }
+        anchor_env_files(service, self.base)
         parent: ObjectUse | None = service.pop("extends", None)
         if parent is None:
             return service, (origin,)
@@ -267,9 +306,8 @@ class ProjectFiles:
         if parent.key not in services:
             raise undefined_error("service", parent.key, services, parent.entry)
         inherited, origins = other._service(parent.key, services, root, within)
-        inherited = _copy_dicts(_resolve_relative(inherited, other.base))
-        clear_replaced(inherited, origin.value)
-        return merge_values(SERVICE, inherited, service), (*origins, origin)
+        inherited = without_replaced(_resolve_relative(inherited, other.base), origin.value)
+        return _merge_service(inherited, service, self.notes.dialect), (*origins, origin)
 
     def _include(self, include: Include, file: str) -> None:
         """Add the objects of another project, which has its own base directory and its own
@@ -333,9 +371,3 @@ def _resolve_relative(
             for option in resolved["security_opt"]
         )
     return resolved
-
-
-def _copy_dicts(raw: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of nested dicts, so that :func:`clear_replaced` does not change the
-    original."""
-    return {key: _copy_dicts(item) if isinstance(item, dict) else item for key, item in raw.items()}

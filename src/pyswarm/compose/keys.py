@@ -14,26 +14,41 @@ from typing import Any
 import attrs
 
 from pyswarm.compose.entry import Entry, Severity
+from pyswarm.compose.variables import Dialect
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.limits import Limit
 
-Merge = Callable[[Any, Any], Any]
+Merge = Callable[[Any, Any, Dialect], Any]
 
 
-def take_later(old: Any, new: Any) -> Any:
+def take_later(old: Any, new: Any, dialect: Dialect) -> Any:
     """Return the later file's value."""
     return new
 
 
-def concatenate(old: tuple[Any, ...], new: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return both lists, joined."""
-    return (*old, *new)
+def concatenate(old: tuple[Any, ...], new: tuple[Any, ...], dialect: Dialect) -> tuple[Any, ...]:
+    """Return both lists, joined. Compose keeps only the first of equal items."""
+    return tuple(dict.fromkeys((*old, *new))) if dialect == "compose" else (*old, *new)
 
 
-def merge_by_name(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entries of both mappings. For a name that is in both, the later file's entry wins,
-    unless it has no value."""
+def merge_by_name(
+    old: Mapping[str, Any], new: Mapping[str, Any], dialect: Dialect
+) -> dict[str, Any]:
+    """Return the entries of both mappings. For a name that is in both, the later file's entry wins.
+    For the docker CLI, it does so only if it has a value."""
+    if dialect == "compose":
+        return {**old, **new}
     return {**old, **{key: item for key, item in new.items() if item is not None or key not in old}}
+
+
+def merge_each(merge_one: Merge) -> Merge:
+    """Return a rule for mappings that applies ``merge_one`` to each name that is in both."""
+
+    def merge(old: Mapping[str, Any], new: Mapping[str, Any], dialect: Dialect) -> dict[str, Any]:
+        both = {key: merge_one(old[key], item, dialect) for key, item in new.items() if key in old}
+        return {**old, **new, **both}
+
+    return merge
 
 
 @attrs.frozen
@@ -90,12 +105,14 @@ class IgnoredKey:
 Keys = Mapping[str, Key | Ignored | RejectedKey | IgnoredKey]
 
 
-def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+def merge_values(
+    keys: Keys, old: Mapping[str, Any], new: Mapping[str, Any], dialect: Dialect
+) -> dict[str, Any]:
     """Return the values of two files, each key merged by its rule, or else replaced."""
-    result = dict(old)
+    result = {**old, **new}
     for key, value in new.items():
-        rule = keys.get(key)
-        result[key] = rule.merge(old[key], value) if key in old and isinstance(rule, Key) else value
+        if key in old and isinstance(rule := keys.get(key), Key):
+            result[key] = rule.merge(old[key], value, dialect)
     return result
 
 

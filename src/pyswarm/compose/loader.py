@@ -13,9 +13,9 @@ from pyswarm.compose import local, resources
 from pyswarm.compose.entry import Diagnostics, Entry, Severity
 from pyswarm.compose.files import FILE, ProjectFiles, Read
 from pyswarm.compose.mounts import BaseDirectories, parent_directory
-from pyswarm.compose.normalize import normalize, without_dropped_keys
+from pyswarm.compose.normalize import normalize, select_profiles, without_dropped_keys
 from pyswarm.compose.order import start_dependencies
-from pyswarm.compose.resources import SharedResource
+from pyswarm.compose.resources import SOURCES, SharedResource
 from pyswarm.compose.rules import Rules, constraint_errors, violations
 from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, PREDEFINED_NETWORKS
 from pyswarm.compose.specs import Origin, StackContext, check_uses, spec_of
@@ -26,9 +26,6 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.references import reference_parts, references
 from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ServiceSpec
-
-SOURCES = ("file", "content", "environment", "driver")
-"""Where the content of a secret or config may come from."""
 
 
 def load_stack(
@@ -60,9 +57,9 @@ def load_stack(
     stack cannot be deployed.
     """
     paths = _paths(files)
-    project = _read(paths, env, read, folder, dialect, name)
+    project = _read(paths, env, read, folder, dialect, profiles, name)
     as_docker = _as_docker_reads(project)
-    normalize(project, _active_profiles(profiles, project))
+    normalize(project)
     locations = [mistake.details["at"] for mistake in project.notes.mistakes.values()]
     if any(not at or (at in FILE and at not in project.raw) for at in locations):
         project.notes.check(paths)  # a whole section is missing, which would cause more mistakes
@@ -72,7 +69,7 @@ def load_stack(
     project.notes.check(paths)
     if as_docker is None:
         return stack
-    normalize(as_docker, _active_profiles(profiles, project))
+    normalize(as_docker)
     docker_stack = _assemble(name, as_docker, paths, require_contents)
     other = {
         key: spec for key, spec in docker_stack.services.items() if spec != stack.services[key]
@@ -125,8 +122,8 @@ def merge_files(
     :func:`load_stack`.
     """
     paths = _paths(files)
-    project = _read(paths, env, read, folder, dialect)
-    normalize(project, _active_profiles(profiles, project))
+    project = _read(paths, env, read, folder, dialect, profiles)
+    normalize(project)
     project.notes.check(paths)
     return merged_document(project.raw, project.base)
 
@@ -144,6 +141,7 @@ def _read(
     read: Read | None,
     folder: str,
     dialect: Dialect,
+    profiles: Sequence[str] | None,
     name: str = "",
 ) -> ProjectFiles:
     if not files:
@@ -158,6 +156,8 @@ def _read(
     project = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
     for file in files:
         project.add(file)
+    select_profiles(project.raw.get("services", {}), _active_profiles(profiles, project))
+    project.read_env_files()
     return project
 
 

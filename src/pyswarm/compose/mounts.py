@@ -20,6 +20,7 @@ from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey, merge_by_name, section
 from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.values import flag, labels, name, one_of, size, text
+from pyswarm.compose.variables import Dialect
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
 from pyswarm.model.states import MountType
@@ -157,7 +158,9 @@ def _tmpfs(entry: Entry) -> VolumeUse:
     return VolumeUse(raw, entry)
 
 
-def merge_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
+def merge_uses(
+    old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...], dialect: Dialect
+) -> tuple[VolumeUse, ...]:
     """Merge two lists by target; a later file's mount replaces an earlier mount."""
     by_target = {use.target: use for use in (*old, *new)}
     return tuple(by_target[target] for target in sorted(by_target))

@@ -34,15 +34,15 @@ UNDER_DEPLOY: dict[str, tuple[str, ...]] = {
 CPU_PERIOD = 100_000  # the kernel's default, in microseconds
 
 
-def normalize(project: ProjectFiles, profiles: Collection[str]) -> None:
+def normalize(project: ProjectFiles) -> None:
     """Rewrite the services of ``project`` in place. Mistakes are collected."""
     services: dict[str, Service] = project.raw.get("services", {})
-    _select_profiles(services, profiles)
     for key, service in services.items():
         if HAS_MISTAKES in service:
             continue
         origin = Origin(project.origins[key])
         with origin.find().collecting_errors():
+            _disabled_check(service, origin)
             _resources(service, origin)
             _volumes_from(service, services, origin)
             _memory_mounts(service, origin)
@@ -63,7 +63,7 @@ def without_dropped_keys(raw: Mapping[str, Any]) -> dict[str, Any]:
     return {**raw, "services": services}
 
 
-def _select_profiles(services: dict[str, Service], active: Collection[str]) -> None:
+def select_profiles(services: dict[str, Service], active: Collection[str]) -> None:
     """Remove the services that have profiles, none of which is active."""
     inactive = {
         key: profiles
@@ -78,6 +78,18 @@ def _select_profiles(services: dict[str, Service], active: Collection[str]) -> N
             if name in inactive and use.raw.get("required", True):
                 problem = f"service {name!r} is left out, because none of its profiles is active"
                 use.entry.note(use.entry.refuse(problem, f"select --profile {inactive[name][0]}"))
+
+
+def _disabled_check(service: Service, origin: Origin) -> None:
+    """Remove the ``test`` of a disabled health check. In the ``stack`` dialect, this applies only
+    to the test of an earlier file, and any other contradicts ``disable``."""
+    check = service.get("healthcheck", {})
+    if not (check.get("disable") and check.get("test")):
+        return
+    written = [entry.value.get("healthcheck", ()) for entry in origin.entries if not entry.is_null]
+    last = next((keys for keys in reversed(written) if "test" in keys or "disable" in keys), ())
+    if "test" not in last or origin.find().notes.dialect == "compose":
+        service["healthcheck"] = {key: value for key, value in check.items() if key != "test"}
 
 
 def _resources(service: Service, origin: Origin) -> None:

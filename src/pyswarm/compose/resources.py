@@ -9,15 +9,26 @@ import attrs
 
 from pyswarm._base.document import ScalarNode
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.keys import IgnoredKey, Key, Keys, merge_by_name, merge_values, section
+from pyswarm.compose.keys import (
+    IgnoredKey,
+    Key,
+    Keys,
+    merge_by_name,
+    merge_each,
+    merge_values,
+    section,
+)
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.compose.values import flag, labels, name, text
+from pyswarm.compose.variables import Dialect
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.specs import ConfigSpec, Driver, IPAMConfig, IPAMOptions, NetworkSpec, SecretSpec
 
 DRIVER = "overlay"  # the default driver of networks
 BESIDE_EXTERNAL = ("name", "external")
 """The keys that apply to an external object. The other keys say how to create an object."""
+SOURCES = ("file", "content", "environment", "driver")
+"""Where the content of a secret or config may come from."""
 
 
 def _external(entry: Entry) -> Any:
@@ -35,6 +46,24 @@ def _address(entry: Entry) -> IPAMConfig:
         gateway=raw.get("gateway", ""),
         reserved=raw.get("aux_addresses", {}),
     )
+
+
+def _merge_addresses(
+    old: tuple[IPAMConfig, ...], new: tuple[IPAMConfig, ...], dialect: Dialect
+) -> tuple[IPAMConfig, ...]:
+    """Return the later file's subnets. Compose completes each from the earlier file."""
+    earlier = {config.subnet: config for config in old if dialect == "compose"}
+
+    def completed(config: IPAMConfig) -> IPAMConfig:
+        before = earlier.get(config.subnet, config)
+        return IPAMConfig(
+            subnet=config.subnet,
+            range=config.range or before.range,
+            gateway=config.gateway or before.gateway,
+            reserved={**before.reserved, **config.reserved},
+        )
+
+    return tuple(map(completed, new))
 
 
 IPAM_CONFIG: Keys = {
@@ -59,7 +88,7 @@ NETWORK: Keys = {
     "ipam": section(
         {
             "driver": Key(text),
-            "config": Key(lambda entry: entry.each(_address)),
+            "config": Key(lambda entry: entry.each(_address), _merge_addresses),
             "options": Key(labels, merge_by_name),
         }
     ),
@@ -116,16 +145,19 @@ def resource_section(keys: Keys, kind: str) -> Key:
         resources = {key: child.attempt(read_one) for key, child in entry.named().items()}
         return {key: raw or {"entry": entry.at(key)} for key, raw in resources.items()}
 
-    def merge(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-        result = dict(old)
-        for key, raw in new.items():
-            is_same_kind = key in old and bool(raw.get("external")) == bool(
-                old[key].get("external")
-            )
-            result[key] = merge_values(keys, old[key], raw) if is_same_kind else raw
-        return result
+    def merge_one(old: dict[str, Any], new: dict[str, Any], dialect: Dialect) -> dict[str, Any]:
+        if bool(new.get("external")) != bool(old.get("external")):
+            says_how_to_create = any(key in keys and key not in BESIDE_EXTERNAL for key in new)
+            if dialect == "stack" or (says_how_to_create and "external" not in new):
+                return new
+            if new.get("external"):
+                has_old_name = "name" in old and not isinstance(new["external"], str)
+                return {"name": old["name"], **new} if has_old_name else new
+        if "file" in keys and any(source in new for source in SOURCES):
+            old = {key: value for key, value in old.items() if key not in SOURCES}
+        return merge_values(keys, old, new, dialect)
 
-    return Key(read, merge, keys)
+    return Key(read, merge_each(merge_one), keys)
 
 
 def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:

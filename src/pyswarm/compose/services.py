@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import attrs
@@ -10,7 +12,7 @@ import attrs
 from pyswarm._base.document import MappingNode, ScalarNode
 from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry, Severity
-from pyswarm.compose.envfiles import env_files, environment
+from pyswarm.compose.envfiles import env_files, environment, merge_env_files
 from pyswarm.compose.keys import (
     Ignored,
     IgnoredKey,
@@ -20,6 +22,8 @@ from pyswarm.compose.keys import (
     RejectedKey,
     concatenate,
     merge_by_name,
+    merge_each,
+    merge_values,
     section,
     take_later,
 )
@@ -40,6 +44,7 @@ from pyswarm.compose.values import (
     texts,
     whole_number,
 )
+from pyswarm.compose.variables import Dialect
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import service_spec
 from pyswarm.model.images import ImageReference
@@ -82,21 +87,30 @@ def _ulimits(entry: Entry) -> dict[str, Ulimit]:
 
 
 def hosts(entry: Entry) -> tuple[str, ...]:
-    """Return ``IP NAME`` lines from a mapping, or from a list of ``NAME:IP`` or ``NAME=IP``."""
+    """Return ``IP NAME`` lines from a mapping, or from a list of ``NAME:IP`` or ``NAME=IP``. A name
+    can have a list of addresses, or several that are separated by commas."""
     if entry.value.__class__ is MappingNode:
-        entries = [(child, key, text(child)) for key, child in sorted(entry.named().items())]
+        named = sorted(entry.named().items())
+        entries = [(child, key, ",".join(one_or_more(child))) for key, child in named]
     else:
         entries = []
         for item in entry.entries():
-            key, _, address = text(item).partition("=" if "=" in text(item) else ":")
-            entries.append((item, key, address))
+            key, _, addresses = text(item).partition("=" if "=" in text(item) else ":")
+            entries.append((item, key, addresses))
     lines = []
-    for child, key, address in entries:
-        if not address or child.is_null:
+    for child, key, addresses in entries:
+        if not addresses or child.is_null:
             child.warn(f"{key!r} has no address, it is ignored", "write NAME:IP")
-        else:
-            lines.append(f"{address.removeprefix('[').removesuffix(']')} {key}")
+            continue
+        for address in addresses.split(","):
+            lines.append(f"{address.strip().removeprefix('[').removesuffix(']')} {key}")
     return tuple(lines)
+
+
+def _name_servers(entry: Entry) -> tuple[str, ...]:
+    """Read one or more addresses. Compose omits an empty one, which an unset variable produces."""
+    servers = one_or_more(entry)
+    return tuple(filter(None, servers)) if entry.notes.dialect == "compose" else servers
 
 
 def _oom_score(entry: Entry) -> int:
@@ -141,12 +155,12 @@ class ObjectUse:
     location in the file."""
 
     key: str
-    raw: Mapping[str, Any]
+    raw: Mapping[str, Any] = attrs.field(hash=False)
     entry: Entry = attrs.field(eq=False)
 
 
 NETWORK_USE: Keys = {
-    "aliases": Key(texts),
+    "aliases": Key(texts, concatenate),
     "driver_opts": Key(labels, merge_by_name),
     "ipv4_address": Ignored("addresses are assigned automatically; use service names"),
     "ipv6_address": Ignored("addresses are assigned automatically; use service names"),
@@ -202,6 +216,13 @@ def _network_use(entry: Entry) -> dict[str, Any]:
     return entry.fields(NETWORK_USE)
 
 
+def _merge_network_use(old: ObjectUse, new: ObjectUse, dialect: Dialect) -> ObjectUse:
+    earlier = dict(old.raw)
+    if dialect == "stack" and new.entry.value.__class__ is MappingNode:
+        earlier.pop("aliases", None)  # the docker CLI replaces them, even with none
+    return attrs.evolve(new, raw=merge_values(NETWORK_USE, earlier, new.raw, dialect))
+
+
 def _file_uses(entry: Entry) -> tuple[ObjectUse, ...]:
     return entry.each(_file_use)
 
@@ -213,11 +234,17 @@ def _file_use(entry: Entry) -> ObjectUse:
 
 
 def _merge_file_uses(
-    old: tuple[ObjectUse, ...], new: tuple[ObjectUse, ...]
+    directory: str, old: tuple[ObjectUse, ...], new: tuple[ObjectUse, ...], dialect: Dialect
 ) -> tuple[ObjectUse, ...]:
-    """Merge two lists by name; a later file replaces all earlier uses of an object."""
-    named = {use.key for use in new}
-    return (*(use for use in old if use.key not in named), *new)
+    """Merge two lists. A later file replaces all earlier uses of an object for the docker CLI, and
+    the use with the same target for Compose. Targets are relative to ``directory``."""
+
+    def identity(use: ObjectUse) -> str:
+        target: str = use.raw.get("target", use.key)
+        return posixpath.join(directory, target) if dialect == "compose" else use.key
+
+    replaced = set(map(identity, new))
+    return (*(use for use in old if identity(use) not in replaced), *new)
 
 
 DEPENDENCY: dict[str, Callable[[Any], Any]] = {
@@ -234,10 +261,16 @@ def depends_on(entry: Entry) -> dict[str, ObjectUse]:
     return _named_uses(entry, lambda child: child.fields(DEPENDENCY))
 
 
+def _merge_dependency(old: ObjectUse, new: ObjectUse, dialect: Dialect) -> ObjectUse:
+    """Return the later dependency. For Compose, a mapping keeps the options that it omits."""
+    is_merged = dialect == "compose" and new.entry.value.__class__ is MappingNode
+    return attrs.evolve(new, raw={**old.raw, **new.raw}) if is_merged else new
+
+
 # -- the keys
 
 
-def _merge_logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+def _merge_logging(old: dict[str, Any], new: dict[str, Any], dialect: Dialect) -> dict[str, Any]:
     """Merge logging options, if the driver is the same."""
     drivers = {raw["driver"] for raw in (old, new) if raw.get("driver")}
     if len(drivers) > 1:
@@ -302,7 +335,7 @@ SERVICE: Keys = {
     "command": Key(command),
     "entrypoint": Key(command),
     "environment": Key(environment, merge_by_name, limit=VARIABLES),
-    "env_file": Key(env_files),
+    "env_file": Key(env_files, merge_env_files),
     "working_dir": Key(text),
     "user": Key(text),
     "group_add": Key(texts, concatenate, in_docker=False),
@@ -316,14 +349,14 @@ SERVICE: Keys = {
     "healthcheck": section(HEALTHCHECK),
     "labels": Key(labels, merge_by_name, limit=LABELS),
     "ports": Key(ports, merge_ports, LONG_PORT),
-    "networks": Key(_networks, merge_by_name, NETWORK_USE, limit=NETWORKS),
+    "networks": Key(_networks, merge_each(_merge_network_use), NETWORK_USE, limit=NETWORKS),
     "volumes": Key(volume_uses, merge_uses, LONG_VOLUME, limit=MOUNTS),
-    "secrets": Key(_file_uses, _merge_file_uses, FILE_USE, limit=FILES),
-    "configs": Key(_file_uses, _merge_file_uses, FILE_USE, limit=FILES),
+    "secrets": Key(_file_uses, partial(_merge_file_uses, "/run/secrets"), FILE_USE, limit=FILES),
+    "configs": Key(_file_uses, partial(_merge_file_uses, "/"), FILE_USE, limit=FILES),
     "deploy": section(deploy.DEPLOY),
-    "depends_on": Key(depends_on, merge_by_name),
+    "depends_on": Key(depends_on, merge_each(_merge_dependency)),
     "logging": Key(lambda entry: entry.fields(LOGGING), _merge_logging, LOGGING),
-    "dns": Key(one_or_more, concatenate),
+    "dns": Key(_name_servers, concatenate),
     "dns_search": Key(one_or_more, concatenate),
     "extra_hosts": Key(hosts, concatenate),
     "cap_add": Key(texts, concatenate),
@@ -354,7 +387,7 @@ SERVICE: Keys = {
     "links": Key(_links, concatenate),
     "security_opt": Key(security_options, concatenate),
     "platform": _compose_key(_platform),
-    "label_file": Key(env_files),
+    "label_file": Key(env_files, merge_env_files),
     "build": Ignored("build and push the image first"),
     "container_name": Ignored("tasks are named SERVICE.SLOT.ID", HARMLESS),
     "expose": Ignored("services on one network reach all of each other's ports", HARMLESS),

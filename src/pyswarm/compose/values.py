@@ -12,28 +12,34 @@ from typing import Any
 
 from pyswarm._base.document import MappingNode, ScalarNode
 from pyswarm.compose.entry import Entry
+from pyswarm.compose.variables import Dialect
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.parse import parse_bytes, parse_cpus, parse_duration
 from pyswarm.model.strings import show_float
 from pyswarm.model.value import INT_MAX
 
 _part = re.compile(
-    r"""(?P<space>[ \t\r\n]+)|\\(?P<escaped>.)|"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>[^']*)'"""
+    r"""(?P<space>[ \t\r\n]+)|(?P<escaped>\\.)|"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>[^']*)'"""
     r"""|(?P<plain>[^ \t\r\n"'\\]+)""",
     re.DOTALL,
 )
 _escape = re.compile(r"\\(.)", re.DOTALL)
 _line = re.compile(r"[^\n]*")
+_COMPOSE_ESCAPES = {"t": "\t", "n": "\n"}
 
 
-def split_words(text: str) -> tuple[str, ...]:
-    r"""Split a command into words as the docker CLI does without a shell: a backslash takes the
-    next character literally, also in double quotes (``"\n"`` is ``n``); ``#`` begins a comment.
-    Raises ``InvalidArgument`` for an unclosed quote."""
+def split_words(text: str, dialect: Dialect) -> tuple[str, ...]:
+    r"""Split a command into words without a shell. A backslash takes the next character literally,
+    also in double quotes. For the docker CLI, ``#`` begins a comment; for Compose, ``\t`` and
+    ``\n`` are a tab and a line break. Raises ``InvalidArgument`` for an unclosed quote."""
+
+    def unescape(escape: re.Match[str]) -> str:
+        return _COMPOSE_ESCAPES.get(escape[1], escape[1]) if dialect == "compose" else escape[1]
+
     words: list[str] = []
     is_in_word, position = False, 0  # whether the last word continues
     while position < len(text):
-        if not is_in_word and text[position] == "#":
+        if dialect == "stack" and not is_in_word and text[position] == "#":
             position = _line.match(text, position).end()  # type: ignore[union-attr]
             continue
         part = _part.match(text, position)
@@ -51,12 +57,8 @@ def split_words(text: str) -> tuple[str, ...]:
         if not is_in_word:
             words.append("")
             is_in_word = True
-        double = part["double"]
-        words[-1] += (
-            _escape.sub(r"\1", double)
-            if double is not None
-            else part["escaped"] or part["single"] or part["plain"] or ""
-        )
+        escaped = part["double"] or part["escaped"] or ""
+        words[-1] += part["single"] or part["plain"] or _escape.sub(unescape, escaped)
     return tuple(words)
 
 
@@ -129,7 +131,9 @@ def one_or_more(entry: Entry) -> tuple[str, ...]:
 
 def command(entry: Entry) -> tuple[str, ...]:
     """Read a list of words, or a string that is split into words."""
-    return split_words(text(entry)) if entry.value.__class__ is ScalarNode else texts(entry)
+    if entry.value.__class__ is ScalarNode:
+        return split_words(text(entry), entry.notes.dialect)
+    return texts(entry)
 
 
 def flag(entry: Entry) -> bool:

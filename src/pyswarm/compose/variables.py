@@ -26,6 +26,7 @@ _name = r"[A-Za-z_][A-Za-z0-9_]*"
 _dollar = re.compile(rf"\$(?:(?P<escaped>\$)|(?P<name>{_name})|\{{(?P<braced>{_name}))?")
 _operator = re.compile(r":?[-?+]|\}")
 _inner = re.compile(rf"\$\{{(?={_name}(?::?[-?+]|\}}))|\}}")
+_brace = re.compile(r"[{}]")
 _dropped = re.compile(r":?[-?][^}]")
 _unbraced = re.compile(r"\$[$A-Za-z_]")
 
@@ -64,7 +65,8 @@ class Variables:
 
     def substitute(self, text: str, warn: Warn, depth: int = 0) -> str:
         """Return ``text`` with its variables replaced, but in a default (``depth`` > 0) only those
-        in braces. Errors contain names, never values."""
+        in braces. Errors contain only the names of well-formed variables, because any other
+        text may be part of a password."""
         parts, done = [], 0
         while (at := text.find("$", done)) >= 0:
             match = _dollar.match(text, at)
@@ -110,10 +112,10 @@ class Variables:
         name, operator = match["braced"], _operator.match(text, match.end())
         if operator is None:
             hint = "known: ${A}, ${A:-else}, ${A-else}, ${A:?why}, ${A?why}, ${A:+then}, ${A+then}"
-            raise InvalidArgument(f"${{{name} is followed by an unknown operator", hint=hint)
+            raise InvalidArgument("the name after ${ is followed by an unknown operator", hint=hint)
         if operator[0] == "}":
             return self._value(name, warn), operator.end()
-        end = self._closing_brace(text, name, operator.end())
+        end = self._closing_brace(text, operator.end())
         word, sign = text[operator.end() : end], operator[0][-1]
         has_value = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
         if sign == "+":
@@ -132,14 +134,16 @@ class Variables:
             warn("a $ without braces in a default is kept as it is", USE_COMPOSE)
         return self.substitute(word, warn, depth + 1)
 
-    def _closing_brace(self, text: str, name: str, start: int) -> int:
-        """Return the position of the brace that closes ``${name``."""
-        depth = 1
-        for match in _inner.finditer(text, start):
-            depth += 1 if match[0] != "}" else -1
-            if not depth:
-                return match.start()
-        raise InvalidArgument(f"${{{name} has no }} at its end")
+    def _closing_brace(self, text: str, start: int) -> int:
+        """Return the position of the brace that closes a ``${``. Compose also counts the braces
+        that belong to no variable, such as those of JSON, if they are balanced."""
+        for braces in (_brace, _inner) if self._is_compose else (_inner,):
+            depth = 1
+            for match in braces.finditer(text, start):
+                depth += 1 if match[0] != "}" else -1
+                if not depth:
+                    return match.start()
+        raise InvalidArgument("a ${ has no } at its end")
 
 
 def layered(*layers: Mapping[str, str]) -> Mapping[str, str]:

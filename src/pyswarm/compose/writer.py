@@ -41,7 +41,7 @@ def _section(keys: Keys, raw: Mapping[str, Any], base: BaseDirectories) -> dict[
     written = {}
     for name, value in raw.items():
         key = keys.get(name)
-        if isinstance(key, Key):
+        if isinstance(key, Key) and value is not None:
             written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, base)
     if any(_is_conditional(use) for use in raw.get("depends_on", {}).values()):
         conditions = {name: dict(use.raw) for name, use in raw["depends_on"].items()}

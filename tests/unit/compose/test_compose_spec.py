@@ -55,6 +55,8 @@ def refusal(text, **options):
         ("cpus: 0.5, deploy: {resources: {limits: {cpus: '0.50'}}}", "cpus: 0.5"),
         ("mem_reservation: 1g", "deploy: {resources: {reservations: {memory: 1g}}}"),
         ("pids_limit: -1, tty: true", "tty: true"),
+        ("ports: [{target: 80, published: 8000-8002}]", "ports: ['8000-8002:80']"),
+        ("extra_hosts: {a: [10.0.0.1, '[::1]']}", "extra_hosts: ['a=10.0.0.1', 'a=::1']"),
         ("scale: 3", "deploy: {replicas: 3}"),
         ("tmpfs: /run", "volumes: [{type: tmpfs, target: /run}]"),
         (
@@ -91,6 +93,10 @@ def test_compose_only_keys_are_translated():
         ("mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}", "different values"),
         ("memswap_limit: 1g", "needs a memory limit"),
         ("network_mode: 'service:app'", "would not be confined"),
+        ("ports: [{target: 80, published: 9-8}]", "is not a port"),
+        ("ports: [{target: 80, published: 1-65535}]", "too many published ports"),
+        ("healthcheck: {test: a, disable: true}", "contradict"),
+        ("enviroment: !reset null", "did you mean 'environment'"),
         ("extends: app", "circular"),
         ("extends: apq", "did you mean 'app'"),
         ("extends: {file: gone.yml, service: a}", "/app/gone.yml: no such file"),
@@ -120,6 +126,27 @@ services:
     one, two = (spec.task.container for spec in stack.services.values())
     assert (one.env, one.mounts[0].source) == (("A=1", "B=2", "C=3"), "/app/lib/conf")
     assert (one.dns.nameservers, two.dns.nameservers) == (("1.1.1.1",), ("9.9.9.9",))
+
+
+def test_a_service_can_disable_the_health_check_that_it_inherits():
+    more = "  base: {image: x, healthcheck: {test: a}}"
+    spec = app("extends: base, healthcheck: {disable: true}", more)
+    assert spec.task.container.healthcheck.test == ("NONE",)
+
+
+def test_a_later_file_can_discard_the_env_file_of_an_included_project():
+    files = {
+        "/db/compose.yml": "services: {a: &a {image: x, env_file: db.env}, b: *a}",
+        "/db/db.env": "FROM=db",
+        "/app/db.env": "OWN=app",
+    }
+    text = "include: [../db/compose.yml]\nservices: {b: {env_file: !override db.env}}"
+    found = [spec.task.container.env for spec in load(text, files).services.values()]
+    assert found == [("FROM=db",), ("OWN=app",)]
+
+
+def test_the_env_file_of_an_inactive_service_need_not_exist():
+    assert app("tty: true", "  debug: {image: x, profiles: [dev], env_file: gone.env}")
 
 
 def test_an_included_project_has_its_own_folder_and_variables():
