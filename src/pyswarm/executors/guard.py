@@ -44,11 +44,11 @@ def may_give_up_start(task: Task) -> bool:
 @contextmanager
 def start_deadline(
     is_limited: bool, kind: type[TaskRejected | TaskFailed], step: str
-) -> Iterator[None]:
+) -> Iterator[trio.CancelScope]:
     """Cancel a step of a start that hangs, and raise ``kind``."""
     limit_s = START_TIMEOUT_S if is_limited else inf
     with trio.move_on_after(limit_s) as scope:
-        yield
+        yield scope
     if scope.cancelled_caught:
         raise kind(f"{START_HUNG}: {step} took more than {limit_s:g} s")
 

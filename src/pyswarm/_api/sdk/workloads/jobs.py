@@ -95,6 +95,10 @@ RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
 """Upper bounds for a JSON log file: the overhead of one line, and the size of one escaped byte of
 output."""
 
+STARTS_MAX = 32
+"""How many jobs a cluster asks the swarm to create at once. A manager handles all that arrive
+together in one step, and thousands would delay its heartbeats."""
+
 RESULT_READS_MAX = 16
 """How many results a cluster reads from one node at once. Runs that end together thus leave streams
 and places for their caller's other work."""
@@ -212,12 +216,20 @@ class _Attempt:
         spec = spec_from_arguments(name, "", options)
         if backend.peer_format >= POLICIES_FORMAT:
             spec = _avoiding(spec, self.avoided)
-        if backend.peer_format < ONE_COMMIT_FORMAT or not (started := await self._start(spec)):
+        started = None
+        if backend.peer_format >= ONE_COMMIT_FORMAT:
+            async with self._turns("", STARTS_MAX):
+                started = await self._start(spec)
+        if started is None:
             return await self._run_stepwise(spec)
         lease, version = started
         with _may_have_run():
             async with hold_lease(lease, releases_later=True):
                 return await self._wait(name, version)
+
+    def _turns(self, node_id: str, at_once: int) -> trio.Semaphore:
+        """Return the semaphore of the cluster's requests to a node, or with "" to the leader."""
+        return self.cluster._origin._result_reads.setdefault(node_id, trio.Semaphore(at_once))
 
     async def _upload_code(self, options: Mapping[str, Any]) -> Any:
         """Upload the job's code, if it has any, as soon as the swarm has a leader."""
@@ -288,8 +300,7 @@ class _Attempt:
     async def _read_result(self, task: TaskHandle, node: str) -> CompletedRun:
         """Read the output of a task that has run. While its node is up, the job is not lost, and
         must not run again."""
-        reads = self.cluster._origin._result_reads
-        turns = reads.setdefault(task.node_id, trio.Semaphore(RESULT_READS_MAX))
+        turns = self._turns(task.node_id, RESULT_READS_MAX)
         pauses, deadline = (
             backoffs(RETRY_S, READ_RETRY_MAX_S),
             trio.current_time() + READ_PATIENCE_S,
@@ -420,7 +431,7 @@ async def wait_for_task(
         node = store.node(task.node_id)
         return task, (node.hostname if node else "") or task.node_id
 
-    return await backend.wait_until(read_task)
+    return await backend.wait_until(read_task, topic=("service", service.lower()))
 
 
 def _check_leases(store: Store, backend: StoreBackend) -> None:

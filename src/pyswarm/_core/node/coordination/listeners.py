@@ -14,10 +14,11 @@ from typing import Literal, NamedTuple
 from pyswarm._core.node.coordination.locks import RENEWED
 from pyswarm._core.store import Change, Commit, Store
 
-Topic = tuple[Literal["id", "queue", "kind", "name", "prefix"], str]
+Topic = tuple[Literal["id", "queue", "kind", "name", "prefix", "service"], str]
 """The changes of the lock or resource with an ``id``, the arrivals in the ``queue`` of a lock, or
 the changes of the resources of a ``kind``, with a stored ``name`` in lower case, or with a
-``prefix`` of that name (see :func:`prefix_topic`)."""
+``prefix`` of that name (see :func:`prefix_topic`). The topic of a ``service``, by its id or its
+name in lower case, has the changes of that service and of its tasks."""
 
 BOOKMARK_EVERY = 100
 """A watch reports its position after this many unrelated log entries. Otherwise the position of an
@@ -160,3 +161,9 @@ def _topics_of(change: Change, prefix_lengths: Iterable[int]) -> Iterator[Topic]
             for length in prefix_lengths:
                 if length <= len(name):
                     yield "prefix", name[:length]
+    elif kind == "service":
+        yield "service", (new or old).id
+        yield "service", (old or new).spec.name.lower()
+    elif kind == "task":
+        yield "service", (new or old).service_id
+        yield "service", (new or old).service_name.lower()

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
 
 from pyswarm import CallableExecutor, ResourceExhausted, TaskLost, Unavailable
+from pyswarm._api.sdk.workloads import jobs
 from pyswarm._core.agent.executor import Usage
 from pyswarm._core.node.coordination import work_records
 from pyswarm._runtime import log_places, usage
@@ -189,3 +191,14 @@ async def test_health_names_failing_singletons_even_if_more_fail_than_it_can_rec
             await stack.enter_async_context(cluster.singleton(f"failing-{number}", fail))
         await swarm.advance(40)
         assert len((await cluster.health()).problems) == 3
+
+
+async def test_a_burst_of_runs_reaches_the_leader_in_small_groups(monkeypatch):
+    monkeypatch.setattr(jobs, "STARTS_MAX", 3)
+    async with manager_and_worker() as (swarm, cluster, worker), trio.open_nursery() as nursery:
+        for _ in range(10):
+            nursery.start_soon(partial(cluster.run, ["x"], image="work", **ON_WORKER))
+        await swarm.advance(5)
+        by_commit = Counter(lock.version for lock in await cluster.locks.list())
+        assert by_commit.total() == len(worker.started) == 10 and max(by_commit.values()) <= 3
+        worker.may_end.set()
