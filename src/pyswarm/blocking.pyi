@@ -1078,9 +1078,9 @@ class Cluster(Block[Cluster]):
         restart_window, update, update_parallelism, update_delay, update_failure_action,
         update_monitor, update_max_failure_ratio, update_order, rollback, rollback_parallelism,
         rollback_delay, rollback_failure_action, rollback_monitor, rollback_max_failure_ratio,
-        rollback_order, force_update, pause_after, schedule, timezone, overlap, time_limit, plugin,
-        priority, gang, sticky, tolerations, affinities, max_replicas_per, max_unavailable. See
-        docs/reference/service-keywords.md.
+        rollback_order, force_update, pause_after, schedule, timezone, overlap, time_limit,
+        retry_exit_codes, remove_after, affects_health, plugin, priority, gang, sticky, tolerations,
+        affinities, max_replicas_per, max_unavailable. See docs/reference/service-keywords.md.
         """
     def object_kinds(self, *, stale: bool = False) -> builtins.list[str]:
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
@@ -1782,7 +1782,13 @@ class ServiceHandle(Handle[Service]):
         ended stands for its replacement. Raises ``FailedPrecondition`` if any other replica would
         have to go too, and ``NotFound`` for a task that was already removed.
         """
-    def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
+    def update(
+        self,
+        spec: ServiceSpec | None = None,
+        *,
+        rerun: bool = True,
+        **changes: Unpack[ServiceChanges],
+    ) -> None:
         """Give the service a new spec, or change keywords of its current spec.
 
         ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
@@ -1790,6 +1796,11 @@ class ServiceHandle(Handle[Service]):
         to add and remove items, such as ``env_add`` and ``label_rm``. A whole ``spec`` replaces
         what this handle last saw, and raises ``OutOfSequence`` if another client has set a spec
         meanwhile. In that case, call ``await service.refresh()`` and retry.
+
+        An update starts a new run of a job. With ``rerun=False`` the run continues instead, and
+        only its later tasks get the new spec. That suspends a job (``max_concurrent=0``), throttles
+        it, or adds ``replicas``. It raises ``InvalidArgument`` for fewer replicas or a service
+        that is not a job, and ``Unimplemented`` on a Docker swarm.
         """
     def rollback(self, *, last_good: bool = False) -> None:
         """Return to the previous spec, with a logged warning if that has failed before.
@@ -1804,6 +1815,13 @@ class ServiceHandle(Handle[Service]):
         """
     def force_update(self) -> None:
         """Start a rolling update that replaces every task, although the spec is the same."""
+    def cancel(self) -> None:
+        """Stop a job's run, and keep its tasks and logs. Once they have stopped, the outcome is
+        ``Failed`` with ``is_cancelled``. A run that has already ended keeps its outcome.
+
+        An update or the schedule starts a new run. Raises ``InvalidArgument`` if the service is not
+        a job, and ``Unimplemented`` on a Docker swarm.
+        """
     def remove(self, *, wait: bool = False, timeout: float | str | timedelta | None = None) -> None:
         """Remove the service; its tasks are shut down.
 
@@ -1861,6 +1879,10 @@ class ServiceHandle(Handle[Service]):
         It also raises if this handle's last change was rolled back, and logs a warning if another
         change has replaced it, unless an earlier wait has reported that change's outcome. A handle
         that has read a newer release since the rollback waits for that one, and logs a warning.
+        """
+    def outcome(self) -> Outcome | None:
+        """Return what :meth:`wait_converged` would return now, or None if it would wait. Raises
+        ``NotFound`` if the service was removed.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining

@@ -1,4 +1,4 @@
-"""Owners, named replicas, secret variables and grants beside nodes of an earlier release."""
+"""Owners, named replicas, secret variables, grants and jobs beside nodes of an earlier release."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
+from pyswarm import Cluster, Converged, FailedPrecondition, TaskState, Unavailable
 from pyswarm.model.grants import GRANTS_FORMAT
 from released.releases import FORMATS
 from released.stored import options
@@ -67,4 +67,44 @@ async def test_each_option_works_or_is_refused_beside_older_nodes(
             granted = await cluster.services.create("granted", **keys)
             assert [task.node_id for task in await granted.tasks()] == [""]
             assert "0.6.0 or later, for grants" in str((await granted.explain())[0])
+        await lives.end_all()
+
+
+@pytest.mark.parametrize("release", ["aa500e071"], indirect=True)
+async def test_jobs_are_controlled_beside_nodes_of_format_10(release: Path, tmp_path: Path) -> None:
+    async with trio.open_nursery() as nursery:
+        lives = Lives(nursery)
+        swarm = Upgrade(tmp_path, release, lives)
+        addr = await swarm.start("a")
+        token, worker = [await swarm.managers["a"].ask(f"token {r}") for r in ("manager", "worker")]
+        await swarm.start("c", addr, worker)
+        cluster = await lives.begin("b", Cluster.join([addr], token, **options("127.0.0.1:0", "b")))
+        await cluster.wait_ready(timeout=WAIT_S)
+        on_old_worker = {"mode": "replicated-job", "constraints": ["node.hostname==c"]}
+        done = await cluster.services.create("done", image="finisher", **on_old_worker)
+        await done.wait_converged(timeout=WAIT_S, check=True)
+        await done.update(replicas=2, rerun=False).wait_converged(timeout=WAIT_S, check=True)
+        assert len(await done.tasks()) == len((await done.outcome()).tasks) == 2
+        job = await cluster.services.create("job", image="reader", **on_old_worker)
+        with pytest.raises(FailedPrecondition, match="cancel is not known to all managers"):
+            await job.cancel()
+        for setting in (
+            {"remove_after": "1h"},
+            {"retry_exit_codes": []},
+            {"affects_health": False},
+        ):
+            with pytest.raises(FailedPrecondition, match="is not known to all managers"):
+                await job.update(**setting)
+
+        await swarm.stop("a")
+        await swarm.start("a", is_new=True)
+
+        async def is_cancelled() -> bool:
+            with suppress(FailedPrecondition, Unavailable):
+                return bool(await job.running()) and await job.cancel() is None
+            return False
+
+        await until(is_cancelled)
+        assert (await job.wait_converged(timeout=WAIT_S)).is_cancelled
+        assert (await job.tasks())[-1].state is TaskState.SHUTDOWN
         await lives.end_all()

@@ -111,6 +111,8 @@ HINTS: dict[str, dict[str, str]] = {
         "update_config strategy": "Use `update`, or single settings such as `update_order`",
         "max_surge": "Use `update_order='start-first'` with `update_parallelism`",
         "active_deadline_seconds": "Use `time_limit`",
+        "ttl_seconds_after_finished": "Use `remove_after`",
+        "pod_failure_policy": "Use `retry_exit_codes`",
         "backoff_limit": "Use `restart_max_attempts`",
         "stop_timeout": "Use `stop_grace_period`",
         "rollback_config": "Use `rollback`",

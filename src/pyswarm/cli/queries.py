@@ -81,7 +81,7 @@ def _problem_lines(
     cluster: Cluster, subject: Service | Task, tasks: Sequence[Task], nodes: Mapping[str, str]
 ) -> list[str]:
     """Return the lines that say what is wrong with a service or task, or that nothing is."""
-    from pyswarm._core.orchestrator.conditions import service_note
+    from pyswarm._core.orchestrator.conditions import is_cancelled, service_note
     from pyswarm._core.orchestrator.diagnosis import has_problem, latest_task, summarize
     from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
     from pyswarm.cli.progress import diagnose
@@ -96,7 +96,8 @@ def _problem_lines(
             if summary.is_completed
             else f"{summary.running} running"
         )
-        note = describe_error(service_note(subject))
+        note = "the job was cancelled" if is_cancelled(subject) else ""
+        note = "; ".join(filter(None, (note, describe_error(service_note(subject)))))
         lines = [f"{subject.spec.name}: {count} of {summary.wanted} wanted{note and '; '}{note}"]
         culprit = culprit if culprit and describe_problem(culprit) in summary.problem else None
         if summary.problem and culprit is None and summary.problem != note:

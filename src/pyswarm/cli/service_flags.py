@@ -38,6 +38,7 @@ from pyswarm.model import (
 from pyswarm.model.build import KEYWORDS, Duration, Size
 from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
 from pyswarm.model.keyword_rules import CAPABILITIES
+from pyswarm.model.label_settings import parse_exit_codes
 from pyswarm.model.parse import expand_mount, parse_duration, parse_healthcheck, short_port
 from pyswarm.model.spec_paths import value_at
 
@@ -57,6 +58,7 @@ WITHOUT_FLAG = ("dir", "force_update", "registry_auth")
 ``--with-registry-auth`` cover them."""
 WITH_OWN_FLAG = ("env_secrets",)
 """Lists that have a flag for all entries. An update has their add and remove options as well."""
+TRUE_BY_DEFAULT = ("affects_health",)
 HEALTH_FIELDS = tuple(name for name in attrs.fields_dict(Healthcheck) if name != "test")
 
 SYNTAX: dict[str, Callable[[str], object]] = {
@@ -99,10 +101,13 @@ def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
         text = docker_syntax.HELP.get(keyword) or _docstrings(ServiceOptions).get(keyword, "")
         if keyword in ("command", "args"):
             settings = {"metavar": "WORDS"}
+        elif keyword == "retry_exit_codes":
+            settings = {"metavar": "N,...|none"}
+            text = "The only exit codes after which a job's task is repeated, such as 75,137."
         elif hint in METAVARS:
             settings = {"metavar": METAVARS[hint]}
         elif settings.get("is_flag"):
-            settings["is_negatable"] = is_update
+            settings["is_negatable"] = is_update or keyword in TRUE_BY_DEFAULT
         flag = RENAMED.get(keyword, keyword).replace("_", "-")
         if is_update and keyword in WITH_OWN_FLAG:
             text = f"Replace all entries. To keep the others, use --{flag}-add."
@@ -243,6 +248,8 @@ def _converted(keyword: str, value: Any) -> Any:
             return shlex.split(value)
         except ValueError as problem:
             raise click.BadParameter(str(problem), param_hint=flag) from None
+    if keyword == "retry_exit_codes":
+        return list(parse_exit_codes(value))
     if keyword in SYNTAX:
         return [SYNTAX[keyword](item) for item in value]
     hint = _hints().get(keyword)

@@ -36,6 +36,7 @@ from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition
 
 if TYPE_CHECKING:
+    from pyswarm import Outcome
     from pyswarm.blocking import Cluster, ServiceHandle
 
 SERVICE = click.argument("name", metavar="SERVICE", shell_complete=SERVICES)
@@ -48,6 +49,7 @@ REGISTRY_AUTH = click.option(
     help="Pass the docker CLI's credentials for the image's registry to the nodes.",
 )
 OPTIONS_FIRST = {"allow_interspersed_args": False}  # later options belong to the task's program
+EXIT_NOT_CONVERGED, EXIT_IN_PROGRESS = 1, 3
 EXIT_NOT_FOUND = 127
 
 
@@ -74,7 +76,7 @@ class KeywordCommand(click.Command):
 @click.group(cls=AliasGroup, commands=[ls, ps, logs])
 @ON
 def service() -> None:
-    """Create, scale, update, inspect and remove services.
+    """Create, scale, update, inspect and remove services and jobs.
 
     A command that changes a service shows its progress until the tasks have kept running for 5 s,
     or for its --update-monitor, and exits 1 if they cannot. Ctrl-C only stops waiting.
@@ -88,13 +90,14 @@ def _wait_and_report(
     from pyswarm.cli import progress
 
     pauses: dict[str, str] = {}
-    for service in changed:
-        print_warning(*service.warnings)
+    warnings = [text for service in changed for text in service.warnings]
+    print_warning(*warnings)
     if not waiting.detach:
         deadline = progress.Deadline(waiting.timeout)
         rows = progress.ServiceProgress(cluster, changed, is_monitored=True)
         with progress.show_progress(rows, quiet=waiting.quiet):
             outcomes = [deadline.wait_converged(service) for service in changed]
+        print_warning(*(text for one in changed for text in one.warnings if text not in warnings))
         progress.check_outcomes(outcomes)
         pauses = {outcome.service.id: progress.requested_pause(outcome) for outcome in outcomes}
     services = [{"id": service.id, "name": service.name} for service in changed]
@@ -169,17 +172,30 @@ def scale(wanted: tuple[str, ...], waiting: Waiting) -> None:
     is_flag=True,
     help="Return to the previous spec, changed by any other options.",
 )
+@click.option(
+    "--no-rerun",
+    "rerun",
+    flag_value=False,
+    default=True,
+    help="Continue the run of a job with the new settings, instead of starting a new one.",
+)
 @REGISTRY_AUTH
 @WAITING
 @CONNECTING
 def update(
-    name: str, to_previous: bool, with_registry_auth: bool, waiting: Waiting, **values: Any
+    name: str,
+    to_previous: bool,
+    rerun: bool,
+    with_registry_auth: bool,
+    waiting: Waiting,
+    **values: Any,
 ) -> None:
     """Change a service, and replace its tasks in a rolling update.
 
     \b
       pyswarm service update --args 'sleep 7200' --env-add MODE=fast web
       pyswarm service update --image nginx:1.27 --update-parallelism 2 web
+      pyswarm service update --no-rerun --max-concurrent 0 sweep
     """
     from pyswarm._api.sdk.sources import resolved_in_caller
     from pyswarm.cli.service_flags import changes_of
@@ -197,8 +213,8 @@ def update(
         if with_registry_auth and container is not None:
             changes |= _registry_auth(changes.get("image", container.image))
         if not to_previous:
-            handle.update(**changes)
-        elif not changes:
+            handle.update(rerun=rerun, **changes)
+        elif not changes and rerun:
             handle.rollback()
         else:  # as in Docker, this is an ordinary update to the changed previous spec
             wanted = changed(
@@ -207,8 +223,12 @@ def update(
                 network_id=lambda network: cluster.networks.get(network).id,
                 endpoint=handle.endpoint,
             )
-            handle.update(wanted)
-        _wait_and_report(cluster, [handle], "rolled back" if to_previous else "updated", waiting)
+            handle.update(wanted, rerun=rerun)
+        if not rerun and getattr(handle.spec.mode, "max_concurrent", None) == 0:
+            action, waiting = "suspended", Waiting(True, waiting.quiet, None)  # it cannot converge
+        else:
+            action = "rolled back" if to_previous else "updated"
+        _wait_and_report(cluster, [handle], action, waiting)
 
 
 @service.command()
@@ -238,6 +258,77 @@ def resume(name: str, waiting: Waiting) -> None:
 
 @service.command()
 @NAMES
+@WAITING
+@CONNECTING
+def cancel(names: tuple[str, ...], waiting: Waiting) -> None:
+    """Stop the runs of jobs, and keep their logs."""
+    from pyswarm._core.orchestrator.conditions import is_cancelled
+    from pyswarm.cli import progress
+
+    with connected(write=True) as cluster:
+        deadline = progress.Deadline(waiting.timeout)
+
+        def cancel_one(name: str) -> ServiceHandle:
+            job = cluster.services.get(name)
+            job.cancel()
+            return job
+
+        jobs, rows = for_each_name(names, cancel_one), []
+        for job in jobs:
+            outcome = job.outcome() if waiting.detach else deadline.wait_converged(job)
+            rows.append({"id": job.id, "name": job.name, "outcome": _outcome_word(outcome)})
+    lines = [
+        f"{job.name}: {'cancelled' if is_cancelled(job.value) else 'no run to cancel'}"
+        for job in jobs
+    ]
+    print_result({"services": rows}, *lines)
+
+
+@service.command()
+@SERVICE
+@CONNECTING
+def outcome(name: str) -> None:
+    """Print the outcome of a job or service, without waiting.
+
+    It exits 0 if that has converged, 1 if it has failed, was cancelled or is blocked, and 3 if it
+    is still in progress.
+    """
+    with connected() as cluster:
+        handle = cluster.services.get(name)
+        found, progress = handle.outcome(), handle.progress()
+    print_warning(*handle.warnings)
+    word, reason = _outcome_word(found), getattr(found, "reason", "")
+    details = (
+        reason if word in ("failed", "blocked") else f"{progress.done} of {progress.wanted} tasks"
+    )
+    last_lines = getattr(found, "last_lines", ())
+    print_result(
+        {
+            "id": handle.id,
+            "name": handle.name,
+            "outcome": word,
+            "reason": reason,
+            "done": progress.done,
+            "wanted": progress.wanted,
+            "last_lines": list(last_lines),
+        },
+        f"{handle.name}: {word or 'in progress'}: {details}",
+        *(f"  | {line}" for line in last_lines),
+    )
+    if word != "converged":
+        raise click.exceptions.Exit(EXIT_IN_PROGRESS if found is None else EXIT_NOT_CONVERGED)
+
+
+def _outcome_word(outcome: Outcome | None) -> str | None:
+    if outcome is None:
+        return None
+    return (
+        "cancelled" if getattr(outcome, "is_cancelled", False) else type(outcome).__name__.lower()
+    )
+
+
+@service.command()
+@NAMES
 @INSPECTING
 def inspect(names: tuple[str, ...], pretty: bool, stale: bool) -> None:
     """Print everything about services, as JSON."""
@@ -256,6 +347,7 @@ service.add_command(remove_command("services", NAMES, "Remove services, and stop
     without=(
         *("args", "command", "function", "mode", "replicas", "max_", "log_", "endpoint_mode"),
         *("restart", "update", "rollback", "pause_after", "schedule", "timezone", "overlap"),
+        *("remove_after", "retry_exit_codes"),
     ),
     context_settings=OPTIONS_FIRST,
 )

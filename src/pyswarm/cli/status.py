@@ -167,12 +167,17 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     from pyswarm._core.node.members.upgrade import describe_upgrade
     from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
     from pyswarm.model.formats import FORMAT
+    from pyswarm.model.label_settings import AFFECTS_HEALTH
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     is_stale = leader is None or node_status.is_catching_up
     nodes = [node.value for node in cluster.nodes.list(stale=is_stale)]
     services = list(_service_rows(cluster, nodes, is_stale))
     behind = [row for row in services if row["state"] in UNHEALTHY_STATES]
+    if behind:
+        exempt = cluster.services.list(label={AFFECTS_HEALTH: "false"}, stale=is_stale)
+        exempt_ids = {service.id for service in exempt}
+        behind = [row for row in behind if row["id"] not in exempt_ids]
     stale = " (last known)" if is_stale else ""
     voters = sum(manager.is_voter for manager in node_status.managers)
     spares = len(node_status.managers) - voters
@@ -270,6 +275,7 @@ def print_services(
     cluster: Cluster, only: Collection[str] | None = None, *, quiet: bool, stale: bool
 ) -> None:
     """Print all services, or ``only`` those with these ids."""
+    from pyswarm._core.orchestrator.diagnosis import RESTING_JOB_STATES
     from pyswarm._core.orchestrator.event_messages import describe_error
 
     nodes = [node.value for node in cluster.nodes.list(stale=stale)]
@@ -278,9 +284,11 @@ def print_services(
     ]
 
     def tasks(row: dict[str, Any]) -> str:
+        done = f"{row['completed']}/{row['wanted']} completed"
         if row["state"] in ("completed", "scheduled"):
-            done = f"{row['completed']}/{row['wanted']} completed"
             return done if row["state"] == "completed" else "scheduled"
+        if row["state"] in RESTING_JOB_STATES:
+            return f"{row['state']}, {done}"
         completed = f", {row['completed']} completed" if row["completed"] else ""
         return f"{row['running']}/{row['wanted']}{completed}"
 

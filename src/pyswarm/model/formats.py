@@ -28,7 +28,7 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
 from pyswarm.model.code import CODE_FORMAT, has_code
 from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
-from pyswarm.model.label_settings import TIME_LIMIT, own_settings
+from pyswarm.model.label_settings import JOB_SETTINGS, TIME_LIMIT, own_settings
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import MAX_REPLICAS_PER, POLICIES_FORMAT, POLICY_LABELS, TAINT_PREFIX
@@ -47,6 +47,7 @@ CLASS_VERSIONS_FORMAT = 5  # earlier releases read every object as version 1 of 
 CALLS_FORMAT = 4  # the format in which request records name the call that made them
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 TIME_LIMIT_FORMAT = 9  # the format that introduced the time limit of jobs
+JOB_SETTINGS_FORMAT = 11  # the format that introduced the labels in `JOB_SETTINGS`
 STATED_FORMAT = 6  # the first format that stored data states; earlier data states format 1
 
 
@@ -198,6 +199,8 @@ def _newer_labels(spec: ServiceSpec | NodeSpec, format: int) -> Iterator[str]:
         yield from (key for key in settings if key.startswith((MAX_UNAVAILABLE, MAX_REPLICAS_PER)))
     if format < TIME_LIMIT_FORMAT and TIME_LIMIT in settings:
         yield TIME_LIMIT
+    if format < JOB_SETTINGS_FORMAT:
+        yield from (key for key in settings if key in JOB_SETTINGS)
 
 
 def _newer_set_fields(content: Any, format: int) -> Iterator[str]:

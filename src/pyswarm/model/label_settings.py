@@ -6,20 +6,22 @@ of an older version keep them. In Python each setting also has a keyword.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import timedelta
 
 import attrs
 
 from pyswarm._base.seconds import parse_duration
 from pyswarm._base.spelling import closest_match
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
 from pyswarm.model.grants import GRANTS_LABEL, parse_grants
-from pyswarm.model.labels import Labels
+from pyswarm.model.labels import NAMESPACE, Labels
 from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, parse_policy
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
 from pyswarm.model.shares import shares_as_labels, shares_from_labels
 from pyswarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec, total_completions
+from pyswarm.model.states import RestartCondition
 
 PAUSE_AFTER = "pyswarm.update.pause-after"
 """The number of slots after which an update waits until somebody resumes it or rolls it back."""
@@ -31,6 +33,14 @@ OVERLAP = "pyswarm.schedule.overlap"
 """What happens if a run is due while the previous run has not ended."""
 
 TIME_LIMIT = "pyswarm.time-limit"  # how long each task of a job may run
+REMOVE_AFTER = "pyswarm.remove-after"  # how long a job is kept after its run has ended
+RETRY_EXIT_CODES = "pyswarm.retry-exit-codes"
+"""The only exit codes after which a job's task is repeated, separated by commas, or ``none``."""
+
+AFFECTS_HEALTH = "pyswarm.affects-health"  # with "false", the swarm's health ignores the service
+JOB_SETTINGS = (REMOVE_AFTER, RETRY_EXIT_CODES, AFFECTS_HEALTH)
+
+EXIT_CODE_MAX = 2**32 - 1  # on Windows; other systems end at 255
 
 PROXY_LABEL = "pyswarm.proxy_protocol"
 """With ``v2``, the service's tasks get the client's address by the PROXY protocol."""
@@ -46,6 +56,7 @@ SETTINGS: tuple[str, ...] = (
     TIMEZONE,
     OVERLAP,
     TIME_LIMIT,
+    *JOB_SETTINGS,
     *POLICY_LABELS,
     MAX_UNAVAILABLE,
 )
@@ -109,19 +120,54 @@ def overlap_of(spec: ServiceSpec) -> str:
     return spec.labels.get(OVERLAP, OVERLAPS[0])
 
 
-def time_limit_label(limit: float | str | timedelta) -> str:
-    """Return the label for a time limit. Raises ``InvalidArgument``."""
-    seconds = parse_duration(limit)
-    return limit if isinstance(limit, str) else f"{seconds:f}".rstrip("0").rstrip(".") + "s"
+def duration_label(duration: float | str | timedelta) -> str:
+    """Return the label for a duration. Raises ``InvalidArgument``."""
+    seconds = parse_duration(duration)
+    return duration if isinstance(duration, str) else f"{seconds:f}".rstrip("0").rstrip(".") + "s"
 
 
-def time_limit_of(labels: Labels) -> float:
-    """Return the time limit in a job's labels, in seconds. It is 0 if there is none, or if it is
-    unreadable, as a manager of an older version may have accepted."""
+def duration_of(labels: Labels, name: str) -> float:
+    """Return the duration in a label, in seconds. It is 0 if there is none, or if it is unreadable,
+    as a manager of an older version may have accepted."""
     try:
-        return max(parse_duration(labels[TIME_LIMIT]), 0.0) if TIME_LIMIT in labels else 0.0
+        return max(parse_duration(labels[name]), 0.0) if name in labels else 0.0
     except InvalidArgument:
         return 0.0
+
+
+def exit_codes_label(codes: Iterable[int]) -> str:
+    """Return the label for ``retry_exit_codes``. Raises ``InvalidArgument``."""
+    if isinstance(codes, Iterable) and not isinstance(codes, str | bytes):
+        codes = list(codes)
+        if all(isinstance(code, int) and not isinstance(code, bool) for code in codes):
+            return ",".join(str(int(code)) for code in sorted(dict.fromkeys(codes))) or "none"
+    raise InvalidArgument(f"expected a list of exit codes such as [75], not {shown(codes)}")
+
+
+def parse_exit_codes(text: str) -> tuple[int, ...]:
+    """The inverse of :func:`exit_codes_label`. Raises ``InvalidArgument``."""
+    words = [] if text == "none" else [word.strip() for word in text.split(",")]
+    is_number = all(word.isascii() and word.isdecimal() and len(word) <= 10 for word in words)
+    if not is_number or not all(0 < int(word) <= EXIT_CODE_MAX for word in words):
+        raise InvalidArgument(
+            f"{RETRY_EXIT_CODES}: expected exit codes other than 0, such as 75,137, or none, "
+            f"not {shown(text)}"
+        )
+    return tuple(map(int, words))
+
+
+def may_retry(labels: Labels, exit_code: int) -> bool:
+    """Return whether a job's labels allow a task with this exit code to be repeated."""
+    try:
+        text = labels.get(RETRY_EXIT_CODES)
+        return text is None or exit_code in parse_exit_codes(text)
+    except InvalidArgument:  # a manager of an older version has accepted it
+        return True
+
+
+def affects_health(spec: ServiceSpec) -> bool:
+    """Return whether the service's problems are problems of the swarm."""
+    return spec.labels.get(AFFECTS_HEALTH) != "false"
 
 
 def check_settings(spec: ServiceSpec) -> None:
@@ -144,15 +190,40 @@ def check_settings(spec: ServiceSpec) -> None:
             )
     if any(name in spec.labels for name in (SCHEDULE, TIMEZONE, OVERLAP)):
         _check_schedule(spec)
-    if TIME_LIMIT in spec.labels:
-        if not isinstance(spec.mode, _JOBS):
+    if spec.labels:
+        _check_job_settings(spec)
+
+
+def _check_job_settings(spec: ServiceSpec) -> None:
+    labels, policy = spec.labels, spec.task.restart
+    for name in (TIME_LIMIT, REMOVE_AFTER, RETRY_EXIT_CODES):
+        if name in labels and not isinstance(spec.mode, _JOBS):
+            setting = "a time limit" if name == TIME_LIMIT else "this setting"
             raise InvalidArgument(
-                f"{TIME_LIMIT}: only jobs have a time limit",
+                f"{name}: only jobs have {setting}",
                 hint="the mode must be replicated-job or global-job",
             )
-        if not time_limit_of(spec.labels):
-            label = spec.labels[TIME_LIMIT]
-            raise InvalidArgument(f"{TIME_LIMIT}: expected a duration such as 1h, not {label!r}")
+    for name in (TIME_LIMIT, REMOVE_AFTER):
+        if name in labels and not duration_of(labels, name):
+            raise InvalidArgument(f"{name}: expected a duration such as 1h, not {labels[name]!r}")
+    if (flag := labels.get(AFFECTS_HEALTH, "true")) not in ("true", "false"):
+        raise InvalidArgument(f"{AFFECTS_HEALTH}: expected true or false, not {shown(flag)}")
+    is_never_restarted = policy is not None and policy.condition is RestartCondition.NONE
+    if parse_exit_codes(labels.get(RETRY_EXIT_CODES, "none")) and is_never_restarted:
+        raise InvalidArgument(
+            f"{RETRY_EXIT_CODES}: the restart condition none repeats no task",
+            hint="use the restart condition on-failure",
+        )
+    if REMOVE_AFTER in labels and SCHEDULE in labels:
+        raise InvalidArgument(
+            f"{REMOVE_AFTER}: a scheduled job must stay for its next run",
+            hint="leave the setting out; the job keeps only its last five runs",
+        )
+    if REMOVE_AFTER in labels and NAMESPACE in labels:
+        raise InvalidArgument(
+            f"{REMOVE_AFTER}: a stack's job must stay, or the next deployment would run it again",
+            hint="leave the setting out, or create the job outside the stack",
+        )
 
 
 def _check_schedule(spec: ServiceSpec) -> None:

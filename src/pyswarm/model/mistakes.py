@@ -13,4 +13,5 @@ class Mistake(StrEnum):
     FAILED_SPEC = "was rolled back to a spec that has failed before"
     REPLACED = "was replaced by a later change"
     REPEATED_JOBS = "runs these jobs again"
+    SKIPPED_NODES = "has not completed on nodes that were lost, drained or excluded"
     KEPT_FOR_JOB = "was kept for a job that has not started"

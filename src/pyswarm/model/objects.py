@@ -211,6 +211,8 @@ class JobStatus:
     missed. So no run is started twice, even after a change of leader."""
     missed: int = attrs.field(default=0, metadata=since(2))
     """The number of runs that were due and did not take place."""
+    is_cancelled: bool = attrs.field(default=False, metadata=since(11))
+    """Whether the current run was cancelled, so that it starts no further task."""
 
 
 @value

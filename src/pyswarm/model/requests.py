@@ -129,6 +129,8 @@ class UpdateService:
     """Give a job the spec for its later tasks, without starting or stopping a run."""
     replicas: int | None = attrs.field(default=None, metadata=since(10))
     """Set this number in the current spec, whoever wrote that. The version and spec are ignored."""
+    cancel: bool = attrs.field(default=False, metadata=since(11))
+    """Cancel a job's run, unless it has ended. The version and spec are ignored."""
 
 
 @value

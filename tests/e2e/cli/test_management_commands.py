@@ -293,3 +293,25 @@ async def test_a_service_needs_no_name() -> None:
         name, _, result = (await run("service create -d --replicas 0 sleeps")).stdout.partition(":")
         assert result == " created\n"
         await run(f"service rm {name}")
+
+
+async def test_a_job_is_asked_for_its_outcome_suspended_and_cancelled() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        create = "service create --mode replicated-job --no-affects-health --remove-after 1h"
+        await run(f"{create} --name done --retry-exit-codes 75,76 greets")
+        assert (await run("service outcome done")).stdout == "done: converged: 1 of 1 tasks\n"
+        assert (await run("service cancel done")).stdout == "done: no run to cancel\n"
+        await run(f"{create} --name bad --retry-exit-codes none missing", 1)
+        assert "bad: failed: " in (await run("service outcome bad", 1)).stdout
+        assert "degraded" not in (await run("status --check")).stdout
+        assert "75,137" in (await run(f"{create} --retry-exit-codes often greets", 1)).stderr
+
+        await run(f"{create} --detach --name slow --replicas 2 --max-concurrent 1 sleeps")
+        assert "slow: in progress: 0 of 2" in (await run("service outcome slow", 3)).stdout
+        suspended = await run("service update --no-rerun --max-concurrent 0 slow")
+        assert suspended.stdout == "slow: suspended\n"
+        assert (await data("service cancel slow"))["services"][0]["outcome"] == "cancelled"
+        assert "cancelled, 0/2 completed" in (await run("ls")).stdout
+        assert "the job was cancelled" in (await run("explain slow")).stdout
+        assert "slow: cancelled: 0 of 2" in (await run("service outcome slow", 1)).stdout

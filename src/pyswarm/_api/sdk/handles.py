@@ -27,6 +27,7 @@ from typing import (
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
+from pyswarm._api.sdk.deadlines import ANSWER_S
 from pyswarm._api.sdk.operations import REQUIRED, ApiObject, reads, takes_default
 from pyswarm._api.sdk.options import ListFilters
 from pyswarm._base.exports import exported_by
@@ -150,9 +151,12 @@ class Handle(ApiObject, Generic[T]):
         return self.value
 
     async def _refresh_first(self, timeout: float | None) -> T:
-        """Read the object again, at the beginning of a wait."""
+        """Read the object again, at the beginning of a wait. That takes a quorum's answer, so it
+        gets some time even if the wait has none. With a timeout of 0, only the limit around the
+        whole call applies, whose error cannot be taken for "not yet"."""
+        limit = max(timeout, ANSWER_S / 2) if timeout else None
         self.value = await with_timeout(
-            lambda: self._store_backend.read_first(self._current), timeout
+            lambda: self._store_backend.read_first(self._current), limit
         )
         return self.value
 

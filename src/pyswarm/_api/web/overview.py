@@ -12,12 +12,18 @@ from typing import Any, Final
 
 from pyswarm._core.node.queries.explain import service_note
 from pyswarm._core.orchestrator.budget import budget_waits, service_budget
-from pyswarm._core.orchestrator.diagnosis import ServiceSummary, service_state, summarize
+from pyswarm._core.orchestrator.diagnosis import (
+    RESTING_JOB_STATES,
+    ServiceSummary,
+    service_state,
+    summarize,
+)
 from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm._core.orchestrator.task import is_job, may_hold_node
 from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
+from pyswarm.model.label_settings import affects_health
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.resources import UNIT, GenericResource
 from pyswarm.model.sickness import observed_sickness
@@ -223,6 +229,7 @@ def service_row(
         "updated": updated,
         "problem": reason or summary.problem,
         "error": summary.error,
+        "affects_health": affects_health(spec),
         "note": describe_error(service_note(service)),
     }
 
@@ -232,11 +239,9 @@ def _state(service: Service, summary: ServiceSummary) -> str:
     update = service.update_status
     if summary.problem:
         return "pending" if summary.pending_task else "failing"
-    if summary.is_completed:
-        return "completed"
-    if summary.is_scheduled:
-        return "scheduled"
-    if service_state(service, summary) == "incomplete":
+    if (state := service_state(service, summary)) in ("completed", *RESTING_JOB_STATES):
+        return state
+    if state == "incomplete":
         return "starting"
     if update is not None and update.state.is_paused:
         return "paused"

@@ -173,7 +173,7 @@ class TaskContext:
 
     @property
     def name(self) -> str:
-        """``service.slot.id``, or ``service.node.id`` for a global service."""
+        """``service.slot.id``. As in Docker, it is ``service.node.id`` wherever the slot is 0."""
         return self.task.name
 
     @property
@@ -182,7 +182,8 @@ class TaskContext:
 
     @property
     def slot(self) -> int:
-        """The number of this replica in its service, from 1; 0 for a global service."""
+        """The number of this replica, from 1, or the index of a replicated job, from 0. It is 0
+        in a global service or job."""
         return self.task.slot
 
     @property

@@ -9,10 +9,11 @@ from pyswarm._core.orchestrator.update_state import (
     awaits_approval as awaits_approval,
     is_paused_for_approval as is_paused_for_approval,
 )
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.deferred_updates import is_update_deferred as is_update_deferred
 from pyswarm.model.label_settings import SCHEDULE, pause_after, schedule_of
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob
+from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob, ServiceSpec, total_completions
 from pyswarm.model.states import TaskOrigin, TaskState
 
 
@@ -61,6 +62,30 @@ def has_never_run(service: Service) -> bool:
     status = service.job_status
     has_not_run = status is not None and not status.last_execution
     return has_not_run and schedule_of(service.spec) is not None
+
+
+def is_cancelled(service: Service) -> bool:
+    """Return whether the job's current run was cancelled."""
+    return service.job_status is not None and service.job_status.is_cancelled
+
+
+def check_run_may_continue(service: Service, spec: ServiceSpec) -> None:
+    """Raise ``InvalidArgument`` unless a job can get ``spec`` and keep its run."""
+    name, before, after = service.spec.name, service.spec.mode, spec.mode
+    hint = "let the update start a new run"
+    if service.job_status is None:
+        raise InvalidArgument(f"service {name} is not a job, so it has no run to continue")
+    if spec.task.force_update != service.spec.task.force_update:
+        raise InvalidArgument(f"a forced update of job {name} cannot continue its run", hint=hint)
+    if has_never_run(service) and schedule_of(spec) is None:
+        raise InvalidArgument(f"job {name} has not run yet, so no run can continue", hint=hint)
+    if isinstance(before, ReplicatedJob) and isinstance(after, ReplicatedJob):
+        count, wanted = total_completions(before), total_completions(after)
+        if wanted < count:
+            raise InvalidArgument(
+                f"the run of job {name} cannot continue with {wanted} of its {count} replicas",
+                hint=f"keep at least {count} replicas, cancel the job, or {hint}",
+            )
 
 
 def service_note(service: Service) -> str:

@@ -11,10 +11,16 @@ before its first slot, under the rules of :mod:`.approval`, until the conditions
 
 from __future__ import annotations
 
-from pyswarm._core.orchestrator.task import Outdated, has_ended, is_live, is_wanted
+import attrs
+
+from pyswarm._core.orchestrator.conditions import is_cancelled, is_job
+from pyswarm._core.orchestrator.job_state import read_run_status
+from pyswarm._core.orchestrator.task import Outdated, is_wanted
 from pyswarm._core.store import Reader
+from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.specs import Replicated, ReplicatedJob, total_completions
+from pyswarm.model.replace import replace
+from pyswarm.model.specs import Replicated
 from pyswarm.model.states import TaskState
 
 STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
@@ -53,17 +59,28 @@ def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) ->
         return not spec_version
     if service.spec.mode == Replicated(0):
         return True  # the service will never have tasks
+    if is_job(service) and (condition == COMPLETED or is_cancelled(service)):
+        # The next scheduled run may begin at any moment, so an earlier one is good enough.
+        accepts_earlier = not spec_version and SCHEDULE in service.spec.labels
+        runs = _kept_runs(view, service) if accepts_earlier else [service]
+        return any(read_run_status(view, run).state.has_succeeded for run in runs)
     tasks = view.tasks_of_service(service_id)
     if spec_version:
         tasks = _updated_tasks(view, service, tasks)
-        live = [task for task in tasks if is_live(task) and not has_ended(task)]
-        if condition == COMPLETED and service.job_status is not None and live:
-            return False
     if condition == COMPLETED:
-        mode = service.spec.mode
-        needed = total_completions(mode) if isinstance(mode, ReplicatedJob) else 1
-        return len({task.slot for task in tasks if task.state is TaskState.COMPLETE}) >= needed
+        return any(task.state is TaskState.COMPLETE for task in tasks)
     return any(_counts_as_started(task, condition) for task in tasks)
+
+
+def _kept_runs(view: Reader, job: Service) -> list[Service]:
+    """Return the job, and its earlier runs with a completed task as if they were current."""
+    status = job.job_status
+    assert status is not None
+    completed = (t for t in view.tasks_of_service(job.id) if t.state is TaskState.COMPLETE)
+    runs = dict.fromkeys(task.job_iteration or 0 for task in completed)
+    runs.pop(status.iteration, None)
+    earlier = (attrs.evolve(status, iteration=run, is_cancelled=False) for run in runs)
+    return [job, *(replace(job, job_status=run) for run in earlier)]
 
 
 def _counts_as_started(task: Task, condition: str) -> bool:

@@ -12,12 +12,13 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from types import MappingProxyType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 
 from pyswarm._core.orchestrator.conditions import (
     has_never_run,
+    is_cancelled,
     is_job,
     is_kept,
     is_paused_for_approval,
@@ -35,7 +36,6 @@ from pyswarm.model import (
     Node,
     NodeState,
     Replicated,
-    ReplicatedJob,
     RestartCondition,
     Role,
     Service,
@@ -56,12 +56,12 @@ from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.spec_history import needs_last_good
-from pyswarm.model.specs import total_completions
 from pyswarm.model.states import TaskOrigin
 from pyswarm.model.stored_texts import RECONNECTING
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
+    from pyswarm._core.orchestrator.job_state import JobState
     from pyswarm.scheduler.explain import Explanation, Rejected
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
@@ -77,6 +77,11 @@ START_MAX_S = 300.0
 time to stop its predecessor and to pull an ordinary image. If the task has a health check, its
 start period and one interval are added, up to ``START_MAX_S`` in total, so that a long start period
 cannot hide an outage."""
+
+STOPPED = "some of its tasks were stopped, and are not restarted"
+
+RESTING_JOB_STATES = ("scheduled", "suspended", "stopping", "cancelled")
+"""The states of jobs that lack tasks on purpose."""
 
 NODES_NAMED_MAX = 3  # the maximum number of nodes that the description of one problem names
 
@@ -112,8 +117,8 @@ class ServiceSummary:
     """The number of slots whose task has ended successfully and is not restarted. For a job, only
     the current run counts."""
     is_completed: bool
-    is_scheduled: bool
-    """Whether it is a job that waits for its first scheduled run."""
+    job_state: JobState | None
+    """The state of a job's current run; None for any other service."""
     problem: str
     """What is wrong, in plain words; "" if nothing is."""
     error: str
@@ -137,23 +142,18 @@ def summarize(
         task for task in tasks if task.desired_state <= TaskState.COMPLETE and _is_serving(task)
     ]
     serving = [task for task in reported if not _is_node_unready(nodes, task.node_id)]
-    slots = _task_per_slot(service, tasks)
-    if is_pinned(service) and not is_job(service):  # if no other slot is left, the failures count
-        slots = [task for task in slots if not _has_failed_on_drained_node(task, nodes)] or slots
-    has_no_node = not slots and runs_nowhere(service, tasks)
-    stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
-    wanted = _wanted_count(service, len(slots or stranded))
-    unfinished = [task for task in slots if not _has_completed(service, task)]
-    completed = min(len(slots) - len(unfinished), wanted)
-    is_completed = completed == wanted > 0
-    if is_job(service):  # it may run fewer tasks at a time than it needs in total
-        is_idle = not unfinished and completed < wanted and not has_never_run(service)
-        is_short = is_idle or any(task.state is not TaskState.RUNNING for task in unfinished)
+    if is_job(service):
+        counts = _count_job(service, tasks, nodes)
     else:
-        is_short = len(serving) + completed < wanted
+        counts = _count_service(service, tasks, nodes, len(serving))
+    wanted, completed, unfinished, is_short, has_no_node, job_state = counts
+    stranded = _stranded_nodes(tasks, nodes) if has_no_node else []
+    wanted = wanted or len(stranded)
+    is_completed = job_state.value == "completed" if job_state else completed == wanted > 0
 
     relevant = tasks
-    diagnosis = None if is_completed else diagnose_tasks(tasks, service.spec_version)
+    is_over = is_completed or is_cancelled(service)
+    diagnosis = None if is_over else diagnose_tasks(tasks, service.spec_version)
     if diagnosis is not None and now >= diagnosis.until:
         if is_short:
             relevant = _without_recovered(service, tasks, nodes)
@@ -167,8 +167,10 @@ def summarize(
     obstacle = _stop_reason(service)
     if has_no_node and not obstacle:
         obstacle = "all of its nodes are down" if stranded else no_node_reason(service, nodes)
-    if not obstacle and diagnosis is None:
-        if len(serving) < len(reported):
+    if not obstacle and diagnosis is None and not is_cancelled(service):
+        if job_state is not None and job_state.value == "failed":
+            obstacle = STOPPED
+        elif len(serving) < len(reported):
             obstacle = "it has tasks on a node that is not ready"
         elif is_short and not (is_job(service) and service.after):
             served = {_slot_of(service, task) for task in serving}
@@ -183,12 +185,52 @@ def summarize(
         wanted=wanted,
         completed=completed,
         is_completed=is_completed,
-        is_scheduled=has_never_run(service),
+        job_state=job_state,
         problem=_describe(service, obstacle, diagnosis),
         error=diagnosis.error if diagnosis is not None else obstacle,
         pending_task=last.id if last is not None and is_unplaced(last) and not obstacle else "",
         until=until,
     )
+
+
+class _Counts(NamedTuple):
+    wanted: int
+    completed: int
+    unfinished: list[Task]
+    """The current or failed task of each slot that has not completed."""
+    is_short: bool
+    """Whether fewer tasks run than should."""
+    has_no_node: bool
+    job_state: JobState | None = None
+
+
+def _count_service(
+    service: Service, tasks: Collection[Task], nodes: Mapping[str, Node], running: int
+) -> _Counts:
+    slots, mode = _task_per_slot(service, tasks), service.spec.mode
+    if is_pinned(service):  # if no other slot is left, the failures count
+        slots = [task for task in slots if not _has_failed_on_drained_node(task, nodes)] or slots
+    wanted = mode.replicas if isinstance(mode, Replicated) else len(slots)
+    unfinished = [task for task in slots if not _has_completed(service, task)]
+    completed = min(len(slots) - len(unfinished), wanted)
+    has_no_node = is_pinned(service) and not slots
+    return _Counts(wanted, completed, unfinished, running + completed < wanted, has_no_node)
+
+
+def _count_job(service: Service, tasks: Collection[Task], nodes: Mapping[str, Node]) -> _Counts:
+    # Imported here because the module loads the scheduler, which commands rarely need.
+    from pyswarm._core.orchestrator.job_state import JobState, run_status
+
+    run = run_status(service, tasks, nodes.get, nodes.values())
+    unfinished = _task_per_slot(service, (task for slot in run.unfinished for task in slot))
+    # A job may run fewer tasks at a time than it needs in total. Docker's managers may never give
+    # a global job a task on a node that has joined since.
+    is_idle = run.state is JobState.RUNNING and not unfinished and not is_pinned(service)
+    is_short = (is_idle and run.completed < run.wanted) or any(
+        task.state is not TaskState.RUNNING for task in unfinished
+    )
+    has_no_node = run.state is JobState.NO_NODE
+    return _Counts(run.wanted, run.completed, unfinished, is_short, has_no_node, run.state)
 
 
 def _describe(service: Service, obstacle: str, diagnosis: Diagnosis | None) -> str:
@@ -244,8 +286,10 @@ def service_state(service: Service, summary: ServiceSummary) -> str:
     update = service.update_status
     if summary.problem:
         return "failing"
-    if summary.is_completed or summary.is_scheduled:
-        return "completed" if summary.is_completed else "scheduled"
+    if summary.is_completed:
+        return "completed"
+    if summary.job_state is not None and summary.job_state.value in RESTING_JOB_STATES:
+        return summary.job_state.value
     is_short = not is_job(service) and summary.running + summary.completed < summary.wanted
     if update is not None and update.state.is_under_way and (summary.running or not is_short):
         return "updating"
@@ -314,7 +358,7 @@ def _has_completed(service: Service, task: Task) -> bool:
         return False
     policy, endpoint = task.spec.restart, service.spec.endpoint
     may_end = policy is not None and policy.condition is not RestartCondition.ANY
-    return is_job(service) or (may_end and not (endpoint is not None and endpoint.ports))
+    return may_end and not (endpoint is not None and endpoint.ports)
 
 
 def _stranded_nodes(tasks: Iterable[Task], nodes: Mapping[str, Node]) -> list[str]:
@@ -353,7 +397,9 @@ def _without_recovered(
             is_running = task.state is TaskState.RUNNING and not _is_node_unready(
                 nodes, task.node_id
             )
-            slot, until = _slot_of(service, task), inf if is_running else task.status_at
+            is_result = task.state is TaskState.COMPLETE and is_job(service)
+            slot = _slot_of(service, task)
+            until = inf if is_running or is_result else task.status_at
             worked_until[slot] = max(until, worked_until.get(slot, 0.0))
     unplaced = {_slot_of(service, task): None for task in tasks if is_unplaced(task) and task.err}
 
@@ -372,7 +418,7 @@ def _first_overdue(
     problem. ``missing`` has the current task of each slot that has no running, healthy task."""
     if not missing:  # the leader, or a Docker manager, may not have created the tasks yet
         changed_at = max([service.updated_at, *(task.updated_at for task in tasks)])
-        return changed_at + START_S, "some of its tasks were stopped, and are not restarted"
+        return changed_at + START_S, STOPPED
     task = min(missing, key=_start_deadline)
     node = nodes.get(task.node_id)
     hostnames = {node.id: node.hostname} if node is not None else {}
@@ -434,13 +480,6 @@ def _rejection_reason(node: Node, tolerations: tuple[str, ...]) -> str:
         return f"{name} is {node.state}"
     taints = untolerated(node.spec.labels, tolerations)
     return f"{name} has the taint {taints[0]}" if taints else ""
-
-
-def _wanted_count(service: Service, slots: int) -> int:
-    mode = service.spec.mode
-    if isinstance(mode, ReplicatedJob):
-        return total_completions(mode)
-    return mode.replicas if isinstance(mode, Replicated) else slots
 
 
 def _stop_reason(service: Service) -> str:

@@ -121,7 +121,7 @@ class GlobalServices:
 
     def _on_neighbour(self, change: Change) -> None:
         """Check a node that gained or lost a task, for services with constraints on neighbours."""
-        old, new = _placement(change.old), _placement(change.new)
+        old, new = placement_of(change.old), placement_of(change.new)
         if old != new:
             task: Task = change.new or change.old
             for service_id in self._with_neighbour_constraints:
@@ -140,7 +140,7 @@ class GlobalServices:
         return True
 
 
-def _placement(task: Task | None) -> tuple[str, bool]:
+def placement_of(task: Task | None) -> tuple[str, bool]:
     """Return the task's node, and whether the task should stay there."""
     if task is None or not may_hold_node(task):
         return "", False

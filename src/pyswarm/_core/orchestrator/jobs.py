@@ -2,8 +2,12 @@
 
 A replicated job needs a number of completions, with a limit on tasks that run at once; its slots
 count from 0. A global job needs one completion on every node that is ready, active and meets the
-constraints. Each update of the service starts a new *iteration*, and the unfinished tasks of
-earlier iterations are removed. The new tasks are READY until those have stopped.
+constraints. An update of the service starts a new *iteration*, and the unfinished tasks of earlier
+iterations are stopped. The new tasks are READY until those have ended. A task that may have started
+is kept for its log, also when its run is cancelled.
+
+An update can also continue the run. If it lowers ``max_concurrent``, the tasks that have started
+finish, and waiting ones beyond the limit are withdrawn, so that their slots are free again.
 
 A failed task is restarted in its slot by the restart policy
 (``any`` means ``on-failure`` here). A slot that the policy gives up on is not filled again. A job
@@ -19,8 +23,10 @@ from collections.abc import Iterator, Sequence
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog, ServiceBacklog
-from pyswarm._core.orchestrator.conditions import has_never_run
-from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints
+from pyswarm._core.orchestrator.conditions import has_never_run, is_cancelled
+from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
+from pyswarm._core.orchestrator.global_ import placement_of
+from pyswarm._core.orchestrator.job_state import is_given_up_on_node
 from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import WRITES_PER_TASK
@@ -31,6 +37,9 @@ from pyswarm._core.orchestrator.task import (
     has_ended,
     is_invalid_node,
     is_job,
+    is_live,
+    is_unplaced,
+    may_hold_node,
     new_task,
     predecessor,
     should_restart,
@@ -39,9 +48,13 @@ from pyswarm._core.orchestrator.task import (
     with_late_admission,
 )
 from pyswarm._core.store import Changes, Reader, Transaction
+from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.policies import policy_of
+from pyswarm.model.replace import replace
 from pyswarm.model.specs import GlobalJob, ReplicatedJob, total_completions
-from pyswarm.model.states import Availability, NodeState, TaskState
+from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
+from pyswarm.scheduler.matching.neighbours import on_neighbours
 
 RUNS_KEPT = 5
 """The number of iterations whose ended tasks are kept, including the current iteration. Swarm keeps
@@ -57,6 +70,8 @@ class Jobs(LoadsInSteps):
         """Create the reconciler with every job queued, except jobs that have obviously finished."""
         self._due = ServiceBacklog()  # jobs to reconcile
         self._global: dict[str, None] = {}  # all global jobs
+        self._with_neighbours: dict[str, None] = {}  # global jobs with constraints on other tasks
+        self._cancelled: Backlog[str] = Backlog()  # jobs whose tasks may not all be stopped
         # The cached state of jobs that were reconciled before. For any other job, all tasks are
         # read when it is next reconciled.
         self._runs: dict[str, Run] = {}  # replicated jobs
@@ -71,7 +86,7 @@ class Jobs(LoadsInSteps):
                 self._on_service(None, service)
 
     def wake_at(self) -> float | None:
-        return 0.0 if self._due else None
+        return 0.0 if self._due or self._cancelled else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Process jobs that changed, slots whose tasks changed, and nodes whose eligibility may
@@ -79,11 +94,18 @@ class Jobs(LoadsInSteps):
         for change in changed:
             if change.kind == "task":
                 self._on_task(change.old, change.new)
+                if self._with_neighbours:
+                    self._on_neighbour(change.old, change.new)
             elif change.kind == "service":
                 self._on_service(change.old, change.new)
             elif change.kind == "node" and may_change_fit(change.old, change.new):
                 for service_id in self._global:
                     self._queue_node(service_id, change.id)
+        # Cancellations come first, so that no large job delays them while their tasks start.
+        while (cancelled := self._cancelled.first()) is not None:
+            if not _stop_cancelled(tx, cancelled):
+                return
+            self._cancelled.discard(cancelled)
         while (due := self._due.first(tx)) is not None and not tx.must_pause():
             service = tx.service(due)
             if service is not None and is_job(service) and not self._reconcile(tx, service, rng):
@@ -100,11 +122,21 @@ class Jobs(LoadsInSteps):
         self._runs.pop(service.id, None)
         self._nodes.pop(service.id, None)
         self._global.pop(service.id, None)
+        self._with_neighbours.pop(service.id, None)
         self._stopping.pop(service.id, None)
         if new is not None:
             self._due.add(new.id)
+            if is_cancelled(new):
+                self._cancelled.add(new.id)
             if isinstance(new.spec.mode, GlobalJob):
                 self._global[new.id] = None
+                if on_neighbours(new.spec.task.placement.constraints):
+                    self._with_neighbours[new.id] = None
+
+    def _on_neighbour(self, old: Task | None, new: Task | None) -> None:
+        if (before := placement_of(old)) != (after := placement_of(new)):
+            for service_id in self._with_neighbours:
+                self._queue_node(service_id, before[0] or after[0])
 
     def _on_task(self, old: Task | None, new: Task | None) -> None:
         task = new if new is not None else old
@@ -141,6 +173,8 @@ class Jobs(LoadsInSteps):
         earlier = filter(None, map(tx.task, self._stopping.get(service.id, ())))
         desired = TaskState.READY if predecessor(earlier, tx) else TaskState.COMPLETE
         if isinstance(service.spec.mode, ReplicatedJob):
+            if is_cancelled(service):
+                return True
             run = self._runs[service.id]
             is_filled = _fill_slots(tx, service, service.spec.mode, run, desired, rng)
             if len(run) == 1 and not run.under_way and _has_finished(tx, service):
@@ -155,7 +189,7 @@ class Jobs(LoadsInSteps):
         return True
 
     def _load_iteration(self, tx: Transaction, service: Service) -> bool:
-        """Remove the obsolete tasks of earlier iterations, and cache the state of the current one.
+        """Retire the obsolete tasks of earlier iterations, and cache the state of the current one.
         Return False if the turn is full."""
         assert service.job_status is not None
         iteration = service.job_status.iteration
@@ -163,15 +197,17 @@ class Jobs(LoadsInSteps):
         for task in tx.tasks_of_service(service.id):
             if task.job_iteration == iteration:
                 current.append(task)
-            elif _is_obsolete(task, iteration, overlaps=may_overlap(service)):
+            elif desired := _retired_state(task, iteration, overlaps=may_overlap(service)):
                 if tx.writes_left <= 0:
                     return False
                 reason = because("job-iteration-old", iteration)
-                change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
+                change_slot(tx, reason, stop=[task], desired=desired)
         if not may_overlap(service) and (stopping := tasks_of_earlier_runs(tx, service)):
             self._stopping[service.id] = [task.id for task in stopping]
         if isinstance(service.spec.mode, ReplicatedJob):
-            self._runs[service.id] = Run(iteration, current)
+            run = self._runs[service.id] = Run(iteration, current)
+            if run.under_way > service.spec.mode.max_concurrent:
+                run.touched.update(dict.fromkeys(run.slots_under_way()))
         else:
             nodes = self._nodes[service.id] = Backlog()
             nodes.update(node.id for node in tx.nodes())
@@ -179,18 +215,32 @@ class Jobs(LoadsInSteps):
         return True
 
 
+def _stop_cancelled(tx: Transaction, service_id: str) -> bool:
+    """Stop the tasks of a cancelled job, in all its runs. Return False if the turn is full."""
+    if (service := tx.service(service_id)) is None or not is_cancelled(service):
+        return True
+    for task in tx.tasks_of_service(service_id):
+        if is_live(task) and task.state is not TaskState.COMPLETE:
+            if tx.writes_left <= 0:
+                return False
+            change_slot(tx, because("job-cancelled"), stop=[task])
+    return True
+
+
 def _has_finished(view: Reader, service: Service) -> bool:
-    """Return whether a replicated job has all its completions, and no task to remove."""
+    """Return whether a replicated job has all its completions, and no task to stop."""
     mode, status = service.spec.mode, service.job_status
     if not isinstance(mode, ReplicatedJob) or status is None:
         return False
     completed: dict[int, None] = {}
     for task in view.tasks_of_service(service.id):
         if task.job_iteration != status.iteration:
-            if _is_obsolete(task, status.iteration, overlaps=False):
+            if _retired_state(task, status.iteration, overlaps=False):
                 return False
         elif task.state is TaskState.COMPLETE:
             completed[task.slot] = None
+        elif status.is_cancelled and is_live(task):
+            return False
     return len(completed) >= total_completions(mode)
 
 
@@ -202,15 +252,20 @@ def _may_free_slot(old: Task, new: Task | None) -> bool:
     return ended or new.desired_state > TaskState.COMPLETE >= old.desired_state
 
 
-def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
-    """Return whether an earlier iteration's task must be removed, because it is unfinished, or too
-    old to keep."""
+def _retired_state(task: Task, iteration: int, *, overlaps: bool) -> TaskState | None:
+    """Return the desired state that an earlier iteration's task must get, because it is unfinished
+    or too old to keep; None if it stays as it is."""
     if task.desired_state is TaskState.REMOVE:
-        return False
+        return None
+    is_too_old = (task.job_iteration or 0) <= iteration - RUNS_KEPT
     # A task that was rejected while it waited for its start still keeps room for a restart.
-    if not has_ended(task) or task.desired_state is TaskState.READY:
-        return not overlaps
-    return (task.job_iteration or 0) <= iteration - RUNS_KEPT
+    is_unfinished = (is_live(task) and not has_ended(task)) or task.desired_state is TaskState.READY
+    if not is_unfinished:
+        return TaskState.REMOVE if is_too_old else None
+    if overlaps:
+        return None
+    may_have_log = task.desired_state is TaskState.COMPLETE and may_hold_node(task)
+    return TaskState.SHUTDOWN if may_have_log and not is_too_old else TaskState.REMOVE
 
 
 def _fill_slots(
@@ -218,9 +273,9 @@ def _fill_slots(
 ) -> bool:
     """Bring ``run`` up to date, and fill its free slots. Return False if the turn is full."""
     for touched in run.touched:
-        tasks = tasks_of_slot(tx, service, touched, "")
-        current = [task for task in tasks if task.job_iteration == run.iteration]
-        run.set(touched, slot_state(current))
+        run.set(touched, slot_state(_tasks_in_run(tx, service, run, touched)))
+    if run.under_way > mode.max_concurrent and not _throttle(tx, service, mode, run):
+        return False
     run.touched.clear()
     total = total_completions(mode)
     missing = min(mode.max_concurrent - run.under_way, total - len(run))
@@ -228,26 +283,53 @@ def _fill_slots(
     while missing > 0 and (slot := run.next_free(total)) is not None:
         if tx.writes_left <= 0 or not allowed:
             return False
-        _create(tx, service, desired, rng, slot=slot)
+        earlier = _tasks_in_run(tx, service, run, slot) if run.was_used(slot) else []
+        task = new_task(tx, service, rng, slot=slot, desired=desired)
+        if earlier and not ended_by_itself(earlier[-1]):  # its attempts continue to count
+            task = replace(task, origin=TaskOrigin.RESTARTED, desired_state=TaskState.READY)
+        change_slot(tx, because("job-slot-free", run.iteration), create=task)
         run.set(slot, SlotState.UNDER_WAY)
         missing -= 1
         allowed -= 1
     return True
 
 
-def _create(
-    tx: Transaction,
-    service: Service,
-    desired: TaskState,
-    rng: Rng,
-    *,
-    slot: int = 0,
-    node_id: str = "",
-) -> None:
-    assert service.job_status is not None
-    task = new_task(tx, service, rng, slot=slot, node_id=node_id, desired=desired)
-    task = with_late_admission(tx, service, task) if node_id else task
-    change_slot(tx, because("job-slot-free", service.job_status.iteration), create=task)
+def _tasks_in_run(view: Reader, service: Service, run: Run, slot: int) -> list[Task]:
+    tasks = tasks_of_slot(view, service, slot, "")
+    return [task for task in tasks if task.job_iteration == run.iteration]
+
+
+def _throttle(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run) -> bool:
+    """Withdraw waiting tasks, from the last slot on, until the run is within its limit. Return
+    False if the turn is full."""
+    slots = list(run.touched)
+    if policy_of(service.spec).is_gang:  # it runs whole, or waits whole
+        slots = run.slots_under_way()
+        members = (task for slot in slots for task in _tasks_in_run(tx, service, run, slot))
+        if not all(map(_is_waiting, filter(is_live, members))):
+            return True
+    for slot in sorted(slots, reverse=True):
+        if run.under_way <= mode.max_concurrent:
+            break
+        tasks = _tasks_in_run(tx, service, run, slot)
+        live = list(filter(is_live, tasks))
+        if not run.is_under_way(slot) or not all(map(_is_waiting, live)):
+            continue
+        # In a slot with a history, the stopped task records that the restart policy was not done.
+        is_first = len(tasks) == len(live)
+        if is_first or should_restart(live[-1], tasks):
+            if tx.writes_left <= 0:
+                return False
+            desired = TaskState.REMOVE if is_first else TaskState.SHUTDOWN
+            reason = because("job-throttled", mode.max_concurrent)
+            change_slot(tx, reason, stop=live, desired=desired)
+            run.set(slot, SlotState.FREE)
+    return True
+
+
+def _is_waiting(task: Task) -> bool:
+    """Return whether a live task cannot have started, and has not been rejected."""
+    return is_unplaced(task) or (task.desired_state is TaskState.READY and not has_ended(task))
 
 
 def _fill_node(
@@ -258,24 +340,34 @@ def _fill_node(
     iteration = service.job_status.iteration
     node = tx.node(node_id) if node_id else None
     tasks = [
-        task for task in tx.tasks_of_slot(service.id, 0, node_id) if task.job_iteration == iteration
+        task
+        for task in tx.tasks_of_slot(service.id, 0, node_id)
+        if task.job_iteration == iteration and task.desired_state is not TaskState.REMOVE
     ]
     if node is None:
-        kept = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
-        change_slot(tx, because("node-removed", node_id), stop=kept, desired=TaskState.REMOVE)
+        change_slot(tx, because("node-removed", node_id), stop=tasks, desired=TaskState.REMOVE)
     elif is_invalid_node(node):
         unfinished = [task for task in tasks if not has_ended(task)]
         change_slot(tx, because("node-unfit", node_id), stop=unfinished)
-    elif _takes_jobs(node, service) and not _is_satisfied(tasks):
-        _create(tx, service, desired, rng, node_id=node_id)
+    elif not _fits(tx, service, node):
+        unplaced = list(filter(is_unplaced, tasks))
+        change_slot(tx, because("node-unfit", node_id), stop=unplaced, desired=TaskState.REMOVE)
+    elif _takes_jobs(node) and not _is_satisfied(tasks) and not is_cancelled(service):
+        # A node that returns has yet to report whether its earlier task has completed.
+        if lost := predecessor(tasks, tx):
+            desired = TaskState.READY
+        task = new_task(tx, service, rng, node_id=node_id, desired=desired, replaces=lost)
+        task = with_late_admission(tx, service, task)
+        change_slot(tx, because("job-slot-free", iteration), create=task)
 
 
-def _takes_jobs(node: Node, service: Service) -> bool:
-    return (
-        node.state is NodeState.READY
-        and node.spec.availability is Availability.ACTIVE
-        and meets_constraints(node, service.spec.task.placement.constraints)
-    )
+def _fits(view: Reader, service: Service, node: Node) -> bool:
+    constraints = service.spec.task.placement.constraints
+    return meets_constraints(node, constraints) and neighbours_fit(view, service, node)
+
+
+def _takes_jobs(node: Node) -> bool:
+    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
 
 
 def _is_satisfied(tasks: Sequence[Task]) -> bool:
@@ -284,10 +376,5 @@ def _is_satisfied(tasks: Sequence[Task]) -> bool:
     That is the case if a task is in progress or complete, or if the last task failed and the policy
     does not restart it. A task that failed while its node accepted no tasks is restarted.
     """
-    if any(
-        task.desired_state <= TaskState.COMPLETE or task.state is TaskState.COMPLETE
-        for task in tasks
-    ):
-        return True
-    failed = [task for task in tasks if task.state in (TaskState.FAILED, TaskState.REJECTED)]
-    return bool(failed) and not should_restart(failed[-1], tasks)
+    is_taken = any(is_live(task) or task.state is TaskState.COMPLETE for task in tasks)
+    return is_taken or is_given_up_on_node(tasks)

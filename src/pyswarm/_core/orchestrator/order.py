@@ -16,6 +16,7 @@ from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.enforce import Enforcer
 from pyswarm._core.orchestrator.failed_starts import FailedStarts
 from pyswarm._core.orchestrator.global_ import GlobalServices
+from pyswarm._core.orchestrator.job_expiry import JobExpiry
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.key_manager import KeyManager
 from pyswarm._core.orchestrator.loading import LoadsInSteps
@@ -64,6 +65,7 @@ RECONCILERS: tuple[type[Reconciler], ...] = (
     Enforcer,
     Allocator,
     Placer,
+    JobExpiry,
     Reaper,
     Orphans,
     RetiredVersions,

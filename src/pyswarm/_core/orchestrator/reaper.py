@@ -12,7 +12,7 @@ first.
 
 Swarm collects tasks for 250 ms to delete them in batches; here a turn is a batch already. The
 completed tasks of a job are its results: they stay until the job is removed or has run several more
-times (``jobs.RUNS_KEPT``). Only its failed attempts count as history.
+times (``jobs.RUNS_KEPT``). Only its failed attempts count as history, in each run separately.
 """
 
 from __future__ import annotations
@@ -157,9 +157,16 @@ class Reaper(LoadsInSteps):
         tasks = tasks_of_slot(tx, service, *name[1:]) if service is not None else []
         if len(tasks) < 2 or service is None:
             return True
+        if not is_job(service):
+            return self._trim(tx, service, name, tasks)
+        runs: dict[int | None, list[Task]] = {}
+        for task in tasks:
+            if task.state is not TaskState.COMPLETE:
+                runs.setdefault(task.job_iteration, []).append(task)
+        return all(self._trim(tx, service, name, attempts) for attempts in runs.values())
+
+    def _trim(self, tx: Transaction, service: Service, name: SlotName, tasks: list[Task]) -> bool:
         limit = history_limit(tx, service)
-        if is_job(service):
-            tasks = [task for task in tasks if task.state is not TaskState.COMPLETE]
         if limit is None or len(tasks) <= limit:
             return True
         slot = Slot(tasks)

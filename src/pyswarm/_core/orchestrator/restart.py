@@ -24,8 +24,13 @@ candidate is restarted here too, so that nothing else has to remember its failur
 If a drain is start-first or paced, :mod:`~pyswarm._core.orchestrator.moves` replaces the tasks. A
 task that waits for its start leaves a drained node at once, and its successor continues the wait.
 
-A completed job task is not restarted. A global service's task is restarted on its own node, unless
-the node accepts no tasks or no longer fits.
+A global service's task is restarted on its own node, unless the node accepts no tasks or no longer
+fits.
+
+A job's slot starts no task once it has completed. A task that was lost with its node may still
+report its completion, which withdraws a successor that has not started. A successor that runs may
+finish, since killing it could leave good output half overwritten. To give that report a chance, the
+successor of a lost task starts only once it has a node, and waits if the lost node is back by then.
 """
 
 from __future__ import annotations
@@ -51,10 +56,13 @@ from pyswarm._core.orchestrator.task import (
     has_stopped,
     is_invalid_node,
     is_job,
+    is_live,
     is_pinned,
+    is_slot_completed,
     is_unplaced,
     is_updating,
     is_wanted,
+    may_hold_node,
     new_task,
     predecessor,
     pulling_node,
@@ -150,6 +158,8 @@ class Restarts(LoadsInSteps):
             self._to_check.update(self._waiting.pop(change.id, ()))
         if new is None or new.desired_state > TaskState.COMPLETE:
             self._delays.discard(change.id)
+            if old and new and new.state is TaskState.COMPLETE is not old.state:
+                self._to_check.update(task.id for task in _others_of_job_slot(tx, new))
             return
         # A task that waits to start stays on a lost node, and may then be told to start there.
         moved = old is None or (old.node_id, old.desired_state) != (new.node_id, new.desired_state)
@@ -174,6 +184,9 @@ class Restarts(LoadsInSteps):
 
     def _check_task(self, tx: Transaction, task: Task, now: float, rng: Rng) -> None:
         """Start the task, restart it, or set a deadline to check it again."""
+        if _may_be_repeat(task) and is_slot_completed(task, _others_of_job_slot(tx, task)):
+            change_slot(tx, because("job-slot-done"), stop=[task])
+            return
         service = tx.service(task.service_id)
         node = tx.node(task.node_id) if task.node_id else None
         stays = service is not None and (
@@ -211,6 +224,13 @@ class Restarts(LoadsInSteps):
             self._delays.set(task.id, task.start_after)
             return False
         old = tx.task(task.replaces) if task.replaces else None
+        told_at = max(task.created_at, task.start_after)
+        if _may_be_repeat(task) and (lost := _lost_predecessors(tx, task)):
+            if is_unplaced(task):
+                for other in lost:
+                    self._waiting.setdefault(other.id, {})[task.id] = None
+                return False
+            old, told_at = tx.task(predecessor(lost, tx)), max(told_at, task.status_at)
         if service and is_job(service) and has_stopped(old, tx) and not may_overlap(service):
             if service.id not in self._earlier_runs:
                 self._earlier_runs[service.id] = predecessor(tasks_of_earlier_runs(tx, service), tx)
@@ -221,7 +241,6 @@ class Restarts(LoadsInSteps):
             if not is_unplaced(task) and not has_room(task, tx):
                 return True  # the candidate has failed or lost its node, and must be replaced
         else:
-            told_at = max(task.created_at, task.start_after)
             until = told_at + grace_period_of(old) + OLD_TASK_TIMEOUT
             if now >= until:
                 return True
@@ -302,7 +321,7 @@ def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) 
 
 def _wants_successor(view: Reader, service: Service, task: Task, slot: Slot) -> bool:
     """Return whether a task is replaced. Leaving a node before the start is no restart."""
-    is_waiting = task.desired_state is TaskState.READY
+    is_waiting = task.desired_state is TaskState.READY and not is_slot_completed(task, slot.tasks)
     return (is_waiting and _is_moved(view, service, task)) or should_restart(task, slot.tasks)
 
 
@@ -406,6 +425,25 @@ def _is_over(task: Task) -> bool:
     return desired > TaskState.COMPLETE or desired is task.state is TaskState.COMPLETE
 
 
+def _may_be_repeat(task: Task) -> bool:
+    """Return whether a job's task has not started, and is not the first of its slot."""
+    is_successor = task.origin is not TaskOrigin.CREATED or bool(task.replaces)
+    return task.job_iteration is not None and is_successor and task.state < TaskState.STARTING
+
+
+def _others_of_job_slot(view: Reader, task: Task) -> list[Task]:
+    """Return the other tasks of a job's task in the same slot and run."""
+    if task.job_iteration is None or (service := view.service(task.service_id)) is None:
+        return []
+    tasks = tasks_of_slot(view, service, task.slot, task.node_id)
+    return [t for t in tasks if t.job_iteration == task.job_iteration and t.id != task.id]
+
+
+def _lost_predecessors(view: Reader, task: Task) -> list[Task]:
+    """Return the stopped tasks of a job's slot whose nodes have not reported how they ended."""
+    return [t for t in _others_of_job_slot(view, task) if may_hold_node(t) and not is_live(t)]
+
+
 def _is_between_states(task: Task) -> bool:
     """Return whether a task waits for its restart, its start or the end of its probation."""
     is_watched = task.is_on_probation and task.state is TaskState.RUNNING
@@ -416,7 +454,7 @@ def _needs_check(task: Task, view: Reader) -> bool:
     """Return whether a new leader must check the task."""
     if _is_over(task):
         return False
-    if _is_between_states(task):
+    if _is_between_states(task) or _may_be_repeat(task):
         return True
     return bool(task.node_id) and is_invalid_node(view.node(task.node_id))
 

@@ -27,6 +27,7 @@ class SlotState(Enum):
 
 def slot_state(tasks: Sequence[Task]) -> SlotState:
     """Return the state of a slot with these tasks of the current iteration, oldest first."""
+    tasks = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
     if not tasks:
         return SlotState.FREE
     if any(task.state is TaskState.COMPLETE for task in tasks):
@@ -59,6 +60,13 @@ class Run:
     def is_under_way(self, slot: int) -> bool:
         """Return whether a task of the slot may still complete."""
         return self._slots.get(slot) is SlotState.UNDER_WAY
+
+    def was_used(self, slot: int) -> bool:
+        """Return whether the slot may have had a task."""
+        return slot < self._unused
+
+    def slots_under_way(self) -> list[int]:
+        return [slot for slot, state in self._slots.items() if state is SlotState.UNDER_WAY]
 
     def set(self, slot: int, state: SlotState) -> None:
         if self.is_under_way(slot):

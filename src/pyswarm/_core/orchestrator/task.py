@@ -23,6 +23,7 @@ from pyswarm._core.orchestrator.fit import has_finished_update, meets_constraint
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.label_settings import may_retry
 from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.objects import Endpoint, KeptRoom, Service, Task
 from pyswarm.model.pulls import PULLS_FORMAT, PULLS_LABEL
@@ -254,11 +255,19 @@ def attempts_used(task: Task, slot_tasks: Iterable[Task]) -> list[Task]:
     return used
 
 
-def should_restart(task: Task, slot_tasks: Iterable[Task]) -> bool:
+def is_slot_completed(task: Task, slot_tasks: Iterable[Task]) -> bool:
+    """Return whether a job's task, or another task of its slot and run, has completed."""
+    run = task.job_iteration
+    return run is not None and any(
+        other.state is TaskState.COMPLETE and other.job_iteration == run for other in slot_tasks
+    )
+
+
+def should_restart(task: Task, slot_tasks: Sequence[Task]) -> bool:
     """Return whether the restart policy replaces this task.
 
-    ``slot_tasks`` are all tasks of its slot in the store, the task itself included. A job's
-    completed task is never replaced.
+    ``slot_tasks`` are all tasks of its slot in the store, the task itself included. A job's slot
+    gets no further task once it has completed.
     """
     policy = task.spec.restart or DEFAULT_POLICY
     if policy.condition is RestartCondition.NONE:
@@ -268,6 +277,10 @@ def should_restart(task: Task, slot_tasks: Iterable[Task]) -> bool:
         policy.condition is RestartCondition.ON_FAILURE or task.job_iteration is not None
     ):
         return False
+    if task.job_iteration is not None:
+        is_final = ended_by_itself(task) and not may_retry(task.service_labels, task.exit_code)
+        if is_final or is_slot_completed(task, slot_tasks):
+            return False
     if policy.max_attempts == 0 or not ended_by_itself(task):
         return True
     used = attempts_used(task, slot_tasks)

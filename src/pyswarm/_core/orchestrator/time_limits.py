@@ -12,7 +12,7 @@ from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.formats import TIME_LIMIT_FORMAT
-from pyswarm.model.label_settings import TIME_LIMIT, time_limit_of
+from pyswarm.model.label_settings import TIME_LIMIT, duration_of
 from pyswarm.model.objects import Task, TaskStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
@@ -55,7 +55,7 @@ def _deadline(task: Task) -> float:
     since = task.timed_since or task.running_at  # a task may be older than format 9
     if not is_active or not since or task.is_timed_out:
         return 0.0
-    limit = time_limit_of(task.service_labels)
+    limit = duration_of(task.service_labels, TIME_LIMIT)
     return since + limit if limit else 0.0
 
 

@@ -31,6 +31,20 @@ class Session:
     user: str
 
 
+def test_a_job_is_suspended_and_cancelled(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        options = {"retry_exit_codes": [75], "remove_after": "1h", "affects_health": False}
+        options |= {"image": "greeter", "mode": "replicated-job", "constraints": ["node.id==none"]}
+        job = await done(cluster.services.create("job", **options))
+        await done(job.update(max_concurrent=0, rerun=False))
+        assert "max_concurrent is 0" in (await done(job.outcome())).reason
+        await done(job.cancel())
+        assert job.job_status.is_cancelled and job.job_status.iteration == 0
+        assert (await done(job.wait_converged(timeout=0))).is_cancelled
+
+    caller.run(behaviour)
+
+
 def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> None:
     async def behaviour(cluster) -> None:
         token = await done(cluster.secrets.create("token", "tulip"))

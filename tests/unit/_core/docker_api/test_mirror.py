@@ -230,6 +230,19 @@ def test_merge_change_preserves_unknown_fields() -> None:
     }
 
 
+def test_docker_refuses_what_it_cannot_do_with_a_job(mirror: Mirror) -> None:
+    service = next(mirror.store.services())
+    update = UpdateService(service.id, service.version, service.spec)
+    with pytest.raises(Unimplemented, match="cannot cancel a job"):
+        call_for(attrs.evolve(update, version=0, cancel=True), mirror)
+    with pytest.raises(Unimplemented, match="runs a job again whenever it is updated"):
+        call_for(attrs.evolve(update, keeps_run=True), mirror)
+    for label in ("pyswarm.remove-after", "pyswarm.retry-exit-codes", "pyswarm.affects-health"):
+        spec = attrs.evolve(service.spec, labels={label: "1"})
+        with pytest.raises(Unimplemented, match=f"does not have the setting {label}"):
+            call_for(attrs.evolve(update, spec=spec), mirror)
+
+
 def test_a_change_names_the_version_that_was_read(mirror: Mirror) -> None:
     node = next(mirror.store.nodes())
     call = call_for(UpdateNode(node.id, node.version, node.spec), mirror)

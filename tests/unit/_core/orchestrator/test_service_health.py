@@ -173,7 +173,7 @@ async def test_an_ordinary_update_is_healthy_despite_an_old_failure(options) -> 
     async with monitored(workers=1) as swarm:
         service = await swarm.create("web", image="web", **options)
         await swarm.advance(1)
-        await swarm.swarm.stop("node-2")
+        await swarm.swarm.crash("node-2")
         await swarm.swarm.restart("node-2")
         await swarm.advance(10)
         assert await service.tasks(state="failed")

@@ -47,6 +47,7 @@ from pyswarm.model.faults import (
     WARNINGS,
     reported_faults,
 )
+from pyswarm.model.label_settings import affects_health
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.work import WORK_FORMAT
@@ -119,6 +120,8 @@ class ServiceReport(NamedTuple):
     @property
     def is_settled(self) -> bool:
         """Whether the service has no problem, and cannot get one unless it changes."""
+        if not affects_health(self.service.spec):
+            return True
         return not (self.state in UNHEALTHY_STATES or self.summary.until or self.blocks_schedule)
 
 
@@ -314,6 +317,8 @@ def _service_problems(contents: Contents) -> Iterator[Problem]:
 def problems_of_service(report: ServiceReport, nodes: Mapping[str, Node]) -> Iterator[Problem]:
     """Yield the problems of one service, given the swarm's nodes by id."""
     service, tasks, summary, state = report
+    if not affects_health(service.spec):
+        return
     if state in UNHEALTHY_STATES:
         # A service in a crash loop has all its tasks between two crashes.
         shows_count = summary.wanted and (summary.running < summary.wanted or not summary.problem)

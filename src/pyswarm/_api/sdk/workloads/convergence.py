@@ -30,6 +30,7 @@ from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import NotConverged, SwarmError
 from pyswarm.model import FailureAction, Service, Task, TaskState
+from pyswarm.model.mistakes import Mistake
 from pyswarm.model.strings import printable_lines
 
 if TYPE_CHECKING:
@@ -132,6 +133,16 @@ async def with_replacement_warnings(
     found = await backend.read(lambda view: core.replacement_warnings(view, changes), stale=True)
     log_mistakes(found)
     return (*warnings, *(one for one in found if one not in warnings))
+
+
+def with_skipped_nodes(
+    backend: StoreBackend, warnings: tuple[str, ...], outcomes: Outcomes
+) -> tuple[str, ...]:
+    """Log on which nodes global jobs have not completed, and put that in a handle's warnings."""
+    skipped = core.convergence.skipped_node_warnings
+    found = [text for outcome in outcomes for text in skipped(backend.store, outcome)]
+    log_mistakes(found)
+    return (*(text for text in warnings if Mistake.SKIPPED_NODES not in text), *found)
 
 
 async def wait_stable(

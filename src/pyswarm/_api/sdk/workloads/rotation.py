@@ -241,7 +241,9 @@ def _runs_on_update(service: Service) -> bool:
 
 
 def _keeps_run(service: Service, rerun_jobs: bool | None) -> bool:
-    return _runs_on_update(service) and (rerun_jobs is False or KEEP_OUTPUT in service.spec.labels)
+    is_cancelled = service.job_status is not None and service.job_status.is_cancelled
+    is_spared = rerun_jobs is False or (rerun_jobs is None and is_cancelled)
+    return _runs_on_update(service) and (is_spared or KEEP_OUTPUT in service.spec.labels)
 
 
 def _rerun_warnings(services: Iterable[Service], versions: str) -> tuple[str, ...]:

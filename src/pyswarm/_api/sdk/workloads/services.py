@@ -28,6 +28,7 @@ from pyswarm._api.sdk.workloads.convergence import (
     wait_stable,
     wait_tasks_gone,
     with_replacement_warnings,
+    with_skipped_nodes,
 )
 from pyswarm._api.sdk.workloads.last_lines import (
     all_with_last_lines,
@@ -191,7 +192,11 @@ class ServiceHandle(Handle[Service], target="service"):
     @chained
     @writes(prepare=_prepare_keywords, in_any_loop=True)
     async def update(
-        self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]
+        self,
+        spec: ServiceSpec | None = None,
+        *,
+        rerun: bool = True,
+        **changes: Unpack[ServiceChanges],
     ) -> None:
         """Give the service a new spec, or change keywords of its current spec.
 
@@ -200,12 +205,18 @@ class ServiceHandle(Handle[Service], target="service"):
         to add and remove items, such as ``env_add`` and ``label_rm``. A whole ``spec`` replaces
         what this handle last saw, and raises ``OutOfSequence`` if another client has set a spec
         meanwhile. In that case, call ``await service.refresh()`` and retry.
+
+        An update starts a new run of a job. With ``rerun=False`` the run continues instead, and
+        only its later tasks get the new spec. That suspends a job (``max_concurrent=0``), throttles
+        it, or adds ``replicas``. It raises ``InvalidArgument`` for fewer replicas or a service
+        that is not a job, and ``Unimplemented`` on a Docker swarm.
         """
+        check_type("rerun", rerun, bool, "True or False")
         if spec is not None:
             check_type("spec", spec, ServiceSpec, "a ServiceSpec (pass single changes as keywords)")
             if changes:
                 raise InvalidArgument("give a spec, or keywords to change, not both")
-            await self._replace(resolved_in_caller(spec))
+            await self._replace(resolved_in_caller(spec), rerun)
             return
         changes = await with_uploaded_code(
             self._backend, resolved_in_caller(changes, self.value.spec)
@@ -227,11 +238,11 @@ class ServiceHandle(Handle[Service], target="service"):
                 force_resolve="image" in changes,
                 inherits_platforms="platforms" not in changes,
             )
-            return _update(current, wanted)
+            return _update(current, wanted, rerun=rerun)
 
         await self._change(change)
 
-    async def _replace(self, spec: ServiceSpec) -> None:
+    async def _replace(self, spec: ServiceSpec, rerun: bool) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
         spec = await resolve_references(
             self._store_backend, core.stacks.with_force_count(spec, self.value.spec)
@@ -248,7 +259,7 @@ class ServiceHandle(Handle[Service], target="service"):
                     hint="the service was changed concurrently: call refresh() on the handle and "
                     "retry",
                 )
-            self.value = await self._store_backend.request(_update(current, spec))
+            self.value = await self._store_backend.request(_update(current, spec, rerun=rerun))
 
         await retry_on_conflict(attempt)
         await self._note_write()
@@ -291,6 +302,18 @@ class ServiceHandle(Handle[Service], target="service"):
             return _update(current, changed(current.spec, {"force_update": number}))
 
         await self._change(change)
+
+    @chained
+    @writes(in_any_loop=True)
+    async def cancel(self) -> None:
+        """Stop a job's run, and keep its tasks and logs. Once they have stopped, the outcome is
+        ``Failed`` with ``is_cancelled``. A run that has already ended keeps its outcome.
+
+        An update or the schedule starts a new run. Raises ``InvalidArgument`` if the service is not
+        a job, and ``Unimplemented`` on a Docker swarm.
+        """
+        request = core.requests.UpdateService(self.id, self.version, cancel=True)
+        self.value = await self._store_backend.request(request)
 
     @writes(in_any_loop=True)
     async def remove(
@@ -411,9 +434,24 @@ class ServiceHandle(Handle[Service], target="service"):
             )
         except DeadlineExceeded as error:
             raise await timeout_with_last_lines(backend, self.id, error) from None
-        self.value = outcome.service
         if own:
             self.warnings = await with_replacement_warnings(backend, self.warnings, [own])
+        return await self._report(outcome)
+
+    @reads
+    async def outcome(self) -> core.Outcome | None:
+        """Return what :meth:`wait_converged` would return now, or None if it would wait. Raises
+        ``NotFound`` if the service was removed."""
+        watcher = self._store_backend.convergence_watcher(self.value, monitored=False)
+        self.value, outcome = await self._store_backend.read(
+            lambda store: (self._current(store), watcher.check(store))
+        )
+        return None if outcome is None else await self._report(outcome)
+
+    async def _report(self, outcome: core.Outcome) -> core.Outcome:
+        """Note an outcome in this handle, and return it with the output of a failed task."""
+        backend, self.value = self._store_backend, outcome.service
+        self.warnings = with_skipped_nodes(backend, self.warnings, (outcome,))
         return (await outcomes_with_last_lines(backend, (outcome,)))[0]
 
     @reads(in_any_loop=True)
@@ -624,8 +662,14 @@ def _names_program(spec: ServiceSpec) -> bool:
     )
 
 
-def _update(current: Service, spec: ServiceSpec) -> core.requests.UpdateService:
-    return core.requests.UpdateService(current.id, current.version, spec)
+def _update(
+    current: Service, spec: ServiceSpec, *, rerun: bool = True
+) -> core.requests.UpdateService:
+    if not rerun:  # a leader of the previous release does not check this
+        from pyswarm._core.orchestrator.conditions import check_run_may_continue
+
+        check_run_may_continue(current, spec)
+    return core.requests.UpdateService(current.id, current.version, spec, keeps_run=not rerun)
 
 
 async def _with_current_removals(

@@ -26,6 +26,7 @@ from pyswarm._api.sdk.workloads.convergence import (
     wait_stable,
     wait_tasks_gone,
     with_replacement_warnings,
+    with_skipped_nodes,
 )
 from pyswarm._api.sdk.workloads.deployment import (
     Files,
@@ -235,6 +236,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             find_removed = partial(undone_creations, stack=self.name, changes=own)
             for service in await backend.read(find_removed, stale=True):
                 outcomes += (core.Failed(service, "a rollback or deployment has removed it"),)
+        self.warnings = with_skipped_nodes(backend, self.warnings, outcomes)
         return StackOutcome(
             self.name, await outcomes_with_last_lines(self._store_backend, outcomes)
         )

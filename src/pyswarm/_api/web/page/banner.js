@@ -53,7 +53,7 @@ export function drawSummary(swarm) {
   const note = degraded ? `, ${degraded} degraded` : "";
   const running = sum((one) => one.running);
   const wanted = sum((one) => (one.mode.endsWith("job") ? one.running : one.wanted - one.completed));
-  const broken = services.filter(isBroken).length;
+  const broken = services.filter((one) => isBroken(one) && one.affects_health).length;
   const stale = swarm.isStale;
   const tile = (figure, text, tone) => make("p", { className: `tile ${stale ? "unknown" : tone}` },
     make("strong", {}, stale ? "Unknown" : figure), " ",

@@ -100,6 +100,10 @@ def _create_service(request: requests.CreateService, mirror: Mirror) -> Call:
 
 
 def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
+    if request.cancel:  # before the version is checked, which this request ignores
+        raise Unimplemented(
+            "a Docker swarm cannot cancel a job", hint="read its logs, and then remove it"
+        )
     document = _current_json(mirror, "service", request.service_id, request.version)
     call = partial(_update_call, "service", request.service_id, request.version)
     if request.resume:
@@ -120,7 +124,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
     if request.keeps_run:
         raise Unimplemented(
             "a Docker swarm runs a job again whenever it is updated",
-            hint="remove the job first, or pass rerun_jobs=True",
+            hint="leave out rerun=False; in a rotation, remove the job or pass rerun_jobs=True",
         )
     if request.rollback:
         return call(document["Spec"], rollback="previous")

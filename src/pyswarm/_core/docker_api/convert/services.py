@@ -140,6 +140,8 @@ def show_service_status(
     match service.spec.mode:
         case Replicated(replicas=replicas):
             desired, completed = replicas, 0
+        case ReplicatedJob() if service.job_status and service.job_status.is_cancelled:
+            desired = 0
         case ReplicatedJob(max_concurrent=at_once):
             desired = at_once  # as in Docker, even when all are complete
         case GlobalJob():

@@ -51,6 +51,7 @@ from pyswarm.model.requests import (
     UpdateNode,
 )
 from pyswarm.model.stopping import STOPPED, is_ending_tasks
+from pyswarm.model.stored_texts import NODE_RESTARTED
 from pyswarm.model.trust import Demotion, has_external_certificates
 from pyswarm.scheduler.rebalance import has_local_data
 
@@ -289,6 +290,10 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
     if task.is_timed_out and status.state is TaskState.SHUTDOWN:
         status = timed_out_status(task, status)
     if status.state < task.state or _repeats_status(task, status):
+        return
+    # A node that has restarted no longer knows how its tasks ended, but the swarm does.
+    is_forgotten = task.state > TaskState.RUNNING and status.err == NODE_RESTARTED
+    if is_forgotten or (task.state is TaskState.COMPLETE and status.state is not task.state):
         return
     running_at = task.running_at
     if status.state is TaskState.RUNNING and not running_at:

@@ -29,7 +29,13 @@ from pyswarm._core.node.handlers.rotations import (
 from pyswarm._core.node.handlers.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.handlers.update_order import check_rollback_order, check_update_order
 from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
-from pyswarm._core.orchestrator.conditions import awaits_approval, is_update_deferred
+from pyswarm._core.orchestrator.conditions import (
+    awaits_approval,
+    check_run_may_continue,
+    has_never_run,
+    is_update_deferred,
+)
+from pyswarm._core.orchestrator.job_state import read_run_status
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
 from pyswarm._core.orchestrator.retired import restore_versions
@@ -39,6 +45,7 @@ from pyswarm._core.orchestrator.rollbacks import (
     rollback_record,
 )
 from pyswarm._core.orchestrator.rollout import Rollout
+from pyswarm._core.orchestrator.schedules import runs_in_progress
 from pyswarm._core.orchestrator.spec_history import inherit_history, is_good_now, reviewed
 from pyswarm._core.orchestrator.task import is_updating, with_volume_nodes
 from pyswarm._core.orchestrator.update_state import (
@@ -74,7 +81,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.change import changed as changed_spec
 from pyswarm.model.formats import check_within
-from pyswarm.model.label_settings import fields_from_labels, pause_after, schedule_of
+from pyswarm.model.label_settings import REMOVE_AFTER, fields_from_labels, pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
 from pyswarm.model.references import names_in, with_names, with_networks
@@ -98,6 +105,7 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
     """Create a service; the reconcilers create its tasks in the same turn."""
     spec = _run_admission(tx, _validate_spec(tx, request.spec, context), None, context)
     context.check_ports(tx, spec, "")
+    _check_may_expire(tx, spec, context.scope.owner if context.scope is not None else "")
     if tx.by_name("service", spec.name) is not None:
         raise AlreadyExists(
             f"name conflicts with an existing object: service {spec.name} already exists",
@@ -127,6 +135,8 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
     service: Service = tx.need("service", request.service_id)
     if request.autoscale:
         return tx.update(replace(service, is_autoscaled=True), Reason("autoscale-service"))
+    if request.cancel:
+        return _cancel_run(tx, service)
     if request.resume:
         return _resume_update(tx, service, request.version)
     if request.replicas is not None:
@@ -155,11 +165,44 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
     return _write_update(tx, service, spec, request, context)
 
 
+def _cancel_run(tx: Transaction, service: Service) -> Service:
+    """Mark a job's run as cancelled, unless it has ended. The reconciler stops its tasks."""
+    if (status := service.job_status) is None:
+        raise InvalidArgument(
+            f"service {service.spec.name} is not a job, so it cannot be cancelled",
+            hint="scale it to 0, or remove it",
+        )
+    if status.is_cancelled or has_never_run(service):
+        return service
+    # Earlier runs of a scheduled job may outlast the current one.
+    if read_run_status(tx, service).state.has_ended and not runs_in_progress(tx, service):
+        return service
+    cancelled = replace(service, job_status=attrs.evolve(status, is_cancelled=True))
+    return tx.update(cancelled, because("job-cancelled"))
+
+
+def _check_may_expire(view: Reader, spec: ServiceSpec, owner: str) -> None:
+    if REMOVE_AFTER in spec.labels and owner and view.get("resource", owner) is not None:
+        raise InvalidArgument(
+            f"{REMOVE_AFTER}: an object owns this job, and its controller would run it again",
+            hint="give the object a ttl, which removes its jobs too",
+        )
+
+
+def _continued_run(old: Service, new: Service) -> JobStatus:
+    """Return the status of a job that keeps its run through the update from ``old`` to ``new``."""
+    check_run_may_continue(old, new.spec)
+    run, schedule = old.job_status, new.job_status
+    assert run is not None and schedule is not None
+    return attrs.evolve(run, scheduled_until=schedule.scheduled_until, missed=schedule.missed)
+
+
 def _write_update(
     tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
 ) -> Service:
     """Write a spec that was checked and admitted."""
     _check_same_mode(spec, service.spec)
+    _check_may_expire(tx, spec, service.owner)
     # Reuse the stored parts if they are equal. The new parts may order their sets differently, and
     # the log would not record that difference.
     if spec.task == service.spec.task:
@@ -177,8 +220,8 @@ def _write_update(
         return _write_without_rollout(tx, service, spec, reason, request.version)
     changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
     # An update or run that continues keeps its spec version, by which it knows its tasks.
-    if request.keeps_run and service.job_status is not None:
-        changed = replace(changed, job_status=service.job_status)
+    if request.keeps_run:
+        changed = replace(changed, job_status=_continued_run(service, changed))
     elif not _continues_update(tx, service, spec):
         changed = with_order(tx, _with_new_update(tx, service, changed), request.after)
     changed = _with_memory(tx, service, changed)
@@ -326,7 +369,7 @@ def _job_status(
     if schedule != schedule_of(service.spec):
         status = attrs.evolve(status, scheduled_until=context.wall(tx.now), missed=0)
     if not is_rollback and spec.task.force_update != service.spec.task.force_update:
-        status = attrs.evolve(status, iteration=status.iteration + 1, last_execution=tx.now)
+        status = JobStatus(status.iteration + 1, tx.now, status.scheduled_until, status.missed)
     return status
 
 

@@ -4,12 +4,13 @@
 *Failed*: an update was paused or rolled back, or the restart policy does not replace tasks that
 ended. *Blocked*: nothing will happen until somebody changes something, because tasks find no node
 or address, an update waits for approval or for a paused node, or the service starts after another
-service that cannot start. In every other case the service is still making progress.
+service that cannot start. In every other case the service is still making progress. A job's outcome
+follows from its state (:mod:`pyswarm._core.orchestrator.job_state`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from pyswarm._core.node.queries.convergence_results import (
     Blocked,
@@ -21,12 +22,13 @@ from pyswarm._core.node.queries.convergence_results import (
 from pyswarm._core.node.queries.waiting import is_waiting_for_placement, lasting_obstacles
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.conditions import (
-    has_never_run,
+    is_cancelled,
     is_paused_for_approval,
     is_update_deferred,
 )
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
+from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.own_changes import OwnChange
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
@@ -39,6 +41,7 @@ from pyswarm._core.orchestrator.task import (
     is_live,
     is_starting,
     is_wanted,
+    may_hold_node,
     should_restart,
     slot_key,
     updatable,
@@ -48,9 +51,9 @@ from pyswarm._core.store import Reader
 from pyswarm.errors import DeadlineExceeded
 from pyswarm.model import (
     Availability,
+    GlobalJob,
     NodeState,
     Replicated,
-    ReplicatedJob,
     Service,
     Task,
     TaskOrigin,
@@ -59,8 +62,10 @@ from pyswarm.model import (
 )
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.draining import is_graceful
-from pyswarm.model.specs import total_completions
+from pyswarm.model.mistakes import Mistake
 from pyswarm.model.step_notes import split_note
+from pyswarm.model.stopping import STOPPED
+from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.policy import MakeScheduler
@@ -192,7 +197,7 @@ class ConvergenceWatcher:
                 up_to_date.append(live[0])
             else:
                 unfinished.append(tasks)
-        reasons = (*_budget_reasons(view, service), *_waiting_reasons(unfinished))
+        reasons = (*_budget_reasons(view, service), *_waiting_reasons(view, unfinished))
         self._progress = Progress(count, len(up_to_date), reasons)
         if len(keys) < count:
             return None
@@ -206,34 +211,27 @@ class ConvergenceWatcher:
         return self._stuck_outcome(view, service, unfinished)
 
     def _check_job(self, view: Reader, service: Service) -> Outcome | None:
-        status, mode = service.job_status, service.spec.mode
-        iteration = status.iteration if status is not None else 0
-        tasks = [t for t in view.tasks_of_service(service.id) if t.job_iteration == iteration]
-        done = [task for task in tasks if task.state is TaskState.COMPLETE]
-        slots = by_slot(tasks)
-        if isinstance(mode, ReplicatedJob):
-            wanted = total_completions(mode)
-        else:
-            slots = {key: slots.get(key, []) for key in _node_slots(view, service)}
-            wanted = len(slots)
-        if has_never_run(service):
-            wanted, slots = 0, {}
-        unfinished = [
-            in_slot
-            for in_slot in slots.values()
-            if not any(task.state is TaskState.COMPLETE for task in in_slot)
-        ]
-        # A slot completes twice if its task was replaced just as it ended.
-        completed = len(slots) - len(unfinished)
-        self._progress = Progress(wanted, completed, _waiting_reasons(unfinished))
-        if completed >= wanted:
-            return Converged(service, tuple(done))
-        if isinstance(mode, ReplicatedJob) and not mode.max_concurrent:
-            return Blocked(service, "the job may run no task, since max_concurrent is 0", (), ())
-        return self._stuck_outcome(view, service, unfinished) if unfinished else None
+        run = read_run_status(view, service)
+        wanted = 0 if run.state is JobState.SCHEDULED else run.wanted
+        self._progress = Progress(wanted, run.completed, _waiting_reasons(view, run.unfinished))
+        last_tasks = tuple(slot[-1] for slot in run.unfinished if slot)
+        match run.state:
+            case JobState.RUNNING:
+                return self._stuck_outcome(view, service, run.unfinished) if last_tasks else None
+            case JobState.STOPPING:
+                return None
+            case JobState.SUSPENDED:
+                reason = "the job may run no task, since max_concurrent is 0"
+                return Blocked(service, reason, (), ())
+            case JobState.FAILED:
+                return Failed(service, describe_ended(view, last_tasks), last_tasks)
+            case JobState.CANCELLED:
+                return Failed(service, "the job was cancelled", last_tasks)
+            case JobState.COMPLETED | JobState.EMPTY | JobState.NO_NODE | JobState.SCHEDULED:
+                return Converged(service, tuple(run.results))
 
     def _stuck_outcome(
-        self, view: Reader, service: Service, slots: list[list[Task]]
+        self, view: Reader, service: Service, slots: Sequence[list[Task]]
     ) -> Outcome | None:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
         if blocked := self._check_dependencies(view, service):
@@ -261,9 +259,9 @@ class ConvergenceWatcher:
             if _needs_spare_room(view, service, stuck.unplaced):
                 reasons.append(START_FIRST_HINT)
         if stuck.ended:
-            return Failed(
-                service, "; ".join([describe_ended(stuck.ended), *reasons]), tuple(stuck.ended)
-            )
+            reason = "; ".join([describe_ended(view, stuck.ended), *reasons])
+            is_early = is_job(service) and not reasons  # its other slots are yet to be filled
+            return None if is_early else Failed(service, reason, tuple(stuck.ended))
         if not reasons:
             return None
         return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
@@ -349,7 +347,7 @@ def repeated_failure(
     database. Slots that currently have a running task count only with ``even_running``.
     """
     states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)
-    for tasks in by_slot(view.tasks_of_service(service.id)).values():
+    for tasks in _retrying_slots(view, service):
         if not even_running and any(task.state is TaskState.RUNNING for task in tasks):
             continue
         current = [task for task in tasks if task.spec_version == service.spec_version]
@@ -363,13 +361,39 @@ def repeated_failure(
 def recent_crash(view: Reader, service: Service) -> Failed | None:
     """Return the outcome of a service with a task that follows a crash, and does not run yet.
     Unlike :func:`repeated_failure`, this needs no history, and counts early exits with 0."""
-    tasks = [t for t in view.tasks_of_service(service.id) if t.spec_version == service.spec_version]
+    slots = _retrying_slots(view, service)
+    tasks = [task for slot in slots for task in slot if task.spec_version == service.spec_version]
     for task in tasks:
         if task.crash_counts_until and is_live(task) and task.state < TaskState.RUNNING:
             ended = [t for t in tasks if slot_key(t) == slot_key(task) and ended_by_itself(t)][-1:]
             cause = "".join(f": {_error_message(t) or 'exit code 0'}" for t in ended)
             return Failed(service, f"its tasks keep ending{cause}", tuple(ended))
     return None
+
+
+def _retrying_slots(view: Reader, service: Service) -> Iterable[list[Task]]:
+    """Return the slots that could be restarted for ever. A job with a limit on its attempts ends by
+    itself, and a failure with an exit code that is not retried is final."""
+    if not is_job(service):
+        return by_slot(view.tasks_of_service(service.id)).values()
+    policy = service.spec.task.restart
+    if is_cancelled(service) or (policy is not None and policy.max_attempts and not policy.window):
+        return ()
+    return [slot for slot in read_run_status(view, service).unfinished if any(map(is_live, slot))]
+
+
+def skipped_node_warnings(view: Reader, outcome: Outcome) -> tuple[str, ...]:
+    """Return a warning if a global job has converged without nodes on which it had begun."""
+    service = outcome.service
+    if not isinstance(outcome, Converged) or not isinstance(service.spec.mode, GlobalJob):
+        return ()
+    nodes = filter(None, map(view.node, read_run_status(view, service).skipped))
+    if not (names := sorted(node.hostname or node.id for node in nodes)):
+        return ()
+    return (
+        f"job {service.spec.name} {Mistake.SKIPPED_NODES}: {abridged(names)}; "
+        "it runs there as soon as they can take it again",
+    )
 
 
 def monitor_time_left(outcome: Outcome, now: float, period: float | None = None) -> float:
@@ -457,8 +481,8 @@ def _is_seen_running(view: Reader, task: Task) -> bool:
 
 
 def _node_slots(view: Reader, service: Service) -> list[Key]:
-    """Return the slots of a global service or job. A paused node gets no new task, so it only has a
-    slot while it keeps an existing task."""
+    """Return the slots of a global service. A paused node gets no new task, so it only has a slot
+    while it keeps an existing task."""
     keys = []
     for node in view.nodes():
         tasks = view.tasks_of_slot(service.id, 0, node.id)
@@ -483,14 +507,24 @@ def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> b
     )
 
 
-def describe_ended(tasks: Iterable[Task]) -> str:
+def describe_ended(view: Reader, tasks: Iterable[Task]) -> str:
     """Explain in one sentence why tasks ended and are not restarted."""
-    reasons = dict.fromkeys(
-        _error_message(task)
-        or (f"the task is {task.state}" if has_ended(task) else "its node is down")
-        for task in tasks
-    )
+    reasons = dict.fromkeys(_error_message(task) or _why_stopped(view, task) for task in tasks)
     return f"{'; '.join(reasons)}; the restart policy does not replace it"
+
+
+def _why_stopped(view: Reader, task: Task) -> str:
+    """Return why a task without an error is over, as far as its node still shows that."""
+    node = view.node(task.node_id)
+    if not has_ended(task):
+        return "its node is down"
+    if task.state is not TaskState.SHUTDOWN:
+        return f"the task is {task.state}"
+    if task.message == STOPPED:
+        return "the task is shutdown, because its node was stopped"
+    if node is not None and node.spec.availability is Availability.DRAIN:
+        return "the task is shutdown, because its node was drained"
+    return "the task is shutdown, because its node was drained or down at the time"
 
 
 def _error_message(task: Task) -> str:
@@ -505,7 +539,7 @@ def _budget_reasons(view: Reader, service: Service) -> tuple[str, ...]:
     return tuple(dict.fromkeys(waits.values()))
 
 
-def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
+def _waiting_reasons(view: Reader, slots: Iterable[list[Task]]) -> tuple[str, ...]:
     """Return why the unfinished slots wait, each reason once."""
     reasons: dict[str, None] = {}
     for tasks in filter(None, slots):
@@ -514,5 +548,8 @@ def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
         last = max(failed or tasks, key=lambda task: (is_live(task), task.status_at))
         note = split_note(last.message)[1] if last.state is TaskState.STARTING else ""
         progress = f"{last.name} is {last.state}{f': {note}' if note else ''}"
+        if not is_live(last) and may_hold_node(last):
+            fate = "was lost with its node" if has_stopped(last, view) else "is stopping"
+            progress = f"{last.name} {fate}"
         reasons[_error_message(last) or progress] = None
     return tuple(reasons)[:5]

@@ -50,6 +50,11 @@ class Failed(Variant):
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The last lines that the first failed task wrote, if its node can be reached."""
 
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the service is a job whose run was cancelled."""
+        return self.service.job_status is not None and self.service.job_status.is_cancelled
+
 
 @exported_by("pyswarm")
 @attrs.frozen

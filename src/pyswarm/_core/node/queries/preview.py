@@ -24,6 +24,7 @@ from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.certificates import Certificates
 from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.diagnosis import runs_nowhere
+from pyswarm._core.orchestrator.job_expiry import JobExpiry
 from pyswarm._core.orchestrator.key_manager import KeyManager
 from pyswarm._core.orchestrator.order import RECONCILERS, rebuild
 from pyswarm._core.orchestrator.place import Placer
@@ -81,7 +82,7 @@ class Preview:
         self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
         rebuilt: dict[type, Any] = {}
         for cls in RECONCILERS:
-            if cls not in (Certificates, KeyManager, UnusedCode, TimeLimits):  # they move no task
+            if cls not in (Certificates, KeyManager, UnusedCode, TimeLimits, JobExpiry):
                 view = reconcilers.view_for(cls, self.store, self.now)
                 rebuilt[cls] = rebuild(cls, view, self.now, make_scheduler, self._admit_rollback)
                 reconcilers.add(rebuilt[cls], rng.child(cls.__name__))

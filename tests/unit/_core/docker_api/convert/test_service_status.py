@@ -55,3 +55,9 @@ def test_service_status_counts_running_desired_and_completed_tasks(
     ]
     status = show_service_status(service, tasks)
     assert (status["RunningTasks"], status["DesiredTasks"], status["CompletedTasks"]) == counts
+
+
+def test_a_cancelled_job_desires_no_task() -> None:
+    spec = ServiceSpec("job", SPEC, ReplicatedJob(3, 9))
+    job = Service("s", spec, job_status=JobStatus(is_cancelled=True))
+    assert show_service_status(job, [])["DesiredTasks"] == 0

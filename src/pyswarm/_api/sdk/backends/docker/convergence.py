@@ -94,7 +94,7 @@ def _out_of_attempts(view: Reader, service: Service, tasks: list[Task]) -> Faile
         return None  # an update will replace them
     if isinstance(mode, Replicated) and len(live) >= mode.replicas:
         return None  # the ended tasks are left from a larger number of replicas
-    return Failed(service, describe_ended(ended), tuple(ended))
+    return Failed(service, describe_ended(view, ended), tuple(ended))
 
 
 def _abandoned_task(slot: list[Task]) -> Task | None:
