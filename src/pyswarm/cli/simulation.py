@@ -49,7 +49,7 @@ HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of wo
     type=click.Choice(
         [
             *("combined", "mixed", "life", "members", "certificates", "rotations"),
-            *("stacks", "timers", "placement", "capacity", "policies", "contention"),
+            *("stacks", "timers", "jobs", "placement", "capacity", "policies", "contention"),
             *("planned", "large", "links", "objects", "locks", "expiry", "replicas", "any"),
         ]
     ),
@@ -58,7 +58,7 @@ HISTORIES_PER_CHUNK = 8  # a process gets this many at once, a few seconds of wo
     "with old disks, wrong clocks and forced recoveries; --workers then limits the spares. The "
     "others have one subject each: a mix of requests, service life cycles, nodes that "
     "join and leave, certificate expiry (over 400 days) with root rotation, root rotation "
-    "alone, stack deployments, specs of megabytes, updates that wait for approval, services "
+    "alone, stack deployments, specs of megabytes, updates that wait for approval, jobs, services "
     "with affinities, services that do not fit, or transactions on custom objects. "
     "`any` is for many short histories: each "
     "has one of these, a size up to the given one, and four times as many faults.",

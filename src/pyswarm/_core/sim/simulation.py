@@ -40,6 +40,7 @@ from pyswarm._core.sim.workloads.certificates import CertificateWorkload, Rotati
 from pyswarm._core.sim.workloads.combined import CombinedWorkload
 from pyswarm._core.sim.workloads.contention import ContentionWorkload
 from pyswarm._core.sim.workloads.expiry import ExpiryWorkload
+from pyswarm._core.sim.workloads.jobs import JobsWorkload
 from pyswarm._core.sim.workloads.large import LargeWorkload
 from pyswarm._core.sim.workloads.lifecycle import LifecycleWorkload
 from pyswarm._core.sim.workloads.links import LinksWorkload
@@ -104,6 +105,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "rotations": RotationWorkload,
     "stacks": StackWorkload,
     "timers": TimersWorkload,
+    "jobs": JobsWorkload,
     "placement": PlacementWorkload,
     "capacity": CapacityWorkload,
     "policies": PolicyWorkload,

@@ -24,6 +24,7 @@ from pyswarm._core.sim.workloads.certificates import RotationWorkload
 from pyswarm._core.sim.workloads.controllers import ControllerWorkload
 from pyswarm._core.sim.workloads.disasters import DisasterWorkload
 from pyswarm._core.sim.workloads.expiry import ExpiryWorkload
+from pyswarm._core.sim.workloads.jobs import JobsWorkload
 from pyswarm._core.sim.workloads.locks import LocksWorkload
 from pyswarm._core.sim.workloads.objects import ObjectWorkload
 from pyswarm._core.sim.workloads.partitions import PartitionsWorkload
@@ -82,6 +83,7 @@ PARTS: dict[str, Callable[[World, Rng], Workload]] = {
     "controllers": partial(ControllerWorkload, every_s=1.5),
     "calls": partial(CallWorkload, every_s=0.7),
     "planned": partial(PlannedChanges, every_s=2.0),
+    "jobs": partial(JobsWorkload, every_s=2.0),
     "rotations": partial(_Rotations, every_s=8.0),
 }
 """The workloads that share the platform's swarm, by name."""

@@ -1,0 +1,63 @@
+"""Checks when the tasks of jobs may start, and when jobs may expire. The checks do not call the
+code under test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.store import Change, Commit, Reader
+from pyswarm.model import Service, Task, TaskState
+
+RETRY_EXIT_CODES = "pyswarm.retry-exit-codes"
+
+
+def check_jobs(view: Reader, commit: Commit) -> Iterator[Violation]:
+    """Check the jobs that ``commit`` changes. ``view`` is the store after it."""
+    for change in commit.changes:
+        if change.kind == "service" and change.because.code == "job-expired":
+            yield from _check_expiry(view, commit, change.old)
+        elif change.kind == "task" and (change.new or change.old).job_iteration is not None:
+            yield from _check_task(view, change)
+
+
+def _check_task(view: Reader, change: Change) -> Iterator[Violation]:
+    old, task = change.old, change.new
+    if old is not None and task is not None and old.state is TaskState.COMPLETE != task.state:
+        yield Violation("completions", f"{task.name} had completed, and is now {task.state}")
+    if task is None or not _is_released(task) or (old is not None and _is_released(old)):
+        return
+    if (job := view.service(task.service_id)) is None or job.job_status is None:
+        return
+    if job.job_status.is_cancelled:
+        yield Violation("cancelled jobs", f"{task.name} starts after its job was cancelled")
+    for other in view.tasks_of_service(job.id):
+        if other.state is TaskState.COMPLETE and _place(other) == _place(task):
+            yield Violation("completions", f"{task.name} starts, but {other.name} has completed")
+    failed = view.task(task.incumbent)
+    # A predecessor that was stopped or lost first may report an exit code afterwards.
+    if failed and failed.exit_code and failed.applied_at <= task.created_at and not task.replaces:
+        codes = failed.service_labels.get(RETRY_EXIT_CODES)
+        if (
+            codes
+            and failed.state is TaskState.FAILED
+            and str(failed.exit_code) not in codes.split(",")
+        ):
+            yield Violation("retries", f"{task.name} repeats the exit code {failed.exit_code}")
+
+
+def _is_released(task: Task) -> bool:
+    """Return whether the task's node has been told to start it."""
+    return task.desired_state is TaskState.COMPLETE and task.state >= TaskState.ASSIGNED
+
+
+def _place(task: Task) -> tuple[int | None, int | str]:
+    return task.job_iteration, task.slot if task.has_slot_number else task.node_id
+
+
+def _check_expiry(view: Reader, commit: Commit, job: Service) -> Iterator[Violation]:
+    changed = (change.old for change in commit.changes if change.kind == "task" and change.old)
+    for task in (*changed, *view.tasks_of_service(job.id)):
+        is_unfinished = task.desired_state <= TaskState.COMPLETE and task.state <= TaskState.RUNNING
+        if task.service_id == job.id and is_unfinished:
+            yield Violation("job expiry", f"{job.spec.name} expired, but {task.name} had not ended")

@@ -1,0 +1,62 @@
+"""Bugs in the runs of jobs, which the checks of ``jobs`` must find."""
+
+from __future__ import annotations
+
+from planted.swarms import Swarm, scenario
+from planted.table import Patch, planted
+from pyswarm._core.orchestrator import job_expiry, jobs, restart, task
+from pyswarm._core.orchestrator.job_state import JobState, RunStatus
+from pyswarm.model.requests import UpdateService
+
+
+@scenario("jobs", workers=1)
+def a_job_completes_while_its_node_is_cut_off(swarm: Swarm) -> None:
+    swarm.create_job("import", 5, constraints=["node.role==worker"])
+    swarm.world.network.partition(["node-1"], ["node-2"])
+    swarm.world.run(40)
+    swarm.world.network.heal()
+    swarm.world.run(20)
+
+
+@planted(a_job_completes_while_its_node_is_cut_off, finds="completions: .* starts, but")
+def repeats_a_completed_slot(patch: Patch) -> None:
+    """A successor starts although its lost predecessor has reported its completion."""
+    patch.setattr(restart, "is_slot_completed", lambda task, tasks: False)
+
+
+@scenario("jobs")
+def a_job_is_cancelled_between_two_attempts(swarm: Swarm) -> None:
+    swarm.create("build", image="crashing", mode="replicated-job", restart_delay=3)
+    job = swarm.service("build")
+    swarm.request(UpdateService(job.id, job.version, cancel=True))
+    swarm.world.run(5)
+
+
+@planted(a_job_is_cancelled_between_two_attempts, finds="cancelled jobs")
+def leaves_the_waiting_tasks_of_a_cancelled_job(patch: Patch) -> None:
+    """Cancelling stops no task."""
+    patch.setattr(jobs, "_stop_cancelled", lambda tx, service_id: True)
+
+
+@scenario("jobs")
+def a_job_fails_for_good(swarm: Swarm) -> None:
+    options = {"restart_delay": 0.1, "restart_max_attempts": 1, "retry_exit_codes": [75]}
+    swarm.create("build", image="crashing", mode="replicated-job", **options)
+
+
+@planted(a_job_fails_for_good, finds="retries: .* repeats the exit code 1")
+def retries_every_exit_code(patch: Patch) -> None:
+    """The list of exit codes is ignored."""
+    patch.setattr(task, "may_retry", lambda labels, code: True)
+
+
+@scenario("jobs")
+def a_job_runs_for_longer_than_it_is_kept(swarm: Swarm) -> None:
+    swarm.create_job("export", 5, remove_after=1)
+    swarm.world.run(7)
+
+
+@planted(a_job_runs_for_longer_than_it_is_kept, finds="job expiry")
+def removes_a_job_that_still_runs(patch: Patch) -> None:
+    """Every run counts as ended."""
+    patch.setattr(job_expiry, "read_run_status", lambda *_: RunStatus(JobState.COMPLETED))
