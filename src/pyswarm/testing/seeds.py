@@ -24,6 +24,7 @@ import pytest
 
 from pyswarm._base.arguments import as_tuple
 from pyswarm._base.signatures import read_signature
+from pyswarm.testing.unproved_reports import PlacementReports
 from pyswarm.testing.virtual.history import History, collecting
 
 if TYPE_CHECKING:
@@ -52,7 +53,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker."""
+    """Register the marker, and the reports of placement tests."""
+    if not config.pluginmanager.has_plugin(name := "pyswarm-placement"):
+        config.pluginmanager.register(PlacementReports(), name)
     config.addinivalue_line(
         "markers",
         f"{MARKER}(seeds={SEEDS}, loop=None, without=()): run the test once for each seed, with "

@@ -1,12 +1,14 @@
 """Reports placement results that are neither proved nor refuted for every order of events.
 
 Such a result may well be true, and tests written for earlier releases must not begin to fail. So it
-is a warning, and the pytest plug-in does not count the test as passed. The plug-in imports this
-module in every pytest run, which is why it is not part of :mod:`pyswarm.testing.placement`.
+is a warning, and the pytest plug-in does not count the test as passed. A result that the test
+accepts is counted as a *simulated* pass. The plug-in imports this module in every pytest run, which
+is why it is not part of :mod:`pyswarm.testing.placement`.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -21,10 +23,26 @@ from pyswarm._io.ioutil.user_warnings import (
 )
 from pyswarm.errors import UnprovedWarning
 
+FULL_REPORT = "_pyswarm_full_report"
+"""The attribute of an ``AssertionError`` that has the details which its message leaves out."""
+
 _recorders: list[tuple[list[Unproved], list[Filter]]] = []
+_passes: Counter[str] = Counter()
 
 
-def warn_unproved(text: str) -> None:
+def count_pass(*, is_proved: bool) -> None:
+    """Count an assertion about a fleet that has passed, for pytest's summary."""
+    _passes["proved" if is_proved else "simulated"] += 1
+
+
+def take_passes() -> dict[str, int]:
+    """Return the numbers of proved and simulated passes since the last call."""
+    passes = dict(_passes)
+    _passes.clear()
+    return passes
+
+
+def warn_unproved(text: str) -> Unproved:
     """Issue an :class:`UnprovedWarning`, and record it for pytest."""
     __tracebackhide__ = True
     warn_at(frame := calling_frame(), text, UnprovedWarning)
@@ -33,6 +51,7 @@ def warn_unproved(text: str) -> None:
     for results, outer_filters in _recorders:
         if rule is None or rule[0] != "ignore" or rule in outer_filters:
             results.append(result)
+    return result
 
 
 class Unproved(NamedTuple):

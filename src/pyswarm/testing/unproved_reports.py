@@ -1,14 +1,19 @@
-"""pytest hooks that keep a test from passing if it relies on an unproved result of a fleet."""
+"""pytest hooks that report the results of fleets.
+
+They keep a test from passing if it relies on an unproved result, count the simulated passes, and
+show the whole plan of a failure with ``-v``.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
-from pyswarm.testing.unproved import Unproved, record_unproved
+from pyswarm.testing.unproved import FULL_REPORT, Unproved, record_unproved, take_passes
 
 _OWN = pytest.StashKey[list[Unproved]]()
 """The unproved results of a test, or of the import of a test module."""
@@ -98,6 +103,35 @@ def pytest_runtest_makereport_if_unproved(
             line = (item.location[1] or 0) + 1
             report.outcome, report.longrepr = "skipped", (str(item.path), line, result.text)
     return report
+
+
+class PlacementReports:
+    """Adds to pytest's output. It is registered as a plug-in of its own, so that it exists once
+    even if a ``conftest.py`` imports the other hooks."""
+
+    def __init__(self) -> None:
+        self._passes: Counter[str] = Counter()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(
+        self, item: pytest.Item, call: pytest.CallInfo[None]
+    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        report = yield
+        if passes := take_passes():
+            vars(report)["placement_passes"] = passes  # pytest-xdist sends this to its main process
+        details = getattr(call.excinfo.value, FULL_REPORT, "") if call.excinfo else ""
+        if details and item.config.getoption("verbose") > 0:
+            report.sections.append(("every node and task of the fleet", details))
+        return report
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._passes.update(getattr(report, "placement_passes", {}))
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        if simulated := self._passes["simulated"]:
+            proved = self._passes["proved"]
+            line = f"placement assertions: {proved} proved, {simulated} simulated without a proof"
+            terminalreporter.write_line(line, yellow=True)
 
 
 def _results_of_test(item: pytest.Item) -> Iterator[Unproved]:

@@ -139,7 +139,7 @@ def test_an_assertion_warns_if_a_rare_order_of_many_events_may_fail(monkeypatch)
     ]
     fleet = p.fleet(p.nodes(40, cpus=2), services).settled().remove("old")
     p.assert_placed(fleet, "free")
-    with pytest.raises(p.UnprovedWarning, match=r"^unproved placement assertion.*ignoring_timing"):
+    with pytest.raises(p.UnprovedWarning, match=r"^unproved placement assertion.*for fixed,"):
         p.assert_placed(fleet, "fixed")
     p.assert_placed(fleet.ignoring_timing().deploy(p.service("other")).plan, "fixed")
 

@@ -22,7 +22,10 @@ from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.builders import Where, describe, select
 from pyswarm.testing.placement.fleets import Fleet
 from pyswarm.testing.placement.history import PlanOfSteps
+from pyswarm.testing.placement.messages import failure, report_unproved_assertion
 from pyswarm.testing.placement.plugin_errors import broken_filter, raise_plugin_errors
+from pyswarm.testing.placement.timing import Outcome
+from pyswarm.testing.unproved import count_pass
 
 
 class HasPlacement(Protocol):
@@ -36,6 +39,7 @@ class HasPlacement(Protocol):
 
 def _in_every_order(
     subject: Plan | Fleet | HasPlacement,
+    service: str,
     check: Callable[[Plan | Fleet | HasPlacement], None],
     is_proved: Callable[[Bounds], bool],
 ) -> None:
@@ -44,10 +48,23 @@ def _in_every_order(
     __tracebackhide__ = True
     if type(subject) is Plan:  # a fleet checks this by itself
         raise_plugin_errors(subject.scheduler)
-    check(subject)
-    if isinstance(subject, Fleet | PlanOfSteps) and not subject._ignores_timing:
-        step = subject._step if isinstance(subject, Fleet) else subject._last
-        step.check_other_orders(is_proved, lambda outcome: check(subject._at(outcome)))
+    if not isinstance(subject, Fleet | PlanOfSteps):
+        check(subject)
+        return
+    step = subject._step if isinstance(subject, Fleet) else subject._last
+
+    def check_outcome(outcome: Outcome) -> None:
+        __tracebackhide__ = True
+        check(subject._at(outcome))
+
+    step.preview()  # a plug-in's failed assertion is not a failure of this one
+    with step.noting_timing(check_outcome):
+        check(subject)
+    if subject._ignores_timing or step.check_other_orders(is_proved, check_outcome):
+        count_pass(is_proved=not subject._ignores_timing)
+    else:
+        unproved = step.unproved([service]) or [service]
+        report_unproved_assertion(unproved, step.bounds(), has_option=False)
 
 
 def assert_placed(
@@ -62,8 +79,16 @@ def assert_placed(
 
     ``on`` says where: a node's name, names, or labels (``{"rack": 3}``, ``{"rack": [1, 2]}``). All
     tasks must then be on those nodes. If ``tasks`` is given too, exactly that many must be on them.
+
+    A scheduled job has no tasks between its runs. Without ``tasks``, a fleet checks its next run.
     """
     __tracebackhide__ = True
+    if isinstance(made, Fleet) and made._has_ended(service):
+        if tasks is None and on is None:
+            return  # a migration ends only after all its tasks were placed
+        made = made._with_run(service)
+    elif isinstance(made, Fleet) and tasks is None and made._is_scheduled(service):
+        made = made._with_run(service)
     where = on if on is None or isinstance(on, str | Mapping) else list(on)
 
     def is_proved(bounds: Bounds) -> bool:
@@ -79,7 +104,7 @@ def assert_placed(
         return _has_exactly(bounds, service, nodes, tasks)
 
     check = partial(_check_placed, service=service, tasks=tasks, on=where)
-    _in_every_order(made, check, is_proved)
+    _in_every_order(made, service, check, is_proved)
 
 
 def _has_exactly(bounds: Bounds, service: str, nodes: Collection[str], tasks: int) -> bool:
@@ -128,6 +153,8 @@ def assert_pending(
     the name of the exception's class, as in ``because="KeyError"``.
     """
     __tracebackhide__ = True
+    if isinstance(made, Fleet) and tasks != 0 and made._is_scheduled(service):
+        made = made._with_run(service)
 
     def is_proved(bounds: Bounds) -> bool:
         if (service_bounds := bounds.services.get(service)) is None or service_bounds.has_gaps:
@@ -142,7 +169,7 @@ def assert_pending(
         )
 
     check = partial(_check_pending, service=service, tasks=tasks, because=because)
-    _in_every_order(made, check, is_proved)
+    _in_every_order(made, service, check, is_proved)
 
 
 def _check_pending(
@@ -181,6 +208,8 @@ def assert_spread(
     filters. A node that is only too full at the moment is still compared.
     """
     __tracebackhide__ = True
+    if isinstance(made, Fleet) and (made._has_ended(service) or made._is_scheduled(service)):
+        made = made._with_run(service)
 
     def is_proved(bounds: Bounds) -> bool:
         service_bounds = bounds.services.get(service)
@@ -188,6 +217,7 @@ def assert_spread(
             service_bounds is None
             or not service_bounds.least
             or (template := bounds.template(service_bounds)) is None
+            or template.has_task_filter
         ):
             return False
         infos = bounds.scheduler.by_id
@@ -206,9 +236,8 @@ def assert_spread(
             return False
         return len(counts) == 1 or max(n for _, n in counts) - min(n for n, _ in counts) <= within
 
-    _in_every_order(
-        made, partial(_check_spread, service=service, over=over, within=within), is_proved
-    )
+    check = partial(_check_spread, service=service, over=over, within=within)
+    _in_every_order(made, service, check, is_proved)
 
 
 def _check_spread(
@@ -281,14 +310,11 @@ def _node_names(plan: Plan, on: Where) -> list[str]:
 def _fail(plan: Plan, service: str, problem: str, node_names: Sequence[str] = ()) -> NoReturn:
     """Fail with the expectation, the reason, and the plan."""
     __tracebackhide__ = True
-    lines = [f"{service}: {problem}"]
-    if why := plan.explain(service):
-        lines += ["", why]
-    if node_names:
-        lines += ["", *_explain_nodes(plan, service, node_names)]
-    if scores := _explain_scores(plan, service, node_names):
-        lines += ["", *scores]
-    raise AssertionError("\n".join([*lines, "", str(plan)]))
+    notes = [
+        _explain_nodes(plan, service, node_names) if node_names else [],
+        _explain_scores(plan, service, node_names),
+    ]
+    raise failure(f"{service}: {problem}", {service: plan}, plan, notes)
 
 
 def _explain_scores(plan: Plan, service: str, node_names: Sequence[str]) -> list[str]:

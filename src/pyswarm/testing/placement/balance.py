@@ -81,7 +81,7 @@ class Balance:
         tasks, each with the highest cap that is worth trying."""
         bounds, highest_caps = self.bounds, {}
         for id, service in bounds.services.items():
-            if not service.floating or service.is_disrupted or service.has_gaps:
+            if not service.floating or service.is_disrupted or service.has_gaps or service.is_rerun:
                 continue
             old = before.bounds.services.get(id)
             if _is_unchanged(service, bounds, before):
@@ -248,7 +248,7 @@ class Balance:
         rivals = {
             other: min(count, self._peak_below_cap(other, node))
             for other, count in others.items()
-            if count and node_id in other.nodes
+            if count and node_id in other.possible_nodes
         }
         return self.bounds.headroom.least_on(demand, node_id, rivals)
 
@@ -258,12 +258,12 @@ class Balance:
         if id not in self._caps:
             return count
         stopping = count - self.bounds.services[id].floating
-        return self._below_cap(id, nodes & demand.nodes) + stopping
+        return self._below_cap(id, nodes & demand.possible_nodes) + stopping
 
     def _peak_in(self, demand: Demand, nodes: frozenset[str]) -> int:
         """Return the most tasks of a demand that its branches allow on these nodes at once."""
         bounds, id = self.bounds, demand.group.service_id
-        if demand.nodes.isdisjoint(nodes):
+        if demand.possible_nodes.isdisjoint(nodes):
             return 0
         count, branches = bounds.peak[demand], self._branches.get(id)
         if not branches:
@@ -323,7 +323,9 @@ def _may_pack(bounds: Bounds) -> bool:
     before = bounds.before
     if before is None or before.floating or len(bounds.lost) < 2 or not bounds.scheduler.spreads:
         return False
-    return not bounds.scheduler.on_neighbours and all(
+    if bounds.scheduler.on_neighbours or any(demand.has_task_filter for demand in bounds.peak):
+        return False  # a blocked node might not stay blocked
+    return all(
         all(map(is_placed, service.tasks))  # otherwise the preview has refuted the proof already
         and _follows_its_preferences(service, before.services[id])
         and not (service.is_disrupted or service.has_gaps or service.policy.affinities)

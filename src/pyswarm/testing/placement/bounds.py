@@ -15,8 +15,8 @@ and are then derived for each later change from the bounds before it. The proofs
 :mod:`~pyswarm.testing.placement.headroom` proves how many floating tasks find room beside the fixed
 tasks. If a floating task may have to preempt, its possible victims become floating too.
 
-The proofs cover only common changes. Each ``_require`` states a precondition; if it is false, there
-are no bounds, and the caller has to search the orders of events instead.
+The proofs cover only common changes. Each ``_require`` states a precondition; if it is false, it
+raises :class:`NoBounds`, and the caller has to search the orders of events instead.
 
 Nodes and specs do not depend on timing, so they are read from the swarm after any one order.
 """
@@ -37,6 +37,7 @@ from pyswarm._core.node.queries.preview import abandoned_slots, is_placed, unfin
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.place import load_scheduler
 from pyswarm._core.orchestrator.rollout import settings
+from pyswarm._core.orchestrator.schedules import may_overlap
 from pyswarm._core.orchestrator.task import is_pinned, is_unplaced, should_restart
 from pyswarm._core.store import Store
 from pyswarm.model import (
@@ -54,24 +55,26 @@ from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import is_draining, is_rate_limited, starts_first
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.model.session import OVERLAY_LABEL
-from pyswarm.scheduler import NodeInfo, Scheduler
+from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
 from pyswarm.scheduler.matching.group import is_planned
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 from pyswarm.scheduler.matching.node import is_invalid_node
 from pyswarm.scheduler.matching.shape import Shape
+from pyswarm.scheduler.ranking.plugins import GuardedFilter, Reads, Scope
 from pyswarm.testing.placement.headroom import Demand, Headroom, Size, size_of
 
 T = TypeVar("T")
 
 
-class _NotCovered(Exception):
-    """The proofs do not apply to this swarm."""
+class NoBounds(Exception):
+    """The proofs do not apply to this swarm. The arguments are the ids of the services that are
+    known to be the cause."""
 
 
-def _require(condition: T | None) -> T:
-    """Abandon the proof unless a precondition is true, or a value exists."""
+def _require(condition: T | None, *services: ServiceBounds) -> T:
+    """Abandon the proof unless a precondition about these services is true, or a value exists."""
     if not condition:
-        raise _NotCovered
+        raise NoBounds(*(service.stored.id for service in services))
     return condition
 
 
@@ -101,6 +104,8 @@ class ServiceBounds:
     """An upper bound for the floating tasks that were lost with a node and still hold addresses."""
     is_updated: bool = False
     """Whether the last change started a rolling update of the service."""
+    is_rerun: bool = False
+    """Whether the last change started a new run of the job, which replaces all its tasks."""
     is_moved: bool = False
     """Whether a task may result from planned work, and so preempts others only within budgets."""
     is_disrupted: bool = False
@@ -152,7 +157,7 @@ class Bounds:
         self._may_evict = swarm_scheduler.may_evict
         for service in self.services.values():
             if on_neighbours(service.stored.spec.task.placement.constraints) and service.tasks:
-                _require(not is_pinned(service.stored))  # a new neighbour would create a task
+                _require(not is_pinned(service.stored), service)  # a neighbour can create a task
                 # Register the constraint, since it also restricts the services that it names.
                 scheduler.shape(service.tasks[-1])
         self._reset_caches()
@@ -191,8 +196,13 @@ class Bounds:
         if (old := self.before.services.get(stored.id)) is None:
             return new
         old_spec, spec = old.stored.spec, stored.spec
-        _require(type(old_spec.mode) is type(mode) and old.stored.job_status == stored.job_status)
-        _require(_without_gang(old.policy) == _without_gang(new.policy))
+        _require(type(old_spec.mode) is type(mode), new)
+        _require(_without_gang(old.policy) == _without_gang(new.policy), new)
+        if old.stored.job_status != stored.job_status:
+            _require(not may_overlap(stored) or not old.wanted, new)
+            new.is_rerun = new.is_moved = True
+            new.lost_addresses = old.lost_addresses
+            return new
         has_new_spec = (old_spec.task, old_spec.endpoint) != (spec.task, spec.endpoint)
         new.is_updated = old.wanted > 0 and has_new_spec
         new.fixed = [task for task in old.fixed if task.node_id in self.valid]
@@ -207,8 +217,8 @@ class Bounds:
         is_shrunk = wanted < old.wanted and not is_pinned(stored)
         if new.is_updated or is_shrunk:
             reserved = old_spec.task.resources.reservations
-            _require(all(task.spec.resources.reservations == reserved for task in old.fixed))
-            _require(not old.has_gaps)
+            _require(all(task.spec.resources.reservations == reserved for task in old.fixed), new)
+            _require(not old.has_gaps, new)
         if new.is_updated or (is_shrunk and old.floating):
             _make_floating(new, new.fixed)
         elif is_shrunk:
@@ -227,7 +237,7 @@ class Bounds:
             if service.is_updated:
                 old = before.services[service.stored.id]
                 # A task that is missing for some time may block an update for good.
-                _require(old.is_complete or not service.policy.budget)
+                _require(old.is_complete or not service.policy.budget, service)
                 if not self._keeps_room(old, service):
                     service.least = 0
         self._extend_floating_nodes()
@@ -242,9 +252,12 @@ class Bounds:
             # A gang is placed whole or not at all, so a proof for some of its tasks shows nothing.
             if not service.policy.is_gang or proved[id] >= service.floating:
                 service.least = max(service.least, len(service.fixed) + proved[id])
-            _require(
-                service.is_complete or not (service.is_updated or self.start_first_drains(service))
-            )
+        if stuck := [
+            service
+            for service in services
+            if not service.is_complete and (service.is_updated or self.start_first_drains(service))
+        ]:
+            _require(False, *stuck)
         for service in services:
             service.most = (
                 service.wanted if service.is_complete else min(service.wanted, self._most(service))
@@ -272,8 +285,10 @@ class Bounds:
             service = self.services[demand.group.service_id]
             if service.is_complete or self._least(demand, self.peak, count) >= count:
                 continue
-            _require(not service.is_updated)
-            _require(not self._unowned or service.policy.priority <= 0)
+            if service.is_updated:  # the bounds cover only updates that complete
+                rivals = self.rivals(service, self.peak, keeps_budgets=True)
+                _require(self._least(demand, rivals, count) >= count, service)
+            _require(not self.may_preempt_unowned(service), service)
             for other in self.services.values():
                 is_own_gang = other is service and service.policy.is_gang
                 is_victim = self.may_preempt(service, other) and other.possible_nodes & demand.nodes
@@ -298,13 +313,11 @@ class Bounds:
             service, extra, reuses_room = self.services[demand.group.service_id], 0, 0
             if service.is_updated:
                 old, update = before.services[service.stored.id], settings(service.stored)
-                previous = _require(before.template(old))
-                _require(not service.stored.after)
-                _require(previous.group.max_replicas == demand.group.max_replicas)
-                _require(
-                    previous.group.shape.constrained_service
-                    == demand.group.shape.constrained_service
-                )
+                previous = _require(before.template(old), old)
+                _require(not service.stored.after, old)
+                _require(previous.group.max_replicas == demand.group.max_replicas, old)
+                shapes = previous.group.shape, demand.group.shape
+                _require(shapes[0].constrained_service == shapes[1].constrained_service, old)
                 # Sorted by amount, so that the larger amount of each resource wins.
                 larger = dict(sorted([*previous.size, *demand.size], key=lambda item: item[1]))
                 nodes = (
@@ -312,17 +325,17 @@ class Bounds:
                     if is_pinned(service.stored)
                     else demand.nodes | service.floating_nodes
                 )
-                demand = Demand(demand.group, nodes, frozenset(larger.items()))
+                demand = attrs.evolve(demand, nodes=nodes, size=frozenset(larger.items()))
                 extra = min(update.parallelism or count, count)
                 reuses_room = int(update.order is UpdateOrder.STOP_FIRST)
             peak[demand], needed[demand] = count + extra, count + extra - reuses_room
         for id, old in before.services.items():
             new = self.services.get(id)
-            removed = old.wanted if new is None else old.wanted - new.wanted
+            removed = old.wanted if new is None or new.is_rerun else old.wanted - new.wanted
             if removed > 0 and not self.lost:
-                previous = _require(before.template(old))
+                previous = _require(before.template(old), old)
                 nodes = previous.nodes | old.possible_nodes
-                peak[attrs.evolve(previous, nodes=nodes)] = removed
+                peak[attrs.evolve(previous, nodes=nodes, possible_nodes=nodes)] = removed
         return peak, needed
 
     def _keeps_room(self, old: ServiceBounds, new: ServiceBounds) -> bool:
@@ -338,6 +351,7 @@ class Bounds:
             and all(amount <= kept.get(resource, 0) for resource, amount in demand.size)
             and new.floating_nodes <= demand.nodes
             and demand.group.shape.constrained_service is None
+            and not demand.has_task_filter
             and not new.policy.max_replicas_per
             and (not demand.group.max_replicas or update.parallelism == 1)
         )
@@ -364,13 +378,25 @@ class Bounds:
         if service.is_complete or service.is_updated:  # an update is covered only if it completes
             return count
         keeps_budgets = service.is_moved or service.is_disrupted
-        rivals = {
-            other: number
-            for other, number in self.floating.items()
-            if not self.may_preempt(service, self.services[other.group.service_id])
-            or (keeps_budgets and other.group.policy.budget)
-        }
+        rivals = self.rivals(service, self.floating, keeps_budgets=keeps_budgets)
         return self._least(demand, rivals, count)
+
+    def rivals(
+        self, service: ServiceBounds, counts: Mapping[Demand, int], *, keeps_budgets: bool
+    ) -> dict[Demand, int]:
+        """Return the tasks among ``counts`` that a task of ``service`` cannot count on preempting.
+        With ``keeps_budgets``, these include all tasks that have a budget."""
+        return {
+            demand: count
+            for demand, count in counts.items()
+            if (other := self.services.get(demand.group.service_id)) is None
+            or not self.may_preempt(service, other)
+            or (keeps_budgets and other.policy.budget)
+        }
+
+    def may_preempt_unowned(self, service: ServiceBounds) -> bool:
+        """Return whether the tasks of ``service`` may preempt a task that has no service."""
+        return bool(self._unowned) and service.policy.priority > 0
 
     def may_preempt(self, service: ServiceBounds, other: ServiceBounds) -> bool:
         """Return whether the tasks of ``service`` may preempt the tasks of ``other``."""
@@ -429,9 +455,9 @@ class Bounds:
             is_rate_limited(node, service.stored) for node in self._drained
         )
 
-    def has_emptied_nodes(self) -> bool:
-        """Return whether every paced drain of the last change certainly finishes. The bounds are
-        valid only then, since they assume that no task stays on a drained node.
+    def require_emptied_nodes(self) -> None:
+        """Raise :class:`NoBounds` unless every paced drain of the last change certainly finishes.
+        The bounds are valid only then, since they assume that no task stays on a drained node.
 
         A drain is stuck if pending tasks have used up the budget while a further task waits to
         leave. That can happen only if the number of tasks without room exceeds the budget.
@@ -442,11 +468,8 @@ class Bounds:
             if self.is_paced(service) and old and not old.possible_nodes.isdisjoint(self.lost):
                 limit = paced_limit(service.stored.spec) if not service.policy.is_gang else 0
                 starts_all_first = len(self.start_first_drains(service)) == len(self._drained)
-                if service.wanted - service.least > limit:
-                    return False
-                if not paced_limit(service.stored.spec) and not starts_all_first:
-                    return False
-        return True
+                _require(service.wanted - service.least <= limit, service)
+                _require(paced_limit(service.stored.spec) or starts_all_first, service)
 
     # Demands
 
@@ -462,29 +485,31 @@ class Bounds:
             is_plain = not (spec.endpoint or spec.task.networks)
             for task in service.tasks[-1:]:
                 if is_plain or task.running_at or task.state is TaskState.PENDING:
-                    demand = self._demand(replace(task, spec=spec.task, slot=0, node_id=""))
+                    demand = self.demand(replace(task, spec=spec.task, slot=0, node_id=""))
             self._templates[service.stored.id] = demand
         return self._templates[service.stored.id]
 
-    def _demand(self, task: Task) -> Demand:
+    def demand(self, task: Task) -> Demand:
         """Return the demand of a task. It has the nodes that admit the task and would have room
         for it if they were empty."""
-        scheduler = self.scheduler
+        scheduler, scope = self.scheduler, Scope.NODE
         group = scheduler.group_of(task)
-        infos = [scheduler.by_id[task.node_id]] if task.node_id else scheduler.by_id.values()
-        # The answers of custom filters may differ between services of the same shape.
-        known = None if scheduler.filters else self._nodes.get((group.shape, task.node_id))
-        if known is not None:
-            return Demand(group, known, size_of(group))
-        nodes = self._nodes[group.shape, task.node_id] = frozenset(
-            info.id
-            for info in infos
-            if group.shape.admits(info)
-            and (group.shape.has_room(info) or group.shape.has_room(_without_tasks(info)))
-            and all(plugin.check(info, group) for plugin in scheduler.guarded_filters)
-        )
-        _require(not scheduler.filters_read_tasks)
-        return Demand(group, nodes, size_of(group))
+        if (nodes := self._nodes.get((group.shape, task.node_id))) is None:
+            infos = [scheduler.by_id[task.node_id]] if task.node_id else scheduler.by_id.values()
+            nodes = self._nodes[group.shape, task.node_id] = frozenset(
+                info.id
+                for info in infos
+                if group.shape.admits(info)
+                and (group.shape.has_room(info) or group.shape.has_room(_without_tasks(info)))
+            )
+        if scheduler.filters:
+            scopes = {id: _filter_scope(scheduler, scheduler.by_id[id], group) for id in nodes}
+            nodes = frozenset(id for id in nodes if scopes[id] is not None)
+            scope = max(filter(None, scopes.values()), default=scope)
+        service = self.services.get(task.service_id)
+        earlier = service.floating_nodes if service else frozenset()
+        earlier = earlier & {task.node_id} if task.node_id else earlier
+        return Demand(group, nodes, size_of(group), nodes | earlier, scope)
 
     @cached_property
     def floating(self) -> dict[Demand, int]:
@@ -497,14 +522,14 @@ class Bounds:
         for service in self.services.values():
             if not service.floating:
                 continue
-            template = _require(self.template(service))
+            template = _require(self.template(service), service)
             task = template.group.task
             if is_pinned(service.stored):
                 nodes = {t.node_id for t in service.tasks} - {t.node_id for t in service.fixed}
-                counts |= {self._demand(replace(task, node_id=id)): 1 for id in sorted(nodes)}
+                counts |= {self.demand(replace(task, node_id=id)): 1 for id in sorted(nodes)}
             elif service.policy.is_sticky and _has_known_slot_nodes(service):
                 slots = {*range(1, service.wanted + 1)} - {t.slot for t in service.fixed}
-                counts |= {self._demand(replace(task, slot=slot)): 1 for slot in sorted(slots)}
+                counts |= {self.demand(replace(task, slot=slot)): 1 for slot in sorted(slots)}
             else:
                 counts[template] = service.floating
         return counts
@@ -555,25 +580,23 @@ class Bounds:
 
     # Queries for assertions
 
-    def with_tasks_anywhere(self) -> Bounds | None:
-        """Return bounds in which each task that can move floats on all nodes that admit it, or None
-        if the proofs do not apply. Tasks of pinned and sticky services must be fixed."""
-        try:
-            loose = Bounds(self.store, self.scheduler, None)
-            loose._may_evict = self._may_evict
-            for id, service in loose.services.items():
-                if is_pinned(service.stored) or service.policy.is_sticky:
-                    _require(not self.services[id].floating)
-                    continue
-                for task in service.fixed:
-                    _require(task.spec.resources == service.stored.spec.task.resources)
-                    loose.scheduler.remove_task(task.id)
-                _make_floating(service, service.fixed)
-            loose._reset_caches()
-            for demand in loose.floating:
-                loose.services[demand.group.service_id].floating_nodes |= demand.nodes
-        except _NotCovered:
-            return None
+    def with_tasks_anywhere(self) -> Bounds:
+        """Return bounds in which each task that can move floats on all nodes that admit it. Tasks
+        of pinned and sticky services must be fixed. Raises :class:`NoBounds`."""
+        loose = Bounds(self.store, self.scheduler, None)
+        loose._may_evict = self._may_evict
+        for id, service in loose.services.items():
+            if is_pinned(service.stored) or service.policy.is_sticky:
+                _require(not self.services[id].floating, service)
+                continue
+            for task in service.fixed:
+                _require(task.spec.resources == service.stored.spec.task.resources, service)
+                loose.scheduler.remove_task(task.id)
+            _make_floating(service, service.fixed)
+            service.floating_nodes |= self.services[id].possible_nodes
+        loose._reset_caches()
+        for demand in loose.floating:
+            loose.services[demand.group.service_id].floating_nodes |= demand.nodes
         return loose
 
     def count(self, service_id: str, nodes: Collection[str]) -> tuple[int, int]:
@@ -593,10 +616,16 @@ class Bounds:
             return {}
         return {id: self.headroom.most(demand, [id], {}) for id in demand.nodes}
 
+    def has_task_filter(self, service_id: str) -> bool:
+        """Return whether a custom filter's answer for a service depends on other tasks."""
+        template = self.template(self.services[service_id]) if service_id in self.services else None
+        return template is not None and template.has_task_filter
+
     def has_one_reason(self, service_id: str) -> bool:
         """Return whether the pending tasks of a service have the same reason in every order."""
         service = self.services[service_id]
-        if (template := self.template(service)) is None or service.policy.is_gang:
+        template = self.template(service)
+        if template is None or template.has_task_filter or service.policy.is_gang:
             return False
         needs = template.group.shape.needs
         has_resources = needs.nano_cpus or needs.memory_bytes or needs.generic
@@ -622,6 +651,12 @@ class Bounds:
             ):
                 return False
         return self._irreplaceable_nodes.isdisjoint(lost) and self.has_addresses(displaced, lost)
+
+    def has_room_after(self, lost: Collection[str], demand: Demand, count: int) -> bool:
+        """Return True if further tasks certainly find room after the loss of these nodes."""
+        if self._demands_by_node is None:
+            return False
+        return self.headroom.least(demand, self._displaced(lost), count, without=lost) >= count
 
     def drains(self, nodes: Collection[str]) -> bool:
         """Return True if a graceful drain certainly empties these nodes. Like :meth:`survives`, it
@@ -675,26 +710,38 @@ class Bounds:
         return demands
 
 
-def bounds_of(
-    store: Store, swarm_scheduler: Scheduler, before: Bounds | None = None
-) -> Bounds | None:
-    """Return the bounds of a swarm at rest, or None if the proofs do not apply to it.
+def bounds_of(store: Store, swarm_scheduler: Scheduler, before: Bounds | None = None) -> Bounds:
+    """Return the bounds of a swarm at rest. Raises :class:`NoBounds` if the proofs do not apply.
 
     ``swarm_scheduler`` supplies the strategy, the filters and whether preemption is allowed.
     Without ``before``, ``store`` must be the same in every order of events. Otherwise it is one
     possible result of a change to either nodes or services, and ``before`` has the bounds before
     that change.
     """
-    try:
-        _require(not unfinished_updates(store))
-        bounds = Bounds(store, swarm_scheduler, before)
-        for service in bounds.services.values() if swarm_scheduler.filters else ():
-            bounds.template(service)  # rejects filters that read the tasks of a node
-        # Computing this property checks its preconditions.
-        bounds.floating  # noqa: B018
-    except _NotCovered:
-        return None
+    if updated := unfinished_updates(store):
+        raise NoBounds(*updated)
+    bounds = Bounds(store, swarm_scheduler, before)
+    # Computing this property checks its preconditions.
+    bounds.floating  # noqa: B018
     return bounds
+
+
+def _filter_scope(scheduler: Scheduler, info: NodeInfo, group: TaskGroup) -> Scope | None:
+    """Return what the custom filters read to decide whether a group may use a node. The result is
+    None if one of them rejects the node whatever tasks it has."""
+    scope = Scope.NODE
+    for plugin in scheduler.filters:
+        reads = Reads()
+        if not GuardedFilter(plugin, reads, {}).check(info, group) and reads.scope is Scope.NODE:
+            return None
+        scope = max(scope, reads.scope)
+    return scope
+
+
+def only_excludes(service: ServiceBounds) -> bool:
+    """Return whether each constraint of a service on neighbours just names unwanted ones."""
+    rules = on_neighbours(service.stored.spec.task.placement.constraints)
+    return not any(rule.equal or rule.others for rule in rules)
 
 
 def _make_floating(service: ServiceBounds, tasks: Iterable[Task]) -> None:

@@ -1,22 +1,42 @@
 """Decides whether the nodes of one failure domain after another can be maintained.
 
 Each maintenance leaves tasks on other nodes than before, so the next one begins from a placement
-that depends on timing. :func:`drains_from_any_placement` proves that there is room wherever the
-tasks are. Without that proof, :class:`RollingSearch` follows all placements that can arise.
+that depends on timing. :func:`unproved_drains` proves that there is room wherever the tasks are:
+
+* While the domain is drained, counting shows how many tasks of a service can be left *waiting*.
+  Tasks that the service may preempt do not count. Their services are *victims*.
+* Only tasks from the domain can be waiting, unless their service is a victim.
+* The nodes return empty, so only the waiting tasks and the victims compete for them.
+
+Without that proof, :class:`RollingSearch` follows all placements that can arise.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
+from functools import cached_property
+from math import inf
+
+import attrs
 
 from pyswarm._core.node.queries.preview import Action
-from pyswarm._core.orchestrator.task import is_pinned
+from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.task import is_job, is_pinned
 from pyswarm.model import Replicated
 from pyswarm.model.draining import GRACEFUL, drained, starts_first
 from pyswarm.model.replace import replace
+from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.matching.node import holders
-from pyswarm.testing.placement.bounds import Bounds, ServiceBounds, is_restarted, paced_limit
+from pyswarm.testing.placement.bounds import (
+    Bounds,
+    NoBounds,
+    ServiceBounds,
+    is_restarted,
+    only_excludes,
+    paced_limit,
+)
+from pyswarm.testing.placement.headroom import CPUS, MEMORY, Demand, Headroom
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.timing import OrderSearch, Outcome, TooManyOrders, work_of
 
@@ -25,94 +45,236 @@ ROLLING_WORK_MAX = 100_000
 SHARES_PER_STEP = 2  # how many equal shares of the remaining work one step may use
 
 
-def drains_from_any_placement(bounds: Bounds, domains: Collection[Collection[str]]) -> bool:
-    """Return True if each domain can certainly be emptied, and all tasks run again after its
-    return, wherever the replicated tasks are. False only means that no proof was found."""
-    services = bounds.services.values()
-    if not all(service.is_complete and is_restarted(service) for service in services):
-        return False
-    if (anywhere := bounds.with_tasks_anywhere()) is None:
-        return False
-    demands, scheduler = anywhere.floating, anywhere.scheduler
-    returns_home = all(len(ids) == 1 for ids in domains) and _nodes_take_back(bounds, anywhere)
-    if not returns_home and any(
-        anywhere.headroom.least(demand, demands, count) < count for demand, count in demands.items()
-    ):
-        return False
+def unproved_drains(start: Step, domains: Mapping[str, Collection[str]]) -> dict[str, list[str]]:
+    """Return for each domain the services without a proof that it can be emptied, and that all
+    tasks run again after its return, wherever the replicated tasks are."""
+    names = [service.id for service in start.preview().store.services()]
+    if (bounds := start.bounds()) is None:
+        return dict.fromkeys(domains, start.unproved(names) or names)
+    services = bounds.services.items()
+    if irregular := [id for id, each in services if not (each.is_complete and is_restarted(each))]:
+        return dict.fromkeys(domains, irregular)
+    try:
+        proof = _AnyPlacement(bounds)
+    except NoBounds as error:
+        return {key: list(error.args or names) for key in domains}
+    kinds = {key: frozenset(Counter(map(proof.kind_of, domains[key])).items()) for key in domains}
+    unequal = {kind: frozenset(domains[key]) for key, kind in kinds.items()}
+    unproved = {kind: [s.stored.id for s in proof.unproved(ids)] for kind, ids in unequal.items()}
+    return {key: unproved[kind] for key, kind in kinds.items()}
 
-    def kind_of(node_id: str) -> Hashable:
-        info = scheduler.by_id[node_id]
+
+class _AnyPlacement:
+    """The proof for a swarm whose services are complete in ``start``."""
+
+    def __init__(self, start: Bounds) -> None:
+        self._start, self._bounds = start, start.with_tasks_anywhere()
+        self._counts, self._headroom = self._bounds.floating, self._bounds.headroom
+        self._services = {d: self._bounds.services[d.group.service_id] for d in self._counts}
+        # The services whose tasks do not move, because they are pinned or sticky.
+        self._bound = [service for service in self._bounds.services.values() if service.fixed]
+        self._regular = set(filter(self._is_regular, self._counts))
+        self._overfull = set(filter(self._is_overfull, start.valid))
+
+    def kind_of(self, node_id: str) -> Hashable:
+        """Return a value that is equal for nodes which the proof cannot tell apart."""
+        info = self._bounds.scheduler.by_id[node_id]
+        if self._bounds.scheduler.filters:
+            return node_id
         tasks = frozenset(Counter(task.service_id for task in holders(info)).items())
-        return info.class_id, info.offer, tasks, tuple(node_id in d.nodes for d in demands)
+        uses = tuple((node_id in d.nodes, node_id in d.possible_nodes) for d in self._counts)
+        return info.class_id, info.offer, tasks, uses, node_id in self._overfull
 
-    unequal = {frozenset(Counter(map(kind_of, ids)).items()): ids for ids in domains}
-    return all(_can_be_emptied(anywhere, frozenset(ids), returns_home) for ids in unequal.values())
+    def unproved(self, nodes: frozenset[str]) -> Iterator[ServiceBounds]:
+        """Yield the services for which the maintenance of these nodes has no proof."""
+        bounds = self._bounds
+        if not bounds.has_addresses(self._counts, nodes):
+            yield from (s for d, s in self._services.items() if d.group.task.networks)
+        waiting: dict[Demand, int] = {}
+        victims: set[ServiceBounds] = set()
+        for demand, service in self._services.items():
+            waiting[demand], preempted = self._unplaced(demand, nodes)
+            victims.update(preempted or ())
+            if preempted is None:
+                yield service
+        for demand, service in self._services.items():
+            if waiting[demand] and service not in victims:
+                waiting[demand] = min(waiting[demand], self._most_on(demand, nodes))
+            is_affected = service in victims or not service.possible_nodes.isdisjoint(nodes)
+            if is_affected and not self._may_wait(service, waiting[demand], nodes):
+                yield service
+        waiting = {demand: count for demand, count in waiting.items() if count}
+        for service in self._bound:
+            count = sum(task.node_id in nodes for task in service.fixed)
+            is_stuck = count and not self._may_wait(service, count, nodes)
+            if is_stuck or not self._stays_bound(service, nodes):
+                yield service
+        if not self._takes_back(nodes, waiting, victims):
+            yield from self._not_returning(nodes, waiting, victims)
 
+    def _unplaced(
+        self, demand: Demand, without: frozenset[str]
+    ) -> tuple[int, list[ServiceBounds] | None]:
+        """Return how many tasks of a demand may find no room outside some nodes, and the services
+        whose tasks they may preempt there. The latter is None if such a task would not move."""
+        bounds, service, count = self._bounds, self._services[demand], self._counts[demand]
+        placed = self._headroom.least(demand, self._counts, count, without=without)
+        usable, counts = demand.nodes - without, self._counts
+        if placed < count:  # a rival with a limit per node cannot gather on a few nodes
+            counts = {other: self._most_on(other, usable) for other in counts}
+            placed = self._headroom.least(demand, counts, count, without=without)
+        if placed >= count:
+            return 0, []
+        lower = [
+            other
+            for other in bounds.services.values()
+            if bounds.may_preempt(service, other) and not other.possible_nodes.isdisjoint(usable)
+        ]
+        may_stop_fixed = bounds.may_preempt_unowned(service) or any(s.fixed for s in lower)
+        headroom = self._empty_nodes if may_stop_fixed else self._headroom
+        if not (lower or may_stop_fixed) or placed >= headroom.most(demand, usable, {}):
+            return count - placed, []  # no preemption would place a further task
+        rivals = bounds.rivals(service, counts, keeps_budgets=True)
+        placed = max(placed, self._headroom.least(demand, rivals, count, without=without))
+        if placed < count and not self._may_be_overbooked(service):
+            rivals = {self._within_budget(each, demand, without): n for each, n in rivals.items()}
+            placed = max(placed, self._headroom.least(demand, rivals, count, without=without))
+        return count - placed, None if may_stop_fixed else lower
 
-def _nodes_take_back(bounds: Bounds, anywhere: Bounds) -> bool:
-    """Return whether only a node's own tasks can wait during its maintenance, and they all fit on
-    it afterwards. They do if they fitted before, and nothing on other nodes decides about that."""
-    services = bounds.services.values()
-    if bounds.floating or len({service.policy.priority for service in services}) > 1:
-        return False
-    if any(min(info.nano_cpus, info.memory_bytes) < 0 for info in bounds.scheduler.by_id.values()):
-        return False
-    for service in services:
-        if not service.fixed:
-            continue
-        demand, policy = anywhere.template(anywhere.services[service.stored.id]), service.policy
-        if demand is None or policy.is_gang or policy.max_replicas_per:
+    def _within_budget(self, rival: Demand, demand: Demand, without: frozenset[str]) -> Demand:
+        """Return a rival without the resources of which preempting one of its tasks frees enough
+        for ``demand``. A budget allows that preemption once all the rival's tasks run again."""
+        service, count = self._services[rival], self._counts[rival]
+        if (
+            not self._bounds.may_preempt(self._services[demand], service)
+            or service.policy.is_gang
+            or not (service.policy.budget and service.policy.budget[0])
+            or self._headroom.least(rival, self._counts, count, without=without) < count
+        ):
+            return rival
+        needed = {kind: amount for kind, amount in demand.size if kind in (CPUS, MEMORY)}
+        size = frozenset(item for item in rival.size if item[1] < needed.get(item[0], inf))
+        return attrs.evolve(rival, size=size)
+
+    def _may_be_overbooked(self, service: ServiceBounds) -> bool:
+        """Return whether a node may have less than no room for a service. That is also so if a
+        waiting task reserves the room of a job."""
+        jobs = (other for other in self._bounds.services.values() if is_job(other.stored))
+        return bool(self._overfull) or not all(self._bounds.may_preempt(service, s) for s in jobs)
+
+    def _most_on(self, demand: Demand, nodes: frozenset[str]) -> int:
+        """Return how many tasks of a demand can be on these nodes at most."""
+        count, possible = self._counts[demand], demand.possible_nodes & nodes
+        if possible and demand not in self._regular:
+            return count
+        return min(count, self._headroom.most(demand, possible, {}))
+
+    @cached_property
+    def _empty_nodes(self) -> Headroom:
+        return Headroom(load_scheduler(Scheduler(), self._bounds.store, ()))
+
+    def _is_regular(self, demand: Demand) -> bool:
+        """Return whether no node has more tasks of a demand than it would admit today. A node
+        keeps its tasks when their limit is lowered."""
+        service = self._start.services[demand.group.service_id]
+        counts = Counter(task.node_id for task in service.fixed).items()
+        return not (service.floating or service.policy.max_replicas_per) and all(
+            count <= self._headroom.most(demand, [id], {}) for id, count in counts
+        )
+
+    def _may_wait(self, service: ServiceBounds, count: int, nodes: frozenset[str]) -> bool:
+        """Return whether a drain finishes if ``count`` tasks of a service find no room."""
+        if count and service.policy.is_gang:
             return False
-        if demand.group.shape.constrained_service or demand.group.shape.needs.generic:
+        if not isinstance(service.stored.spec.mode, Replicated):
+            return True
+        node = self._bounds.store.need("node", min(nodes))
+        if starts_first(replace(node, spec=drained(node.spec, GRACEFUL)), service.stored):
+            return not count
+        return max(count, 1) <= paced_limit(service.stored.spec)
+
+    # The return of the nodes
+
+    def _stays_bound(self, service: ServiceBounds, nodes: frozenset[str]) -> bool:
+        """Return whether the returning nodes get the tasks of a pinned or sticky service that they
+        had, if no other task takes the room first."""
+        had = service.possible_nodes & nodes
+        if (template := self._bounds.template(service)) is None:
+            return not had
+        if not is_pinned(service.stored):
+            return not had or (self._fits_again(template, had) and self._is_within_limits(service))
+        if template.group.shape.constrained_service and not template.nodes & nodes <= had:
+            return False  # it gets a further task once an unwanted neighbour has left
+        # A node that no longer admits the service gets no task, so another node must have one.
+        runs = not service.possible_nodes.isdisjoint(template.nodes)
+        return not had or (runs and not template.has_task_filter)
+
+    def _is_within_limits(self, service: ServiceBounds) -> bool:
+        """Return whether the fixed tasks of a service keep its limits per node and per label."""
+        infos = [self._bounds.scheduler.by_id[task.node_id] for task in service.fixed]
+        limits = [([info.id for info in infos], service.stored.spec.task.placement.max_replicas)]
+        for label, limit in service.policy.max_replicas_per:
+            limits.append(([info.labels.get(label, "") for info in infos], limit))
+        return not any(0 < limit < max(Counter(keys).values()) for keys, limit in limits)
+
+    def _fits_again(self, demand: Demand, nodes: frozenset[str]) -> bool:
+        """Return whether the tasks of a demand can return to a node in any order, beside any of the
+        tasks that it had with them."""
+        shape = demand.group.shape
+        if demand.has_task_filter or any(need.thousandths for need in shape.needs.generic):
             return False
-        # A node keeps its tasks when it is paused, or when their limit per node is lowered.
-        counts = Counter(task.node_id for task in service.fixed)
-        is_over_limit = 0 < demand.group.max_replicas < max(counts.values())
-        if is_over_limit or not counts.keys() <= demand.nodes:
+        if shape.constrained_service and not all(map(only_excludes, self._start.services.values())):
             return False
-    return True
+        return nodes <= demand.nodes and self._overfull.isdisjoint(nodes)
 
+    def _is_overfull(self, node_id: str) -> bool:
+        """Return whether a node starts with tasks that the scheduler would not place together."""
+        info = self._start.scheduler.by_id[node_id]
+        shapes = (self._start.scheduler.shape(task) for task in info.tasks.values())
+        return (
+            min(info.nano_cpus, info.memory_bytes, *(u.whole for u in info.units.values())) < 0
+            or any(count > 1 for count in (info.ports or {}).values())
+            or not all(shape.neighbours_fit(info) for shape in shapes)
+        )
 
-def _can_be_emptied(bounds: Bounds, nodes: frozenset[str], returns_home: bool) -> bool:
-    headroom, services = bounds.headroom, bounds.services.values()
-    if not bounds.has_addresses(bounds.floating, nodes):
-        return False
-    waiting: dict[ServiceBounds, int] = {}  # the most tasks that wait for the nodes' return
-    for demand, count in bounds.floating.items():
-        service = bounds.services[demand.group.service_id]
-        placed = headroom.least(demand, bounds.floating, count, without=nodes)
-        waiting[service] = count - placed
-        if returns_home and placed < count:
-            waiting[service] = min(count - placed, headroom.most(demand, demand.nodes & nodes, {}))
-        may_preempt = placed < count and any(bounds.may_preempt(service, s) for s in services)
-        if may_preempt and placed < headroom.most(demand, demand.nodes - nodes, {}):
+    def _takes_back(
+        self, nodes: frozenset[str], waiting: Collection[Demand], victims: Collection[ServiceBounds]
+    ) -> bool:
+        """Return whether the waiting tasks fit on a single node, because they all came from it."""
+        if len(nodes) > 1 or self._start.floating:
             return False
-    # The tasks that are bound to the nodes must get their room back before a waiting task does.
-    highest = max((s.policy.priority for s, count in waiting.items() if count), default=None)
-    for service in services:
-        if bound := sum(task.node_id in nodes for task in service.fixed):
-            if not is_pinned(service.stored):
-                waiting[service], template = bound, bounds.template(service)
-                if template is None or not service.possible_nodes <= template.nodes:
-                    return False  # a paused or tainted node does not take its task back
-            is_first = is_pinned(service.stored) and service.policy.priority >= (highest or 0)
-            if highest is not None and not is_first:
-                return False
-    return all(_may_wait(bounds, service, count, nodes) for service, count in waiting.items())
+        bound = (self._bounds.template(s) for s in self._bound if nodes <= s.possible_nodes)
+        return all(
+            demand in self._regular and self._services[demand] not in victims for demand in waiting
+        ) and all(demand and self._fits_again(demand, nodes) for demand in (*waiting, *bound))
 
-
-def _may_wait(bounds: Bounds, service: ServiceBounds, count: int, nodes: frozenset[str]) -> bool:
-    """Return whether a drain of the nodes finishes if ``count`` tasks of a service find no room."""
-    if service.possible_nodes.isdisjoint(nodes):
-        return True
-    if count and service.policy.is_gang:
-        return False
-    if not isinstance(service.stored.spec.mode, Replicated):
-        return True
-    node = bounds.store.need("node", min(nodes))
-    if starts_first(replace(node, spec=drained(node.spec, GRACEFUL)), service.stored):
-        return not count
-    return max(count, 1) <= paced_limit(service.stored.spec)
+    def _not_returning(
+        self,
+        nodes: frozenset[str],
+        waiting: Mapping[Demand, int],
+        victims: Collection[ServiceBounds],
+    ) -> Iterator[ServiceBounds]:
+        """Yield the services for which counting does not prove that their tasks get room again."""
+        moving = {
+            demand: count if self._services[demand] in victims else waiting.get(demand, 0)
+            for demand, count in self._counts.items()
+        }
+        for demand in waiting:
+            service, count = self._services[demand], moving[demand]
+            rivals = self._bounds.rivals(service, moving, keeps_budgets=True)
+            fits_there = (
+                not service.policy.max_replicas_per
+                and self._headroom.least(demand, rivals, count, within=nodes) >= count
+            )
+            if not fits_there and self._unplaced(demand, frozenset())[0]:
+                yield service
+        # The tasks that are bound to the nodes must get their room back before a waiting task does.
+        for service in self._bound:
+            if not service.possible_nodes.isdisjoint(nodes) and not all(
+                is_pinned(service.stored) and service.policy.priority >= d.group.policy.priority
+                for d in waiting
+            ):
+                yield service
 
 
 class RollingSearch:

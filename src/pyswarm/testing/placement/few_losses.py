@@ -8,7 +8,8 @@ ends for a replacement that went to a node which was lost too. So this proof tri
 combination of these events. It takes the filters' verdicts and the ranking from the scheduler, and
 adds only what the events change.
 
-It gives up as soon as a task finds no node, so it never reports a failure.
+It gives up as soon as a task finds no node, so it never reports a failure. It also gives up if a
+node's new tasks may decide a constraint on neighbours or the answer of a custom filter.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from typing import NamedTuple, TypeVar
 from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.scheduler.matching.group import queued_at
 from pyswarm.scheduler.ranking.strategy import Score, paths_of
-from pyswarm.testing.placement.bounds import Bounds
-from pyswarm.testing.placement.headroom import Demand, Resource
+from pyswarm.testing.placement.bounds import Bounds, only_excludes
+from pyswarm.testing.placement.headroom import NEIGHBOURS, Demand, Resource
 
 T = TypeVar("T")
 
@@ -90,8 +91,8 @@ class FewLosses:
         self._bounds = bounds
         self._services: dict[Demand, _Service] = {}
         self._slots: dict[str, list[_Slot] | None] = {}  # by node id
-        scheduler = bounds.scheduler
-        has_other_rules = scheduler.filters or scheduler.on_neighbours or not scheduler.spreads
+        may_attract = not all(map(only_excludes, bounds.services.values()))
+        has_other_rules = may_attract or not bounds.scheduler.spreads
         has_failures = any(task.failures or task.err for task in bounds.store.tasks())
         self._applies = not (has_other_rules or has_failures or bounds.floating)
 
@@ -128,7 +129,9 @@ class FewLosses:
                 if service is None or is_pinned(service.stored):
                     continue
                 demand, policy = bounds.template(service), service.policy
-                if demand is None or policy.is_gang or policy.max_replicas_per:
+                if demand is None or demand.has_task_filter:
+                    return None
+                if policy.is_gang or policy.max_replicas_per:
                     return None
                 if any(need.thousandths for need in demand.group.shape.needs.generic):
                     return None
@@ -174,8 +177,8 @@ def _best_node(
     added: dict[str, tuple[_Service, ...]],
     gone: Collection[str],
 ) -> str | None:
-    """Return the node that ``spread`` chooses. New tasks only make a node worse, so the search of a
-    leaf ends at its first unchanged node."""
+    """Return the node that ``spread`` chooses, or None if there is none or it is unknown. New tasks
+    only make a node worse, so the search of a leaf ends at its first unchanged node."""
     best: tuple[list[int], Score, str] | None = None
     for branches, candidates in service.leaves.items():
         levels = [counts[branch] for branch in branches]
@@ -185,7 +188,12 @@ def _best_node(
             if id in gone:
                 continue
             if new := added.get(id):
-                if any(sum([s.size.get(kind, 0) for s in new]) > most for kind, most in spare):
+                lacking = [
+                    kind for kind, most in spare if sum([s.size.get(kind, 0) for s in new]) > most
+                ]
+                if lacking == [NEIGHBOURS]:
+                    return None
+                if lacking:
                     continue
                 *first, own, total, index = score
                 score = (*first, own + new.count(service), total + len(new), index)

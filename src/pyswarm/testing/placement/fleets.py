@@ -11,6 +11,7 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from copy import copy
 from functools import cache, cached_property, partial, reduce
 from itertools import chain
@@ -36,7 +37,7 @@ from pyswarm._core.orchestrator.budget import unfinished_drains
 from pyswarm._core.orchestrator.diagnosis import no_node_reason, runs_nowhere
 from pyswarm._core.store import Store, Transaction
 from pyswarm._io.ioutil.user_warnings import warn_without_raising
-from pyswarm.errors import InvalidArgument, PlacementWarning
+from pyswarm.errors import InvalidArgument, NotFound, PlacementWarning
 from pyswarm.model import (
     Availability,
     Network,
@@ -50,6 +51,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL, drained, is_graceful, with_labels
+from pyswarm.model.label_settings import JOB_SETTINGS, OVERLAP, SCHEDULE, TIME_LIMIT, TIMEZONE
 from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.model.strings import quantity
@@ -59,23 +61,26 @@ from pyswarm.scheduler.matching.neighbours import on_neighbours
 from pyswarm.scheduler.matching.node import is_invalid_node
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.scheduler.ranking.strategy import strategy_of
-from pyswarm.testing.placement import requests
-from pyswarm.testing.placement.bounds import Bounds, bounds_of, paced_limit
+from pyswarm.testing.placement import jobs, requests
+from pyswarm.testing.placement.bounds import Bounds, NoBounds, bounds_of, paced_limit
 from pyswarm.testing.placement.builders import LabelValues, select
-from pyswarm.testing.placement.drains import RollingSearch, drains_from_any_placement
+from pyswarm.testing.placement.drains import RollingSearch, unproved_drains
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
-from pyswarm.testing.placement.plugin_errors import CheckedPreview
-from pyswarm.testing.placement.survival import Losses, failure_domains
-from pyswarm.testing.placement.timing import (
-    NodeChanges,
-    Outcome,
-    TooManyOrders,
+from pyswarm.testing.placement.messages import (
+    add_order,
+    failure,
     in_order,
     report_unproved_assertion,
 )
-from pyswarm.testing.unproved import warn_unproved
+from pyswarm.testing.placement.plugin_errors import CheckedPreview
+from pyswarm.testing.placement.survival import Losses, failure_domains
+from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders
+from pyswarm.testing.unproved import count_pass, warn_unproved
 
 BATCH_TASKS_MAX = 500  # small enough that one turn can both create and place the tasks
+NOT_OF_COPIES = (GANG, SCHEDULE, TIMEZONE, OVERLAP, TIME_LIMIT, *JOB_SETTINGS)
+"""The labels that :meth:`Fleet.capacity` drops to fill the fleet with independent replicas."""
+ADDED_HINT = "if the release adds it, call fleet.deploy(added).assert_rolls_out(added, *changed)"
 
 
 class FleetOptions(TypedDict, total=False):
@@ -115,6 +120,7 @@ class Fleet:
         self.filters: tuple[Filter | FilterFunction, ...] = tuple(filters)
         self.admission: tuple[AdmissionFunction, ...] = admission_functions(admission)
         self._ignores_timing = False
+        self._migrations = jobs.EndMigrations({})
         self._given = tuple(existing)
         self._given_by_service: dict[str, list[Task]] = {}
         for task in self._given:
@@ -223,9 +229,11 @@ class Fleet:
     def missing(self) -> Mapping[str, int]:
         """How many tasks each incomplete service lacks, by name. This counts pending tasks, and
         tasks that the restart policy does not replace. A global service that runs nowhere lacks
-        one task."""
+        one task. A scheduled job lacks the tasks that could never be placed beside the services."""
         preview = self._preview
-        return missing_tasks(preview.store, preview.incomplete())
+        scheduled = jobs.scheduled(preview.store.services())
+        blocked = {name: jobs.blocked_tasks(name, self._new_preview()) for name in scheduled}
+        return missing_tasks(preview.store, preview.incomplete()) | +Counter(blocked)
 
     @property
     def unfinished_updates(self) -> Mapping[str, str]:
@@ -278,11 +286,34 @@ class Fleet:
         return changed
 
     def _then(self, actions: Sequence[Action], wanted: Wanted) -> Fleet:
-        """Return the fleet after one more step."""
+        """Return the fleet after its migrations have ended, and after one more step."""
+        return self._after_migrations()._after(actions, wanted)
+
+    def _after(self, actions: Sequence[Action], wanted: Wanted) -> Fleet:
         changed = self._copy()
         changed._step, changed._wanted = self._step.then(actions), wanted
         changed._description, changed._previous = None, self
         return changed
+
+    def _after_migrations(self) -> Fleet:
+        """Return the fleet after the jobs that other services wait for have ended."""
+        fleet = self
+        while self._migrations.dependencies and self._migrations.due(fleet._preview.store):
+            fleet = fleet._after([self._migrations], self._wanted)
+        return fleet
+
+    def _is_scheduled(self, name: str) -> bool:
+        return name in jobs.scheduled(self._preview.store.services())
+
+    def _has_ended(self, name: str) -> bool:
+        """Return whether a service is a migration that has ended."""
+        return name in self._wanted.inventory().services and not self._preview.store.service(name)
+
+    def _with_run(self, name: str) -> Fleet:
+        """Return the fleet during a new run of a scheduled job, or of an ended migration."""
+        if self._has_ended(name):
+            return self._then([self._deployment(self._service(name))], self._wanted)
+        return self._after(jobs.run_of(name), self._wanted)
 
     def _with_description(self, nodes: Iterable[Node], specs: Iterable[ServiceSpec]) -> Fleet:
         """Return a new fleet with other nodes and services."""
@@ -412,10 +443,11 @@ class Fleet:
             )
         return self._then([partial(requests.remove, name)], Wanted(self._wanted, removed=[name]))
 
-    def _service(self, name: str) -> ServiceSpec:
+    def _service(self, name: str, hint: str = "") -> ServiceSpec:
         specs = self._wanted.inventory().services
         if name not in specs:
-            raise not_found(f"service {name} is not in the fleet", name, specs)
+            error = not_found(f"service {name} is not in the fleet", name, specs)
+            raise NotFound(error.message, hint=f"{error.hint}; {hint}") if hint else error
         return specs[name]
 
     # -- queries and assertions
@@ -430,16 +462,18 @@ class Fleet:
         """
         if not isinstance(limit, int) or limit < 0:
             raise InvalidArgument(f"limit must be an integer of 0 or more, not {limit!r}")
-        fleet = self.settled()
-        spec = fleet._preview.store.need("service", self._service(name).name).spec  # as admitted
+        running = self._with_run(name) if self._has_ended(name) else self
+        spec = running._preview.store.need("service", self._service(name).name).spec  # as admitted
+        fleet = self._after_migrations().settled()
         if not isinstance(spec.mode, Replicated):
             fleet = fleet.remove(name).settled()
         capacity, trial = fleet._fill_with(spec, limit)
         if self._ignores_timing or fleet._step.is_certain:
             return capacity
-        before = fleet._step.bounds()
-        bounds = before and bounds_of(trial.store, trial.scheduler, before)
-        proved = bounds.services[name].least if bounds else None
+        proved = None
+        with suppress(NoBounds):
+            if before := fleet._step.bounds():
+                proved = bounds_of(trial.store, trial.scheduler, before).services[name].least
         try:
             outcomes = fleet._step.other_outcomes()
             while (proved is None or proved < capacity) and (outcome := next(outcomes, None)):
@@ -457,7 +491,7 @@ class Fleet:
     def _fill_with(self, spec: ServiceSpec, limit: int) -> tuple[int, Preview]:
         """Scale a service up until a task finds no room. Return the number of its placed tasks, and
         the resulting swarm."""
-        labels = {key: value for key, value in spec.labels.items() if key != GANG}
+        labels = {key: value for key, value in spec.labels.items() if key not in NOT_OF_COPIES}
         preview = self._new_preview(admits=False)
         preview.scheduler.may_evict = False
         wanted = placed = sum(map(is_placed, preview.store.tasks_of_service(spec.name)))
@@ -476,6 +510,7 @@ class Fleet:
         *,
         services: str | Iterable[str] = (),
         quorum: bool = True,
+        accept_simulated: bool = False,
     ) -> None:
         """Assert that after any ``count`` losses, all tasks find room and the managers keep their
         quorum. The error describes a smallest case that fails.
@@ -484,20 +519,43 @@ class Fleet:
         without that label are never lost. If ``services`` is given, only those services need all
         their tasks. A global service needs at least one. With ``quorum=False``, tasks are replaced
         even if too few managers are left.
+
+        With ``accept_simulated``, the assertion passes without a proof for all orders of events, if
+        the simulated orders pass. In a large fleet, that may be only one order for each case.
         """
         __tracebackhide__ = True
-        losses = self._losses(services, quorum=quorum)
-        if (failure := losses.smallest_failure(any_of, count)) is None:
-            self._warn_about_volumes(losses.services, any_of)
+        given = [services] if isinstance(services, str) else list(services)
+        start = self._after_migrations()
+        losses = start._losses(given, quorum=quorum, previews_all=accept_simulated)
+        if (failed := losses.smallest_failure(any_of, count)) is None:
+            start._warn_about_volumes(losses.services, any_of)
+            case = losses.undecided
+            names, when = (losses.unproved(case.node_ids), case.description) if case else ([], "")
+            start._conclude(names, when, accept_simulated=accept_simulated)
             return
-        if failure.quorum:
+        if failed.quorum:
             hint = "To test only the room for tasks, pass quorum=False."
-            raise AssertionError(f"{failure.description}, {failure.quorum}\n\n{hint}")
-        after = self.settled().lose(*failure.node_ids) if failure.node_ids else self
-        if failure.outcome is None:
-            raise after._incomplete_error(failure.description, losses.services)
-        with in_order(failure.outcome.order):
-            raise after._at(failure.outcome)._incomplete_error(failure.description, losses.services)
+            raise AssertionError(f"{failed.description}, {failed.quorum}\n\n{hint}")
+        after = start.settled().lose(*failed.node_ids) if failed.node_ids else start
+        if failed.outcome is not None:
+            error = after._at(failed.outcome)._incomplete_error(failed.description, losses.services)
+            add_order(error, failed.outcome.order)
+            raise error
+
+        def check(outcome: Outcome) -> None:
+            if not after._at(outcome).missing.keys().isdisjoint(losses.services):
+                raise AssertionError
+
+        with after._step.noting_timing(check):
+            raise after._incomplete_error(failed.description, losses.services)
+
+    def _conclude(self, unproved: Sequence[str], when: str = "", *, accept_simulated: bool) -> None:
+        """End an assertion that has not failed. ``unproved`` has the services without a proof."""
+        __tracebackhide__ = True
+        if unproved and not accept_simulated:
+            report_unproved_assertion(unproved, self._step.bounds(), when)
+        else:
+            count_pass(is_proved=not (unproved or self._ignores_timing))
 
     def _warn_about_volumes(self, names: Iterable[str], any_of: str) -> None:
         """Warn about the services whose lost tasks would start elsewhere with empty volumes."""
@@ -531,47 +589,41 @@ class Fleet:
         the simulated orders pass. In a large fleet, that may be only one order.
         """
         __tracebackhide__ = True
-        start = self.settled()
+        start = self._after_migrations().settled()
         nodes = {node.id: node for node in self.nodes}
         domains = {
             nodes[key].hostname if any_of == "node" else key: ids
             for key, ids in failure_domains(start._preview.store, any_of).items()
         }
+        unproved = _Maintenance(start, nodes, start.missing).check(domains)
         # A sticky task does not move, and a drain may pass while it waits for its node.
         specs = (service.spec for service in start._preview.store.services())
-        names = [spec.name for spec in specs if not policy_of(spec).is_sticky]
-        bounds = start._step.bounds()
-        if bounds is not None and drains_from_any_placement(bounds, domains.values()):
-            start._warn_about_volumes(names, any_of)
-            return
-        maintenance = _Maintenance(nodes, start.missing)
-        is_proved = True
-        for name, ids in domains.items():
-            if bounds is None or not bounds.drains(ids):
-                is_proved &= maintenance.check_alone(start, name, ids)
-        is_proved &= maintenance.check_rolling(start, domains)
-        start._warn_about_volumes(names, any_of)
-        if not is_proved and not accept_simulated:
-            advice = "To accept the orders that were tried, pass `accept_simulated=True`."
-            report_unproved_assertion(advice=advice)
+        start._warn_about_volumes([s.name for s in specs if not policy_of(s).is_sticky], any_of)
+        start._conclude(unproved, accept_simulated=accept_simulated)
 
     def _assert_emptied(
         self, node_ids: Sequence[str], name: str, missing_before: Mapping[str, int]
     ) -> None:
         __tracebackhide__ = True
-        store = self._preview.store
+        preview = self._preview
+        store = preview.store
         reasons = unfinished_drains(store, filter(None, map(store.node, node_ids)))
-        for service, missing in self.missing.items():
+        pending = {task.service_name for task in preview.unplaced()}
+        for position, service in enumerate(reasons):
+            drain, _, limit = reasons[service].partition(" waits for the ")
+            if limit and service in pending:
+                cause = "" if position else f", because pending tasks use up the {limit}"
+                reasons[service] = f"{drain} waits for room on other nodes{cause}"
+        for service, missing in missing_tasks(store, preview.incomplete()).items():
             spec = store.need("service", service).spec
-            if missing > max(limit := paced_limit(spec), missing_before.get(service, 0)):
-                reason = f"{missing} replicas would be unavailable, and at most {limit} may be"
+            if missing > max(most := paced_limit(spec), missing_before.get(service, 0)):
+                reason = f"{missing} replicas would be unavailable, and at most {most} may be"
                 is_gang = policy_of(spec).is_gang
                 reasons.setdefault(service, "its whole gang would stop" if is_gang else reason)
         if reasons:
             problems = "; ".join(f"{service}: {reason}" for service, reason in reasons.items())
-            details = (f"{s}: {why}" for s in reasons if (why := self.plan.explain(s)))
             head = f"{name} cannot be emptied: {problems}"
-            raise AssertionError("\n\n".join([head, *details, str(self.plan)]))
+            raise failure(head, dict.fromkeys(reasons, self.plan), self.plan)
 
     def _assert_recovered(self, name: str, missing_before: Mapping[str, int]) -> None:
         __tracebackhide__ = True
@@ -591,39 +643,57 @@ class Fleet:
         mode = self._service(name).mode
         if not isinstance(mode, Replicated) or not mode.replicas:
             raise InvalidArgument(f"service {name} has no replica count to compare with")
-        return self._losses(name).weakest_point()
+        return self._after_migrations()._losses([name]).weakest_point()
 
-    def assert_rolls_out(self, spec: ServiceSpec, *more: ServiceSpec) -> None:
+    def assert_rolls_out(
+        self, spec: ServiceSpec, *more: ServiceSpec, accept_simulated: bool = False
+    ) -> None:
         """Assert that every step of the rolling updates to these specs finds room, and that no
-        other service loses tasks for good. The services must exist."""
-        __tracebackhide__ = True
-        names = [self._service(updated.name).name for updated in (spec, *more)]
-        after, before = self.settled().deploy(spec, *more), Counter(self.missing)
-        after._assert_rolled_out(names, before)
-        if self._ignores_timing:
-            return
+        other service loses tasks for good. A job that changes must find room for its new run.
 
-        def is_proved(bounds: Bounds) -> bool:
+        The services must exist, so that a misspelt name cannot pass. If a release adds a service,
+        call ``fleet.deploy(added).assert_rolls_out(added, *changed)``. ``accept_simulated`` is as
+        for :meth:`assert_survives`.
+        """
+        __tracebackhide__ = True
+        specs = [_spec_of(each) for each in (spec, *more)]
+        names = [self._service(each.name, hint=ADDED_HINT).name for each in specs]
+        # A migration that the release leaves as it is does not run again.
+        start = self._after_migrations().settled()
+        after, before = start.deploy(*specs), Counter(start.missing)
+        deployed = after._step
+        if after.unfinished_updates or Counter(after.missing) - before:
+            after = after._after_migrations()  # the other tasks get the room of the release's job
+        after._assert_rolled_out(names, before)
+
+        def unproved(bounds: Bounds) -> list[str]:
             # Another service can lose tasks only if the update disrupts it.
-            return all(
-                service.is_complete
-                if id in names
-                else not service.is_disrupted or service.wanted - service.least <= before[id]
+            is_last = after._step is deployed
+            return [
+                id
                 for id, service in bounds.services.items()
-            )
+                if service.wanted - service.least > (0 if id in names else before[id])
+                if id in names or service.is_disrupted or not is_last
+            ]
 
         @cache
         def missing_in_any_order() -> Counter[str]:
-            others = (Counter(self._at(outcome).missing) for outcome in self._step.other_outcomes())
+            others = (Counter(start._at(each).missing) for each in start._step.other_outcomes())
             return reduce(or_, others, before)
 
         def check(outcome: Outcome) -> None:
             __tracebackhide__ = True
             other = after._at(outcome)
+            if other.unfinished_updates or Counter(other.missing) - before:
+                other = other._after_migrations()
             is_worse = Counter(other.missing) - before
             other._assert_rolled_out(names, missing_in_any_order() if is_worse else before)
 
-        after._step.check_other_orders(is_proved, check)
+        step, lacking = after._step, list[str]()
+        if not (self._ignores_timing or step.check_other_orders(lambda b: not unproved(b), check)):
+            bounds = step.bounds()
+            lacking = unproved(bounds) if bounds else step.unproved(names) or names
+        start._conclude(lacking, accept_simulated=accept_simulated)
 
     def _assert_rolled_out(self, updated: Sequence[str], missing_before: Counter[str]) -> None:
         __tracebackhide__ = True
@@ -632,10 +702,17 @@ class Fleet:
         if any(name in missing or name in self.unfinished_updates for name in names):
             raise self._incomplete_error("after the update", names)
 
-    def _losses(self, services: str | Iterable[str], *, quorum: bool = True) -> Losses:
-        given = [services] if isinstance(services, str) else list(services)
-        names = [self._service(name).name for name in given] or [s.name for s in self.services]
-        return Losses(self._step, names, ignores_timing=self._ignores_timing, quorum=quorum)
+    def _losses(
+        self, services: Sequence[str], *, quorum: bool = True, previews_all: bool = False
+    ) -> Losses:
+        names = [self._service(name).name for name in services] or [s.name for s in self.services]
+        return Losses(
+            self._step,
+            [name for name in names if not self._has_ended(name)],
+            ignores_timing=self._ignores_timing,
+            quorum=quorum,
+            previews_all=previews_all,
+        )
 
     def _why_nowhere(self, name: str) -> str:
         """Return why a global service has no task, or "" for any other service."""
@@ -647,19 +724,22 @@ class Fleet:
 
     def _incomplete_error(self, when: str, names: Iterable[str]) -> AssertionError:
         missing, updates = self.missing, self.unfinished_updates
-        problems, details = [], []
+        problems, causes = [], dict[str, Plan | str]()
         for name in dict.fromkeys(names):
+            fleet = self
             if name in updates:
                 problems.append(f"{name}: {updates[name]}")
+            elif name in missing and self._is_scheduled(name):
+                problems.append(f"the scheduled job {name} could never run")
+                fleet = self._with_run(name)
             elif name in missing:
                 problems.append(f"{name} lacks {missing[name]} of its tasks")
             else:
                 continue
-            why = self._why_nowhere(name) or self.plan.explain(name)
-            why = why or "its restart policy does not replace them"
-            details.append(f"{name}: {why}")
-        head = f"{when}, {'; '.join(problems)}"
-        return AssertionError("\n\n".join([head, *details, str(self.plan)]))
+            is_pending = any(task.service == name for task in fleet.plan.pending)
+            cause = fleet.plan if is_pending else "its restart policy does not replace them"
+            causes[name] = fleet._why_nowhere(name) or cause
+        return failure(f"{when}, {'; '.join(problems)}", causes, self.plan)
 
     def __str__(self) -> str:
         return str(self.plan)
@@ -677,37 +757,58 @@ fleet = Fleet
 
 @attrs.frozen
 class _Maintenance:
-    """Checks the cases of :meth:`Fleet.assert_drains`. Each check raises ``AssertionError``, or
-    returns whether it has covered every order of events."""
+    """Checks the cases of :meth:`Fleet.assert_drains`."""
 
+    start: Fleet
     nodes: Mapping[str, Node]
     """The nodes as they are outside a maintenance."""
     missing: Mapping[str, int]
     """The tasks that the services lack anyway."""
 
-    def check_alone(self, start: Fleet, name: str, ids: Sequence[str]) -> bool:
-        """Check the maintenance of one domain."""
+    def check(self, domains: Mapping[str, Sequence[str]]) -> list[str]:
+        """Raise ``AssertionError``, or return the services that have no proof for every order of
+        events. The proofs come first, then the previews, and the slow searches last."""
         __tracebackhide__ = True
-        if len(ids) > 1:
-            self._maintain(start, name, [[id] for id in ids])
-        after = self._maintain(start, name, [ids])
-        if start._ignores_timing or after._step.is_certain or self._is_proved(after):
-            return True
-        return self._search(start, {name: ids})
-
-    def check_rolling(self, start: Fleet, domains: Mapping[str, Sequence[str]]) -> bool:
-        """Check the maintenance of one domain after another."""
-        __tracebackhide__ = True
-        named = {
+        start = self.start
+        unproved = unproved_drains(start._step, domains)
+        rolling = {
             name + ", after those before it," * bool(position): ids
             for position, (name, ids) in enumerate(domains.items())
         }
-        together = one_by_one = start
-        for name, ids in named.items():
-            together = self._maintain(together.settled(), name, [ids])
-        for name, ids in named.items() if any(len(ids) > 1 for ids in named.values()) else ():
-            one_by_one = self._maintain(one_by_one.settled(), name, [[id] for id in ids])
-        return start._ignores_timing or together._step.is_certain or self._search(start, named)
+        if not any(unproved.values()):
+            if jobs.scheduled(start._preview.store.services()):  # no proof covers them
+                self._preview(rolling)
+            return []
+        bounds = start._step.bounds()
+        cases = [
+            {name: ids}
+            for name, ids in domains.items()
+            if unproved[name] and not (bounds and bounds.drains(ids))
+        ]
+        cases.append(rolling)
+        previews = list(map(self._preview, cases))  # pytest would show a comprehension's frame
+        if start._ignores_timing:
+            return []
+        is_complete = True
+        for case, step in zip(cases, (fleet._step for fleet in previews), strict=True):
+            if not (step.is_certain or (case is not rolling and self._is_proved(step))):
+                is_complete &= self._search(case)
+        return [] if is_complete else list(dict.fromkeys(chain(*unproved.values())))
+
+    def _preview(self, domains: Mapping[str, Sequence[str]]) -> Fleet:
+        """Maintain one domain after another, with the nodes of each drained one by one and then
+        together. Return the fleet after the latter."""
+        __tracebackhide__ = True
+        has_several = any(len(ids) > 1 for ids in domains.values())
+        fleet = self.start
+        for name, ids in domains.items() if has_several else ():
+            fleet = self._maintain(fleet.settled(), name, [[id] for id in ids])
+        fleet = self.start
+        order = "they change together, but not if the nodes are drained one by one"
+        with in_order(order) if has_several else nullcontext():
+            for name, ids in domains.items():
+                fleet = self._maintain(fleet.settled(), name, [ids])
+        return fleet
 
     def _maintain(self, fleet: Fleet, name: str, batches: Sequence[Sequence[str]]) -> Fleet:
         """Drain one batch of nodes after another, and return the fleet after their return."""
@@ -719,9 +820,9 @@ class _Maintenance:
         fleet._assert_recovered(name, self.missing)
         return fleet
 
-    def _is_proved(self, returned: Fleet) -> bool:
+    def _is_proved(self, returned: Step) -> bool:
         """Return whether the bounds cover the last two steps: a drain and the nodes' return."""
-        if (after := returned._step.bounds()) is None or (during := after.before) is None:
+        if (after := returned.bounds()) is None or (during := after.before) is None:
             return False
         return all(
             service.wanted - service.least <= self.missing.get(id, 0)
@@ -731,8 +832,10 @@ class _Maintenance:
             for service in during.services.values()
         )
 
-    def _search(self, start: Fleet, domains: Mapping[str, Sequence[str]]) -> bool:
+    def _search(self, domains: Mapping[str, Sequence[str]]) -> bool:
+        """Check other orders of events, and return whether these were all."""
         __tracebackhide__ = True
+        start = self.start
         search = RollingSearch(start._step, 2 * len(domains))
         for name, ids in domains.items():
             active = tuple(self.nodes[id] for id in ids)
@@ -747,7 +850,15 @@ class _Maintenance:
 
 
 def _spec_of(service: Service | ServiceSpec) -> ServiceSpec:
-    return service.spec if isinstance(service, Service) else service
+    given: object = service.spec if isinstance(service, Service) else service
+    if isinstance(given, ServiceSpec):
+        return given
+    hint = "build one with placement.service() or service_spec()"
+    if isinstance(given, Fleet):
+        hint = "to pass the services of a fleet, write *fleet.services"
+    elif isinstance(given, list | tuple | Iterator):
+        hint = "pass each spec as an argument of its own, as in *specs"
+    raise InvalidArgument(f"expected a ServiceSpec, not {type(given).__name__}", hint=hint)
 
 
 def _preview_of(

@@ -13,8 +13,9 @@ For example, a task needs 2 CPUs, and three nodes have 4 free CPUs each. If all 
 2 CPUs too, it takes two of them to block a node, and six to block all nodes. So the task finds room
 beside any five of them. Every measure gives a valid bound, and the best bound is used.
 
-Host ports, a limit of replicas per node and constraints on neighbours count as resources too. With
-a limit per label, the argument is made for the nodes with each value of that label.
+Host ports and a limit of replicas per node count as resources too. With a limit per label, the
+argument is made for the nodes with each value of that label. A task that may be an unwanted
+neighbour blocks one whole node, and so does every task if a custom filter reads a node's tasks.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ import attrs
 
 from pyswarm.model.resources import UNIT
 from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
+from pyswarm.scheduler.ranking.plugins import Scope
 
 UNLIMITED = 1 << 128  # more than any amount of a resource
 SIZES_MAX = 4096  # the number of task sizes in each cache
@@ -40,7 +42,7 @@ TASKS: Resource = ("tasks", "")
 CPUS: Resource = ("cpus", "")
 MEMORY: Resource = ("memory", "")
 NEIGHBOURS: Resource = ("neighbours", "")
-OWN_LIMITS = ("replicas", "port")
+OWN_LIMITS = ("replicas", "port", "units")
 """The kinds of resource with which a few tasks of a service block a node for that service alone."""
 GIGABYTES_PER_CPU = (2, 8, 32)
 """The weights with which CPUs and memory are added up. Neither is a good measure alone if some
@@ -66,12 +68,22 @@ class Demand:
     """The nodes on which the tasks may be placed or reserve room."""
     size: Size
     """What each task takes from its node."""
+    possible_nodes: frozenset[str]
+    """The nodes on which the tasks may be. A task stays on a node that no longer admits it."""
+    scope: Scope = Scope.NODE
+    """What the answers of custom filters depend on for these tasks."""
+
+    @property
+    def has_task_filter(self) -> bool:
+        """Whether a custom filter's answer for these tasks depends on other tasks."""
+        return self.scope is not Scope.NODE
 
     def limited_to(self, replicas: int) -> Demand:
         """Return the demand with at most ``replicas`` tasks of the service on each node."""
         group = copy(self.group)
         group.max_replicas = min(group.max_replicas or replicas, replicas)
-        return Demand(group, self.nodes, self.size | {(("replicas", group.service_id), 1)})
+        size = self.size | {(("replicas", group.service_id), 1)}
+        return attrs.evolve(self, group=group, size=size)
 
 
 @attrs.frozen(cache_hash=True)
@@ -196,24 +208,30 @@ class Headroom:
         rivals = [
             (other.size, count)
             for other, count in others.items()
-            if count and other is not demand and not other.nodes.isdisjoint(demand.nodes)
+            if count and other is not demand and not other.possible_nodes.isdisjoint(demand.nodes)
         ]
+        neighbours = 0
+        if NEIGHBOURS in _amounts(demand.size):
+            neighbours = sum([count for size, count in rivals if NEIGHBOURS in _amounts(size)])
+            rivals = [(size, count) for size, count in rivals if NEIGHBOURS not in _amounts(size)]
         sizes, best = frozenset([size for size, _ in rivals]), 0
         resources, spare = self._spare(demand)
         nodes = [id for id in (spare if within is None else within) if id in spare]
         nodes = [id for id in nodes if id not in without]
         self.visits += len(nodes)
-        own_limits = [index for index, (kind, _) in enumerate(resources) if kind in OWN_LIMITS]
+        limited = _own_limits(demand.size, resources, {id: spare[id] for id in nodes})
+        if neighbours:
+            # With equal limits, the neighbours do the most harm on the nodes that cost the most.
+            limited = dict.fromkeys(limited, min(limited.values(), default=0))
         for measure, own_measure in _measures(demand.size):
             costs = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
             # Subtract the measure of the competing tasks from the cost of blocking all nodes. Only
             # the demand's own tasks can make up the rest, which gives a lower bound for how many of
             # them are placed.
-            cost = sum([costs[id] for id in nodes])
+            usable = sorted(nodes, key=costs.__getitem__)[:-neighbours] if neighbours else nodes
+            cost = sum([costs[id] for id in usable])
             cost -= sum([count * _amounts(size).get(measure, 0) for size, count in rivals])
-            limits = []
-            if own_limits:
-                limits = [(costs[id], min([spare[id][i] for i in own_limits]) + 1) for id in nodes]
+            limits = [(costs[id], limited[id]) for id in usable] if limited else []
             if (best := max(best, _fewest_to_pay(cost, own_measure, limits))) >= enough:
                 return enough
         return best
@@ -292,9 +310,13 @@ class Headroom:
         resources: tuple[Resource, ...] = ()
         spare = {}
         group.counts, group.full = scheduler.counts_of(group.service_id), ()
-        for info in map(scheduler.by_id.__getitem__, demand.nodes):
+        # A filter that reads other nodes may reject even a node that gets no further task.
+        nodes = () if demand.scope is Scope.TASK else demand.nodes
+        for info in map(scheduler.by_id.__getitem__, nodes):
             if scheduler.rejected_by(info, group) is None:
                 amounts = {resource: left for resource, left, _ in _needs(info, group)}
+                if demand.has_task_filter:
+                    amounts[TASKS] = 0
                 resources, spare[info.id] = tuple(amounts), list(amounts.values())
         return resources, spare
 
@@ -340,13 +362,23 @@ def _measures(size: Size) -> list[tuple[Resource, int]]:
     return [(TASKS, 1), *sorted(measures), *combined]
 
 
+def _own_limits(
+    size: Size, resources: tuple[Resource, ...], spare: Mapping[str, list[int]]
+) -> dict[str, int]:
+    """Return for each node how many tasks of this size use up one of its ``OWN_LIMITS``. The result
+    is empty if the tasks need no such resource."""
+    own = [(i, _amounts(size)[each]) for i, each in enumerate(resources) if each[0] in OWN_LIMITS]
+    nodes = spare.items() if own else ()
+    return {id: min([left[i] // amount for i, amount in own]) + 1 for id, left in nodes}
+
+
 def _fewest_to_pay(cost: int, each: int, limits: Iterable[tuple[int, int]]) -> int:
     """Return the fewest tasks of a service that can pay ``cost``, if each has the measure ``each``.
 
-    With a host port or a limit of replicas per node, ``limits`` has a pair for each node: its cost,
-    and the number of tasks that reach the limit there. That many tasks block the node however much
-    room it has, so they pay its whole cost. The nodes with the highest cost per task are used
-    first.
+    With a host port, whole devices or a limit of replicas per node, ``limits`` has a pair for each
+    node: its cost, and the number of tasks that reach the limit there. That many tasks block the
+    node however much room it has, so they pay its whole cost. The nodes with the highest cost per
+    task are used first.
     """
     tasks = 0
     for node_cost, number in sorted(limits, key=lambda limit: -Fraction(*limit)):
@@ -392,8 +424,8 @@ def _needs(info: NodeInfo, group: TaskGroup) -> Iterator[tuple[Resource, int, in
             free = [(whole, UNIT), *((1, left) for left in remainders)]
             spare = sum(n * max(left - share + 1, 0) for n, left in free) - 1
             yield ("generic", need.kind), spare, sum(n * (left // share) for n, left in free)
-        else:
-            yield ("units", need.kind), whole - need.count, whole // max(need.count, 1)
+        elif need.count:
+            yield ("units", need.kind), whole - need.count, whole // need.count
     for port in needs.ports:
         yield ("port", port), 0, int(port not in (info.ports or ()))
     if group.max_replicas:

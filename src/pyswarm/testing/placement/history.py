@@ -15,6 +15,7 @@ order is known to end in the same state.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from math import inf
 from operator import attrgetter
@@ -28,17 +29,23 @@ from pyswarm.scheduler import Assignment, PendingTask, Plan, Scheduler
 from pyswarm.scheduler.matching.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
 from pyswarm.testing.placement import requests
-from pyswarm.testing.placement.balance import mark_complete
-from pyswarm.testing.placement.bounds import Bounds, bounds_of
+from pyswarm.testing.placement.balance import are_complete, mark_complete
+from pyswarm.testing.placement.bounds import Bounds, NoBounds, bounds_of
+from pyswarm.testing.placement.jobs import EndMigrations
+from pyswarm.testing.placement.messages import add_order, in_order
 from pyswarm.testing.placement.timing import (
+    NodeChanges,
     OrderSearch,
     Outcome,
     TooManyOrders,
-    in_order,
     may_depend_on_timing,
-    report_unproved_assertion,
     state_of,
+    work_of,
 )
+
+ONE_BY_ONE_WORK_MAX = 20_000
+"""The limit for changing nodes one by one to explain a failure, in the unit of ``timing.WORK_MAX``.
+It allows a zone of a fleet with 60 nodes, and takes under a second."""
 
 
 class Step:
@@ -63,8 +70,7 @@ class Step:
         self._first_race: tuple[int, int] | None = None
         """The indexes of the first action that may depend on timing, and of its first commit."""
         self._origin: Step | Store | None = None  # ``before``, if this or an earlier step has races
-        self._bounds: Bounds | None = None
-        self._has_bounds = False  # whether ``_bounds`` was computed
+        self._bounds: Bounds | NoBounds | None = None  # None until it is computed
         self._search: OrderSearch | None = None
         self._has_one_outcome = False  # whether a complete search has found no other outcome
 
@@ -143,19 +149,35 @@ class Step:
     def bounds(self) -> Bounds | None:
         """Return the bounds that hold in every order of events, or None if the proofs do not
         apply."""
-        known, steps = self._uncertain_steps(attrgetter("_has_bounds"))
+        return bounds if isinstance(bounds := self._prove(), Bounds) else None
+
+    def _prove(self) -> Bounds | NoBounds:
+        known, steps = self._uncertain_steps(lambda step: step._bounds is not None)
         scheduler = self.preview().scheduler
-        if known is None and not steps:
-            return bounds_of(self._restored(), scheduler)
-        bounds = known._bounds if known else bounds_of(steps[0]._before_first_race(), scheduler)
-        for step in steps:
-            bounds = bounds and bounds_of(step._restored(), scheduler, bounds)
-            if bounds is not None:
-                mark_complete(bounds)
-                if not bounds.has_emptied_nodes():
-                    bounds = None
-            step._bounds, step._has_bounds = bounds, True
+        try:
+            if known is not None and known._bounds is not None:
+                bounds = known._bounds
+            else:
+                certain = steps[0]._before_first_race() if steps else self._restored()
+                bounds = bounds_of(certain, scheduler)
+            for step in steps:
+                if isinstance(bounds, Bounds):
+                    _require_same_requests(step.actions, bounds)
+                    bounds = bounds_of(step._restored(), scheduler, bounds)
+                    mark_complete(bounds)
+                    bounds.require_emptied_nodes()
+                step._bounds = bounds
+        except NoBounds as error:
+            bounds = NoBounds(*error.args)  # without the frames of the proof
+            for step in steps:
+                step._bounds = step._bounds or bounds
         return bounds
+
+    def unproved(self, names: Iterable[str]) -> list[str]:
+        """Return the services that keep the bounds from proving that these ones are complete."""
+        if isinstance(bounds := self._prove(), NoBounds):
+            return list(bounds.args)
+        return [id for id in names if id in bounds.services and not are_complete(bounds, [id])]
 
     def other_outcomes(self, work_max: float = inf) -> Iterator[Outcome]:
         """Yield the states that the swarm may be in instead, after another order of events.
@@ -190,20 +212,49 @@ class Step:
         """The work that :meth:`other_outcomes` has done so far."""
         return self._search.work + self._search.scan_work if self._search is not None else 0
 
+    @contextmanager
+    def noting_timing(self, check: Callable[[Outcome], None]) -> Iterator[None]:
+        """Add to a failure in the block that it depends on timing, if this step changes several
+        nodes, and ``check`` passes after they change one by one."""
+        __tracebackhide__ = True
+        try:
+            yield
+        except AssertionError as error:
+            for outcome in self._one_by_one():
+                with suppress(AssertionError):
+                    check(outcome)
+                    order = f"they change one by one, beginning with {outcome.order}"
+                    add_order(error, f"they change together, but not if {order}")
+                    break
+            raise
+
+    def _one_by_one(self) -> Iterator[Outcome]:
+        """Yield the results if the nodes of this step change in their order, and in reverse."""
+        action = self.actions[0] if len(self.actions) == 1 else None
+        if not isinstance(action, NodeChanges) or self._origin is None:
+            return
+        if 1 < len(action.nodes) <= ONE_BY_ONE_WORK_MAX // work_of(self.preview().store):
+            for nodes in (action.nodes, action.nodes[::-1]):
+                changes = [NodeChanges(action.apply, (node,)) for node in nodes]
+                step = Step(self._origin, changes, self.start)
+                yield Outcome(step.take_preview().store, (nodes[0].hostname or nodes[0].id,))
+
     def check_other_orders(
         self, is_proved: Callable[[Bounds], bool], check: Callable[[Outcome], None]
-    ) -> None:
+    ) -> bool:
         """Extend an assertion that holds for :meth:`preview` to every order of events. Unless
-        ``is_proved`` accepts the bounds, call ``check`` with each other outcome."""
+        ``is_proved`` accepts the bounds, call ``check`` with each other outcome. Return whether
+        that has covered all orders."""
         __tracebackhide__ = True
         if self.is_certain or ((bounds := self.bounds()) is not None and is_proved(bounds)):
-            return
+            return True
         try:
             for outcome in self.other_outcomes():
                 with in_order(outcome.order):
                     check(outcome)
         except TooManyOrders:
-            report_unproved_assertion()
+            return False
+        return True
 
     def at(self, outcome: Outcome) -> Step:
         """Return a step that stands for one of :meth:`other_outcomes`."""
@@ -223,6 +274,14 @@ class Step:
             )
             self._snapshot = self._before = store  # earlier steps may now be freed
         return self._snapshot
+
+
+def _require_same_requests(actions: Iterable[Action], before: Bounds) -> None:
+    """Raise :class:`NoBounds` if the migrations that a step ends may depend on timing."""
+    for action in actions:
+        for id in action.depends_on(before.store) if isinstance(action, EndMigrations) else ():
+            if before.services[id].least < before.services[id].most:
+                raise NoBounds(id)
 
 
 def _with_commits(origin: Store, commits: Iterable[Commit]) -> Store:
@@ -358,10 +417,11 @@ class PlanOfSteps(Plan):
     def lost(self) -> tuple[Assignment, ...]:  # type: ignore[override]
         store = self._last.preview().store
         unowned = map(requests.as_given, filter(is_placed, store.tasks_of_service("")))
+        ended = {name for name in self._services if store.service(name) is None}  # migrations
         gone = {
             task.id: task
             for task in self._placed_before.values()
-            if not self._is_still_placed(task)
+            if not self._is_still_placed(task) and task.service_id not in ended
         }
         gone |= {task.id: task for task in unowned}
         lost = (task for task in gone.values() if is_invalid_node(store.node(task.node_id)))

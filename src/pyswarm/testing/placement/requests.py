@@ -147,8 +147,9 @@ def create_in_order(specs: Sequence[ServiceSpec], tx: Transaction, context: Cont
 
 
 def remove(name: str, tx: Transaction, context: Context) -> None:
-    """Remove a service."""
-    control.run(tx, RemoveService(name), context)
+    """Remove a service, unless it is a job that was removed when it ended."""
+    if tx.service(name) is not None:
+        control.run(tx, RemoveService(name), context)
 
 
 def awaiting_approval(store: Reader, service_ids: Iterable[str]) -> list[Service]:

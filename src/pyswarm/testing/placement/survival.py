@@ -8,7 +8,8 @@ the strategy (:mod:`~pyswarm.testing.placement.few_losses`).
 Every other case is decided by running the reconcilers in a preview, which
 takes milliseconds, and if necessary in every order of its events
 (:mod:`~pyswarm.testing.placement.timing`). A proof can only say that a case is survived, so every
-reported failure comes from the reconcilers.
+reported failure comes from the reconcilers. A scheduled job is judged by the preview alone, so it
+never makes a search necessary.
 """
 
 from __future__ import annotations
@@ -27,25 +28,22 @@ from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm._core.store import Store
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import NodeState, Role, Task, replace
+from pyswarm.model.policies import policy_of
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.matching.group import queued_at
+from pyswarm.scheduler.matching.neighbours import on_neighbours
 from pyswarm.scheduler.matching.node import tasks_and_owners
 from pyswarm.scheduler.plan import node_names
 from pyswarm.testing.placement.balance import are_complete
-from pyswarm.testing.placement.bounds import bounds_of
+from pyswarm.testing.placement.bounds import NoBounds, bounds_of
 from pyswarm.testing.placement.few_losses import FewLosses
+from pyswarm.testing.placement.headroom import Demand
 from pyswarm.testing.placement.history import Step
+from pyswarm.testing.placement.jobs import blocked_tasks, scheduled
 from pyswarm.testing.placement.requests import set_nodes
-from pyswarm.testing.placement.timing import (
-    TURN_WORK,
-    NodeChanges,
-    Outcome,
-    TooManyOrders,
-    report_unproved_assertion,
-    work_of,
-)
+from pyswarm.testing.placement.timing import TURN_WORK, NodeChanges, Outcome, TooManyOrders, work_of
 from pyswarm.testing.unproved import warn_unproved
 
 CASES_MAX = 100_000
@@ -88,12 +86,24 @@ class Failure:
 
 class Losses:
     """Decides which losses of nodes the swarm survives after the step ``settled``. To survive, all
-    ``services`` must keep all their tasks, and with ``quorum``, the managers their quorum."""
+    ``services`` must keep all their tasks, and with ``quorum``, the managers their quorum.
+
+    With ``previews_all``, each case without a proof is previewed, however much work that takes.
+    """
 
     def __init__(
-        self, settled: Step, services: Sequence[str], *, ignores_timing: bool, quorum: bool = True
+        self,
+        settled: Step,
+        services: Sequence[str],
+        *,
+        ignores_timing: bool,
+        quorum: bool = True,
+        previews_all: bool = False,
     ) -> None:
         self.services: Sequence[str] = services
+        self.undecided: Failure | None = None
+        """The first loss for which :meth:`smallest_failure` had too many orders of events."""
+        self._previews_all = previews_all
         if ignores_timing:
             settled = settled.at(Outcome(settled.preview().store))
         self._settled, self._ignores_timing = settled, ignores_timing
@@ -113,12 +123,11 @@ class Losses:
             if is_pinned(service) and not has_never_run(service)
         ]
         self._names = node_names(self._store.nodes())
+        jobs = scheduled(filter(None, map(self._store.service, services)))
+        self._jobs = {name: self._demands_of_run(name) for name in jobs}
 
     def smallest_failure(self, any_of: str, count: int) -> Failure | None:
-        """Return a failing loss of as few nodes, or values of the label ``any_of``, as possible.
-
-        Warns if no failing loss was found, but some case had too many orders of events to decide.
-        """
+        """Return a failing loss of as few nodes, or values of the label ``any_of``, as possible."""
         domains = failure_domains(self._store, any_of)
         classes = self._equal_nodes() if any_of == "node" else [[[name]] for name in domains]
         if not isinstance(count, int) or not 1 <= count <= len(domains):
@@ -126,7 +135,6 @@ class Losses:
                 f"count must be from 1 to {len(domains)}, as that many of {any_of!r} are up, "
                 f"but it is {count!r}"
             )
-        undecided = ""
         for size in range(count + 1):
             for case, ids, outcome in self._failures(classes, size, domains):
                 names = " and ".join(
@@ -136,12 +144,16 @@ class Losses:
                 if outcome is not None:
                     outcome = outcome if outcome.events else None
                     return Failure(ids, when, self._quorum_warning(ids), outcome)
-                undecided = undecided or when
-            if self._work_left() <= 0:
+                self.undecided = self.undecided or Failure(ids, when, "")
+            if self.undecided and self._must_stop():
                 break
-        if undecided:
-            report_unproved_assertion(undecided)
         return None
+
+    def unproved(self, ids: Collection[str]) -> list[str]:
+        """Return the services without a proof that they survive the loss of these nodes."""
+        moved = (task.service_id for id in ids for task in self._store.tasks_of_node(id))
+        names = self._lose(ids).unproved(self.services)
+        return names or [name for name in dict.fromkeys(moved) if name] or list(self.services)
 
     def weakest_point(self) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss leaves the service short."""
@@ -177,6 +189,9 @@ class Losses:
         work += visits // VISITS_PER_WORK
         return inf if self._ignores_timing else ASSERTION_WORK_MAX - work
 
+    def _must_stop(self) -> bool:
+        return self._work_left() <= 0 and not self._previews_all
+
     def _is_over_budget(self) -> bool:
         return self._previews > PREVIEWS_MAX or self._cases > CASES_MAX
 
@@ -206,10 +221,13 @@ class Losses:
                     if not is_limited or self._is_short(ids):
                         yield case, ids, Outcome(self._store)
                     break
-                if not is_limited and self._work_left() <= 0:
+                if not is_limited and self._must_stop():
                     yield case, ids, None
                     return
                 self._other_work += 1
+                if self._blocks_scheduled_job(ids):
+                    yield case, ids, Outcome(self._store)
+                    continue
                 # The proofs are about room, and do not notice that a global service has no node.
                 may_prove = not any(hosts.issubset(ids) for hosts in self._global_hosts)
                 if may_prove and not position and self._bounds is not None:
@@ -246,7 +264,10 @@ class Losses:
         if work_left <= 0 and not step.is_certain:
             raise TooManyOrders
         self._other_work += BOUNDS_PER_PREVIEW * work_of(store)
-        after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
+        try:
+            after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
+        except NoBounds:
+            after = None
         # The proof by packing may take a second. Skip it if searching the orders is faster, or if
         # this is one of many cases.
         is_quick = len(ids) <= QUICK_NODES_MAX or is_limited or self._is_undecided
@@ -266,6 +287,31 @@ class Losses:
             return next((each for each in outcomes if self._lacks_tasks(each.store)), None), False
         finally:
             self._search_work += step.search_work
+
+    def _demands_of_run(self, name: str) -> dict[Demand, int]:
+        """Return the tasks that a run of a scheduled job needs room for at once. The result is
+        empty if no proof covers them."""
+        blocked_tasks(name, trial := self._settled.start(self._store))
+        job, tasks = trial.store.need("service", name), trial.store.tasks_of_service(name)
+        if self._bounds is None or on_neighbours(job.spec.task.placement.constraints):
+            return {}
+        if is_pinned(job):
+            return dict.fromkeys(map(self._bounds.demand, tasks), 1)
+        count = len(tasks) if policy_of(job.spec).is_gang else 1
+        return {self._bounds.demand(replace(task, node_id="")): count for task in tasks[:1]}
+
+    def _blocks_scheduled_job(self, ids: Collection[str]) -> bool:
+        """Return whether a scheduled job can never run after the loss of these nodes."""
+        bounds, store = self._bounds, None
+        for name, demands in self._jobs.items():
+            left = [item for item in demands.items() if item[0].group.task.node_id not in ids]
+            if ids and bounds and left and all(bounds.has_room_after(ids, *item) for item in left):
+                continue
+            store = store or self._lose(ids).preview().store
+            self._other_work += 2 * work_of(store)
+            if blocked_tasks(name, self._settled.start(store)):
+                return True
+        return False
 
     def _lose(self, ids: Collection[str]) -> Step:
         if not ids:

@@ -20,7 +20,6 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
-from contextlib import contextmanager
 from functools import partial
 from itertools import chain, combinations
 from math import ceil, inf
@@ -40,7 +39,6 @@ from pyswarm.model.draining import is_draining, is_rate_limited
 from pyswarm.scheduler.matching.group import queue_time, queued_at
 from pyswarm.scheduler.placing.preemption import Size, size_of
 from pyswarm.scheduler.tracking.reservations import holds_room
-from pyswarm.testing.unproved import warn_unproved
 
 WORK_MAX = 250_000
 """The limit of one search, in objects that it copies or compares: about ten seconds. It is a
@@ -68,18 +66,6 @@ class TooManyOrders(Exception):
     """Neither a proof nor a counter-example was found."""
 
 
-def report_unproved_assertion(when: str = "", *, advice: str = "") -> None:
-    """Report an assertion that is neither proved nor refuted, with any further ``advice``."""
-    __tracebackhide__ = True
-    warn_unproved(
-        f"unproved placement assertion: {when}{', ' if when else ''}the result may depend on "
-        "timing. It is as expected in each order of events that was tried, but there are too many "
-        "orders to try them all, and too little room to prove it for the others. Give the fleet "
-        "more room, or change fewer nodes or tasks at once. To check only the order in which "
-        f"everything happens at once, assert on `fleet.ignoring_timing()`. {advice}".rstrip()
-    )
-
-
 @attrs.frozen
 class NodeChanges:
     """A request that changes several nodes, which a swarm may learn of in any order."""
@@ -103,18 +89,6 @@ class Outcome:
         """The events as a phrase."""
         more = ", and so on" if len(self.events) > EVENTS_SHOWN_MAX else ""
         return ", then ".join(self.events[:EVENTS_SHOWN_MAX]) + more
-
-
-@contextmanager
-def in_order(order: str) -> Iterator[None]:
-    """Add the order of events to the message of an assertion that fails in the block."""
-    __tracebackhide__ = True
-    try:
-        yield
-    except AssertionError as error:
-        head, _, rest = str(error).partition("\n")
-        message = f"{head}\n\nThis depends on timing. It happens if {order}.\n{rest}"
-        raise AssertionError(message) from None
 
 
 def may_depend_on_timing(action: Action, commits: Sequence[Commit]) -> bool:
@@ -151,6 +125,7 @@ class _Position:
     nodes: tuple[Node, ...] = ()
     events: tuple[str, ...] = ()
     delays: int = 0  # the deadlines that have passed since the last other event
+    has_chosen: bool = False  # whether the last of ``events`` was one of several possible events
 
 
 _Choice = Sequence[_Event]  # events that happen in the same turn
@@ -241,7 +216,11 @@ class OrderSearch:
                     return False
                 self._apply_events(preview, position, choice)
             elif events:
-                self._apply_events(preview, position, [attrs.evolve(events[0], description="")])
+                # The event that was passed over last shows what the last choice came before.
+                description = events[0].description if position.has_chosen else ""
+                only = attrs.evolve(events[0], description=description)
+                self._apply_events(preview, position, [only])
+                position.has_chosen &= not description
             elif not preview.advance() and not self._begin_next(preview, position):
                 return self._is_new(preview.store, position)
 
@@ -249,7 +228,7 @@ class OrderSearch:
         if position.begun == len(self._actions):
             return False
         action = self._actions[position.begun]
-        position.begun += 1
+        position.begun, position.has_chosen = position.begun + 1, False
         if isinstance(action, NodeChanges):
             position.nodes = action.nodes
         else:
@@ -287,6 +266,7 @@ class OrderSearch:
     def _apply_events(self, preview: Preview, position: _Position, events: _Choice) -> None:
         if events[0].description:
             position.events += (_join_descriptions([event.description for event in events]),)
+            position.has_chosen = True
         tasks = [task for event in events for task in event.tasks]
         nodes = tuple(node for event in events for node in event.nodes)
         position.delays = 0 if tasks or nodes else position.delays + 1
