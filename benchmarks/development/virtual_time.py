@@ -2,7 +2,7 @@
 
 Three managers and two workers run a service of five function tasks, each of which ends after a
 minute and is restarted. The swarm runs once without faults, and once for each seed with them,
-both under trio and in a VirtualEventLoop.
+both under trio and in a VirtualEventLoop. The last rows compare one manager with three.
 """
 
 from __future__ import annotations
@@ -20,11 +20,16 @@ from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 
 async def speed(
-    sleep: Callable[[float], Awaitable[None]], seconds: float, seed: int, faults: bool
+    sleep: Callable[[float], Awaitable[None]],
+    seconds: float,
+    seed: int,
+    faults: bool,
+    managers: int = 3,
+    workers: int = 2,
 ) -> float:
     """Return virtual time divided by CPU time."""
     images = {"work": lambda task: sleep(60)}
-    async with LocalSwarm(3, 2, images=images, virtual_time=True, seed=seed) as swarm:
+    async with LocalSwarm(managers, workers, images=images, virtual_time=True, seed=seed) as swarm:
         cluster = swarm.managers[0]
         await cluster.services.create("work", image="work", replicas=5)
         virtual, cpu = cluster.now(), time.process_time()
@@ -51,6 +56,10 @@ def measure(seconds: float = 600, seeds: int = 5) -> list[Row]:
             row("speed", run(seconds, 0, False), "x real time", f"{loop}, no faults"),
             row("speed", median, "x real time", f"{loop}, faults", slowest=min(faulty)),
         ]
+    for workers in (0, 2):
+        one, three = (trio.run(speed, trio.sleep, seconds, 0, False, n, workers) for n in (1, 3))
+        workload = f"trio, no faults, {workers} workers"
+        rows.append(row("one manager against three", one / three, "x", workload, one=one))
     return rows
 
 
