@@ -48,3 +48,11 @@ def versions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Versions]:
 def signals(cluster: SteppedCluster) -> set[str]:
     tasks: list[Task] = [task for one in cluster.managers() for task in one.store.all("task")]
     return {task.spec.container.stop_signal for task in tasks if task.spec.container}
+
+
+def found_swarms_in(monkeypatch: pytest.MonkeyPatch, format: int) -> None:
+    """Let new swarms begin in an earlier format, and stay there until a request needs more."""
+    monkeypatch.setattr("pyswarm._runtime.bootstrap.FORMAT", format)
+    # A swarm that is more than one release behind would otherwise catch up by itself.
+    monkeypatch.setattr("pyswarm._core.node.members.membership.FORMAT", format + 1)
+    monkeypatch.setattr("pyswarm._api.sdk.backends.local.readiness.FORMAT", format + 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from operator import sub
 
 import pytest
 import trio
@@ -117,11 +118,10 @@ async def test_all_lines_of_a_large_job_arrive_without_a_pause(tasks, monkeypatc
         options = {"mode": "replicated-job", "replicas": tasks, "max_concurrent": 100}
         job = await cluster.services.create("job", image="work", **options, **ON_WORKER)
         await job.wait_converged(check=True)
-        began_at = trio.current_time()
-        assert len([line async for line in job.logs()]) == 2 * tasks
+        times = [trio.current_time() async for _ in job.logs()]
+        assert len(times) == 2 * tasks and max(map(sub, times[1:], times)) < 1
         async with job.logs(follow=True) as lines:
             assert len({(await anext(lines)).task_id for _ in range(2 * tasks)}) == tasks
-        assert trio.current_time() - began_at < 9
         assert not (await cluster.status()).limits_reached
 
 

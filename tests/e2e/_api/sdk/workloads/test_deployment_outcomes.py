@@ -15,12 +15,12 @@ from pyswarm import (
     NotConverged,
 )
 from pyswarm._core.dispatch.tables import Tables
-from pyswarm._runtime import bootstrap
 from pyswarm.compose import load_stack
 from pyswarm.model.formats import fits
 from pyswarm.model.requests import UpdateService
 from pyswarm.model.session import NetworkService
 from pyswarm.testing import LocalSwarm
+from support.format_versions import found_swarms_in
 
 
 @asynccontextmanager
@@ -475,7 +475,7 @@ async def test_events_do_not_carry_the_payload_of_a_removed_version():
 
 
 async def test_only_a_new_option_moves_a_swarm_from_format_9(monkeypatch):
-    monkeypatch.setattr(bootstrap, "FORMAT", 9)
+    found_swarms_in(monkeypatch, 9)
     async with running() as (_, cluster, _):
         store = cluster._store_backend.store
         payloads, _ = await with_pair(cluster)

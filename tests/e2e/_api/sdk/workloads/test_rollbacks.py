@@ -8,9 +8,9 @@ import trio
 from pyswarm import FailedPrecondition, NotConverged, SwarmError
 from pyswarm._api.control.permissions import redacted
 from pyswarm._api.sdk.workloads import mistakes
-from pyswarm._runtime import bootstrap
 from pyswarm.testing import LocalSwarm
 from support.calling_styles import caller as caller, done
+from support.format_versions import found_swarms_in
 from update_table.cases import run_case
 from update_table.stacks import shop
 from update_table.world import open_world
@@ -141,7 +141,7 @@ async def test_last_good_skips_a_release_whose_crashed_tasks_have_left_the_histo
 
 
 async def test_before_the_new_format_a_rollback_without_a_target_becomes_a_pause(monkeypatch):
-    monkeypatch.setattr(bootstrap, "FORMAT", 9)
+    found_swarms_in(monkeypatch, 9)
     async with open_world(1) as world:
         web = await create(world, update_failure_action="rollback")
         await release(web, "bad", seconds=1)
