@@ -32,7 +32,7 @@ from pyswarm.model.states import Protocol
 TICK_S = 0.05  # the interval between a task's first two polls
 TICKS_MAX = 100  # the interval between two polls of a task that has run for a while
 FILTERED_MAX = 8  # for more addresses, one query for all sockets is cheaper than one for each
-EPHEMERAL = 32_768  # the first ephemeral port; UDP sockets from here on belong to clients
+EPHEMERAL = 32_768  # unpublished UDP sockets from this port on belong to clients
 WILDCARD_ADDRESSES = ("0.0.0.0", "::")
 PROTOCOLS = (Protocol.TCP, Protocol.UDP)
 
@@ -181,6 +181,8 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
     free port that the task was given."""
     by_port = {}
     assigned = _assigned_ports(task)
+    published = task.task.endpoint.ports if task.task.endpoint is not None else ()
+    udp_targets = {one.target_port for one in published if one.protocol is Protocol.UDP}
     for protocol, host, port in sockets:
         is_wildcard = host in WILDCARD_ADDRESSES
         is_own = is_wildcard or host == task.env.get(ADDRESS)
@@ -190,7 +192,7 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
             by_port[protocol, target_port] = PortConfig(
                 target_port, 0, protocol, PublishMode.INGRESS
             )
-        elif protocol is Protocol.TCP or port < EPHEMERAL:
+        elif protocol is Protocol.TCP or port < EPHEMERAL or port in udp_targets:
             port_config = PortConfig(
                 port, 0, protocol, PublishMode.HOST, name=WILDCARD if is_wildcard else ""
             )

@@ -6,6 +6,7 @@ import errno
 import resource
 import socket
 import struct
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from fcntl import ioctl
@@ -17,10 +18,13 @@ import trio
 
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.agent import TaskContext
-from pyswarm._io.dataplane.mesh import loop, mesh, relay, tcp_proxy, tunnels
+from pyswarm._core.network import Target
+from pyswarm._io.dataplane.mesh import loop, mesh, relay, tcp_proxy, tunnel, tunnels
+from pyswarm._io.ioutil.host import open_files
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.testing.executors import Bench, ShellBehaviours
+from support.limits import lower
 from support.swarms import free_ports, until
 
 pytestmark = pytest.mark.long
@@ -124,19 +128,76 @@ async def test_aborted_client_causes_no_new_handshake(
         assert len(handshakes) == 1
 
 
-async def test_a_client_that_does_not_read_is_reset_under_congestion(
+async def download(client: socket.socket, size: int) -> None:
+    client.setblocking(False)
+    while size > 0:
+        await trio.lowlevel.wait_readable(client)
+        size -= (count := len(client.recv(1 << 20)))
+        assert count
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not tell a reader's window")
+@pytest.mark.parametrize("host", HOSTS, ids=["own node", "other node"])
+async def test_beyond_its_limits_a_node_keeps_little_for_each_paused_download(
+    host: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loops: set[loop.PollLoop] = set()
+    count_waiting = loop.PollLoop.count_waiting
+    monkeypatch.setattr(
+        loop.PollLoop, "count_waiting", lambda *args: (loops.add(args[0]), count_waiting(*args))
+    )
+    lower(monkeypatch, loop.WAITING_BYTES, 0)
+    monkeypatch.setattr(tunnel, "GRANTED_BYTES_MAX", 0)
+    async with served() as (_, port):
+        with connected((host, port), 11) as (first, *paused):
+            for client in (first, *paused):
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+                client.sendall(b"more")
+                await download(client, 3_000_000)
+            await download(first, 3_000_000)
+            assert max(one._waiting for one in loops) < 2 * loop.READ_BYTES + len(paused) * 16_384
+            for client in paused:
+                await download(client, 2_000_000)
+
+
+async def test_a_reader_that_keeps_up_gets_large_windows_beyond_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for module in (tcp_proxy, tunnels):
-        monkeypatch.setattr(module, "SWEEP_S", 0.1)
-    monkeypatch.setattr(relay, "CONGESTED_STALL_S", 0.0)
-    monkeypatch.setattr(loop, "WAITING_BYTES_MAX", 0)
+    windows: list[int] = []
+    resize = tunnel.TunnelStream._resize_window
+    monkeypatch.setattr(
+        tunnel.TunnelStream,
+        "_resize_window",
+        lambda *args: (windows.append(args[1]), resize(*args)),
+    )
+    monkeypatch.setattr(tunnel, "GRANTED_BYTES_MAX", 0)
     async with served() as at:
-        with connected(at, 2) as (silent, deaf):
-            deaf.sendall(b"more")
-            await until(lambda: deaf.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0)
-            silent.sendall(b"?")
-            assert await trio.to_thread.run_sync(silent.recv, 1) == b"!"
+        with connected(at, 1) as [client]:
+            client.sendall(b"more")
+            await download(client, 20_000_000)
+    assert max(windows) >= 128 * 1024
+
+
+async def test_a_new_tunnel_does_not_wait_behind_those_to_silent_nodes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    open_tunnel, learn, is_cut = TlsEndpoint.open_tunnel, mesh.Mesh.learn, set()
+
+    async def open_or_hang(self: TlsEndpoint, node_id: str, addr: str) -> Any:
+        if not addr:
+            await trio.sleep_forever()
+        return await open_tunnel(self, node_id, addr)
+
+    def learn_beside_a_lost_zone(self: mesh.Mesh, news: Any) -> None:
+        for number in range(100 if self not in is_cut else 0):
+            self._start(self._dial, Target("task", f"lost-{number}", "", 80), print)
+        is_cut.add(self)
+        learn(self, news)
+
+    monkeypatch.setattr(TlsEndpoint, "open_tunnel", open_or_hang)
+    monkeypatch.setattr(mesh.Mesh, "learn", learn_beside_a_lost_zone)
+    async with served() as at:
+        assert await answers(at)
 
 
 async def test_buffered_data_for_slow_readers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -193,7 +254,7 @@ async def test_forwarding_node_raises_its_open_file_limit_but_not_that_of_tasks(
 async def test_idle_clients_are_evicted_for_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (tcp_proxy, tunnels):
         monkeypatch.setattr(module, "SWEEP_S", 0.1)
-    monkeypatch.setattr(loop, "raise_limit", lambda: 60)
+    monkeypatch.setattr(open_files, "raise_limit", lambda: 30 + open_files.reserve())
     async with served() as at:
         with connected(at, 40):
             monkeypatch.setattr(relay, "CROWDED_IDLE_S", 0.0)

@@ -16,7 +16,7 @@ from functools import partial
 import attrs
 import pytest
 
-from pyswarm._io.dataplane.mesh import loop, task_search, tcp_proxy, tunnels
+from pyswarm._io.dataplane.mesh import loop, relay, sockets, task_search, tcp_proxy, tunnels
 from pyswarm.blocking import Cluster
 from pyswarm.executors import CallableExecutor
 from support.swarms import WAIT_S, free_ports
@@ -44,6 +44,7 @@ class Swarm:
     port: int
     task_node: ExitStack
     loops: list[loop.PollLoop]
+    cluster: Cluster | None = None
 
     @contextmanager
     def connection(self, host: str) -> Iterator[tuple[socket.socket, socket.socket]]:
@@ -96,7 +97,7 @@ def swarm(monkeypatch: pytest.MonkeyPatch) -> Iterator[Swarm]:
                 "app", image="app", ports=[f"{port}:80"], constraints=there, stop_grace_period=0
             )
             app.wait_converged(timeout=WAIT_S)
-            yield Swarm(listener, port, task_node, loops)
+            yield Swarm(listener, port, task_node, loops, cluster)
 
 
 def fill(sock: socket.socket) -> int:
@@ -161,6 +162,108 @@ def test_a_reset_reaches_the_other_peer(swarm) -> None:
                         reader.recv(1)
 
 
+def wait_acknowledged(sock: socket.socket) -> None:
+    wait_for(lambda: not sockets.count_undelivered(sock))
+
+
+def send_into_buffers(sender: socket.socket, reader: socket.socket) -> int:
+    """Send more than the paused reader's kernel takes, so that the rest waits in the nodes."""
+    reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_768)
+    sender.sendall(bytes(size := 200_000))
+    wait_acknowledged(sender)
+    return size
+
+
+def count_to_reset(sock: socket.socket) -> int:
+    count = 0
+    with pytest.raises(ConnectionResetError):
+        while data := sock.recv(1 << 20):
+            count += len(data)
+    return count
+
+
+def test_a_paused_reader_gets_all_that_was_sent_before_a_reset(swarm, monkeypatch) -> None:
+    with ExitStack() as stack:
+        waiting = []
+        for host in HOSTS:
+            for order in (list, reversed):
+                sender, reader = order(stack.enter_context(swarm.connection(host)))
+                waiting.append((reader, send_into_buffers(sender, reader)))
+                abort(sender)
+        swarm.settle()
+        monotonic = loop.monotonic
+        monkeypatch.setattr(loop, "monotonic", lambda: monotonic() + DAY_S)
+        swarm.settle()
+        for reader, size in waiting:
+            assert count_to_reset(reader) == size
+    wait_for(lambda: not any(one.unwatched or one.granted_bytes for one in swarm.loops))
+
+
+def test_a_client_that_reads_only_after_its_upload_gets_a_long_refusal(swarm) -> None:
+    for host in HOSTS:
+        with swarm.connection(host) as (client, task):
+            size = send_into_buffers(task, client)
+            fill(client)
+            task.close()
+            client.sendall(bytes(10_000_000))
+            assert count_to_reset(client) == size
+
+
+def test_a_client_that_never_reads_cannot_send_to_a_lost_task_for_ever(swarm, monkeypatch) -> None:
+    monkeypatch.setattr(relay, "DISCARD_S", 0.05)
+    for host in HOSTS:
+        with swarm.connection(host) as (client, task):
+            send_into_buffers(task, client)
+            abort(task)
+            deadline = time.monotonic() + WAIT_S
+            with pytest.raises(ConnectionError):
+                while time.monotonic() < deadline:
+                    client.sendall(bytes(100_000))
+
+
+def test_a_reset_that_a_write_discovers_does_not_look_like_a_regular_end(swarm) -> None:
+    for host in HOSTS:
+        with swarm.connection(host) as (client, task):
+            fill(client)
+            task.sendall(b"half an ans")
+            wait_acknowledged(task)
+            abort(task)
+            assert count_to_reset(client) == len(b"half an ans")
+
+
+def test_an_answer_counts_even_if_the_task_resets_before_the_mesh_has_seen_it_accept(
+    swarm, monkeypatch
+) -> None:
+    def answer_at_once(sock: socket.socket) -> bool:
+        monkeypatch.setattr(sockets, "is_connected", is_connected)
+        task, _ = swarm.listener.accept()
+        task.sendall(b"busy")
+        abort(task)
+        return is_connected(sock)
+
+    is_connected = sockets.is_connected
+    monkeypatch.setattr(sockets, "is_connected", answer_at_once)
+    with wait_for(partial(connect, HOSTS[1], swarm.port)) as client:
+        assert count_to_reset(client) == len(b"busy")
+
+
+def test_paused_readers_are_not_evicted_when_files_run_out(swarm, monkeypatch) -> None:
+    with ExitStack() as stack:
+        ends = [stack.enter_context(swarm.connection(host)) for host in HOSTS]
+        sizes = [fill(task) for _, task in ends]
+        idle, _ = stack.enter_context(swarm.connection(HOSTS[0]))
+        swarm.settle()
+        monkeypatch.setattr(relay, "CROWDED_IDLE_S", 0.0)
+        for one in swarm.loops:
+            one.files_max = 0
+        assert count_to_reset(idle) == 0
+        swarm.settle()
+        monkeypatch.setattr(relay, "CROWDED_IDLE_S", DAY_S)
+        for (client, task), size in zip(ends, sizes, strict=True):
+            task.shutdown(socket.SHUT_WR)
+            assert count_to_end(client) == size
+
+
 def test_a_late_half_close_does_not_truncate_the_answer(swarm) -> None:
     # One of these sizes ends in the buffer of the client's node, behind the kernel's buffers.
     for size in range(100_000, 1_000_000, 200_000):
@@ -189,6 +292,21 @@ def test_a_stopping_node_resets_its_relays_and_tunnels(swarm) -> None:
                 sock.recv(1)
 
 
+def test_a_stopping_node_resets_the_last_connections_of_a_closed_port(swarm) -> None:
+    with swarm.connection(HOSTS[1]) as (client, task):
+        task.sendall(b"!")
+        assert client.recv(1) == b"!"
+        swarm.cluster.services.get("app").remove()
+        wait_for(lambda: is_closed(HOSTS[1], swarm.port))
+        swarm.task_node.close()
+        assert count_to_reset(client) == 0
+
+
+def is_closed(host: str, port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((host, port)) != 0
+
+
 def test_a_client_that_no_task_accepts_is_reset(swarm, monkeypatch) -> None:
     monkeypatch.setattr(task_search, "TASK_WAIT_S", 0.05)
     swarm.listener.close()
@@ -200,11 +318,11 @@ def test_half_closed_connections_count_against_the_limit_of_files(swarm) -> None
     with swarm.connection(HOSTS[1]) as (client, task):
         swarm.settle()
         [busy] = [one for one in swarm.loops if any(has_peer(fd, task) for fd in one._handlers)]
-        busy._files_max = len(busy._handlers)
+        busy.files_max = len(busy._handlers)
         client.shutdown(socket.SHUT_WR)
         assert task.recv(1) == b""
-        assert busy.is_full
-    wait_for(lambda: not busy.is_full and not busy.unwatched)
+        assert busy.lacks_files()
+    wait_for(lambda: not busy.lacks_files() and not busy.unwatched)
 
 
 def has_peer(fd: int, other: socket.socket) -> bool:

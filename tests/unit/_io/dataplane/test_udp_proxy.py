@@ -12,8 +12,10 @@ import pytest
 
 from pyswarm._core.network import Forward, Port, Target
 from pyswarm._core.network.proxy_protocol import proxy_header
-from pyswarm._io.dataplane.mesh import udp_proxy
+from pyswarm._io.dataplane.mesh import udp_flows, udp_proxy
 from pyswarm._io.dataplane.mesh.loop import PollLoop
+from pyswarm._io.ioutil.host import open_files
+from support.limits import lower
 
 WAIT_S = 30.0
 
@@ -27,6 +29,7 @@ class PublishedPort:
         self.loop = PollLoop("test")
         callbacks = SimpleNamespace(
             unreachable_nodes={},
+            udp_flows=udp_flows.FlowTable(self.loop),
             is_here=lambda target: True,
             locate=lambda request, found: self.lookups.put((request.task_id, found)),
         )
@@ -130,7 +133,7 @@ def test_stopping_task_can_still_answer(port):
 
 
 def test_queued_bytes_are_limited_and_freed(port, monkeypatch):
-    monkeypatch.setattr(udp_proxy, "QUEUED_BYTES_MAX", 10)
+    lower(monkeypatch, udp_proxy.QUEUED_BYTES, udp_proxy.DATAGRAM_OVERHEAD + 10)
     port.use()
     port.send(b"expires")
     port.advance(11)
@@ -140,6 +143,33 @@ def test_queued_bytes_are_limited_and_freed(port, monkeypatch):
         port.answer_lookup()
         port.send(b"direct")
         assert [port.task.recv(100), port.task.recv(100)] == [b"queued", b"direct"]
+
+
+def test_one_client_cannot_fill_the_queue_of_its_port(port, monkeypatch):
+    lower(monkeypatch, udp_proxy.QUEUED_BYTES, 1000)
+    port.use()
+    port.send(*[b""] * 100)
+    with socket.socket(type=socket.SOCK_DGRAM) as other:
+        other.sendto(b"other", ("127.0.0.2", port.number))
+    port.use("a")
+    port.advance(0.1)
+    port.answer_lookup(), port.answer_lookup()
+    assert sorted(port.task.recv(100) for _ in range(3)) == [b"", b"", b"other"]
+
+
+def test_a_flow_lasts_while_either_side_sends(port):
+    port.use("a")
+    port.send(b"first")
+    port.answer_lookup()
+    _, proxy_address = port.task.recvfrom(100)
+    for send in (lambda: port.send(b"next"), lambda: port.task.sendto(b"answer", proxy_address)):
+        port.advance(50)
+        send()
+        port.settle()
+    port.advance(50)
+    assert port.proxy.balancer.connections("a") == 1
+    port.advance(20)
+    assert port.proxy.balancer.connections("a") == 0
 
 
 def test_proxy_header_is_sent_once_to_the_task_that_accepts(port):
@@ -152,7 +182,7 @@ def test_proxy_header_is_sent_once_to_the_task_that_accepts(port):
 
 
 def test_clients_beyond_the_limit_do_not_wait_for_a_task(port, monkeypatch):
-    monkeypatch.setattr(udp_proxy, "WAITING_MAX", 1)
+    lower(monkeypatch, udp_proxy.WAITING, 1)
     port.use()
     port.send(b"waits")
     with socket.socket(type=socket.SOCK_DGRAM) as other:
@@ -163,6 +193,65 @@ def test_clients_beyond_the_limit_do_not_wait_for_a_task(port, monkeypatch):
     port.answer_lookup()
     assert port.task.recv(100) == b"waits"
     assert port.lookups.empty()
+
+
+class Client:
+    def __init__(self, table, port):
+        self.table, self.port, self.has_flow = table, port, True
+        table.add(self)
+
+    def give_up(self):
+        self.has_flow = False
+        self.table.remove(self)
+
+
+def flow_table(files_max=10**6, lacks_files=lambda: False):
+    def ignore(*_):
+        pass
+
+    loop = SimpleNamespace(
+        now=0.0, files_max=files_max, lacks_files=lacks_files, call_later=ignore, report=ignore
+    )
+    return udp_flows.FlowTable(loop)
+
+
+@pytest.mark.parametrize(
+    ("files", "ports", "budget"),
+    [(10**6, "32768 60999", 16_384), (3584, "32768 60999", 1792), (10**6, "5000\t5299\n", 200)],
+)
+def test_the_budget_of_flows_leaves_files_and_ephemeral_ports(
+    files, ports, budget, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(udp_flows, "PORT_RANGE", tmp_path / "range")
+    udp_flows.PORT_RANGE.write_text(ports)
+    table = flow_table(files)
+    clients = [Client(table, number % 3) for number in range(budget + 10)]
+    assert sum(client.has_flow for client in clients) == budget
+
+
+def test_a_new_flow_displaces_the_least_recently_used_one_of_the_busiest_port():
+    table = flow_table(files_max=8)
+    quiet, used, unused, newest = (Client(table, port) for port in ("game", "dns", "dns", "dns"))
+    table.touch(used)
+    Client(table, "other")
+    assert [one.has_flow for one in (quiet, used, unused, newest)] == [True, True, False, True]
+    for _ in range(100):
+        Client(table, "dns")
+    assert quiet.has_flow
+
+
+def test_flows_give_way_when_others_have_taken_the_files():
+    clients = []
+    table = flow_table(lacks_files=lambda: sum(one.has_flow for one in clients) >= 99)
+    clients += [Client(table, "dns") for _ in range(100)]
+    assert [table.find_file() for _ in range(3)] == [False, True, True]
+    assert [one.has_flow for one in clients[:3]] == [False, False, True]
+
+
+def test_clients_leave_most_of_the_reserve_of_files_to_the_node(port, monkeypatch):
+    port.loop.unwatched.update(range(10**6, 10**6 + 100))
+    monkeypatch.setattr(open_files, "estimate_free", lambda fd: open_files.reserve())
+    assert not port.loop.lacks_files() and port.loop.lacks_files(open_files.reserve() // 2)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")

@@ -16,23 +16,27 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from itertools import count
+from math import inf
 from typing import Any
 
 from pyswarm._io.dataplane.mesh.pipe import Pipe
 from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.host.open_files import raise_limit, release_limit
+from pyswarm._io.ioutil.host import open_files
+from pyswarm.model.limits import MIB, Limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 IN, OUT = 1, 4  # POLLIN and POLLOUT, which ``epoll`` shares and Windows lacks
 READ_BYTES = 256 * 1024  # the size of a read: a quarter of what a socket's buffer grows to
 PLAIN_BYTES = READ_BYTES  # the size of a read of decrypted data
-CONGESTED_READ_BYTES = 4 * 1024  # the size of a read while too much data waits for slow readers
-WAITING_BYTES_MAX = 64 * 1024 * 1024  # data waiting for slow readers before reads become small
 
-RESERVED_FILES = 512
-"""Open files reserved for the rest of this process: a node whose clients took them all could not
-write its log. If half of the process's limit is less, that half is reserved."""
+WAITING_BYTES = Limit(
+    "bytes that wait in a node for slow readers", 64 * MIB, "publish the port on more nodes"
+)
+"""Beyond this, each connection reads only what its reader has room for."""
+
+SOCKETS_MIN = 64  # so many are opened even if the rest of the process leaves no file to spare
+REPORT_EVERY_S = 1.0  # a limit can be reached by every packet, which must not wake the node
 
 Handler = Callable[[int], None]  # called with the events that occurred
 
@@ -45,17 +49,23 @@ class PollLoop:
     """The event loop and its thread. Its owner calls ``start`` and ``stop``."""
 
     def __init__(
-        self, name: str, open_in_router: Callable[[int], socket.socket] = _no_router
+        self,
+        name: str,
+        open_in_router: Callable[[int], socket.socket] = _no_router,
+        on_limit: Callable[[Limit], None] = lambda limit: None,
     ) -> None:
+        self._on_limit = on_limit
+        self._reported_at: dict[str, float] = {}
         self.open_in_router = open_in_router
         """Opens a socket of the given kind in the router namespace
         (:mod:`pyswarm._io.dataplane.rootless.userns`)."""
         self.now: float = monotonic()  # the time of the current iteration of the loop
-        self._buffer = memoryview(bytearray(READ_BYTES))
         # A shared buffer, which a handler may use until it returns.
-        self.window: memoryview = self._buffer
+        self.window: memoryview = memoryview(bytearray(READ_BYTES))
         self.plain: memoryview = memoryview(bytearray(PLAIN_BYTES))  # a shared buffer for plaintext
         self._waiting = 0
+        self.is_congested: bool = False  # whether too much data waits for slow readers
+        self.granted_bytes: int = 0  # by how much the windows of all tunnels' streams have grown
         self._handlers: dict[int, Handler] = {}
         self.unwatched: set[int] = set()  # the sockets of relays that wait for no event
         self._inbox: deque[Callable[[], None]] = deque()
@@ -65,9 +75,9 @@ class PollLoop:
         self._is_stopping = False
         self._timeout_scale = 1.0 if hasattr(select, "epoll") else 1000.0
         with ExitStack() as undo:  # the process may have no free descriptors
-            limit = raise_limit()
-            self._files_max = max(limit - RESERVED_FILES, limit // 2)  # for clients and tasks
-            undo.callback(release_limit)
+            limit = open_files.raise_limit()
+            undo.callback(open_files.release_limit)
+            self.files_max: int = limit - open_files.reserve()  # for clients and tasks
             self._read_fd, self._write_fd = os.pipe()
             undo.callback(os.close, self._read_fd)
             undo.callback(os.close, self._write_fd)
@@ -97,19 +107,24 @@ class PollLoop:
         self.post(self._end)
         self._thread.join()
         os.close(self._write_fd)
-        release_limit()
+        open_files.release_limit()
 
     # -- in the thread
 
-    @property
-    def is_full(self) -> bool:
-        """Whether no more clients should be accepted: file descriptors are running out."""
-        return len(self._handlers) + len(self.unwatched) >= self._files_max
+    def lacks_files(self, promised: int = 0) -> bool:
+        """Return whether no further client should get a socket, besides ``promised`` ones."""
+        count = len(self._handlers) + len(self.unwatched) + promised
+        if count < SOCKETS_MIN or count >= self.files_max:
+            return count >= self.files_max
+        # The rest of the process has files too. Clients may use a quarter of the reserve, so that
+        # followers of logs cannot keep them out, and they cannot keep out the node's own callers.
+        return open_files.estimate_free(self._read_fd) - promised <= open_files.reserve() * 3 // 4
 
-    @property
-    def is_congested(self) -> bool:
-        """Whether too much data waits for slow readers."""
-        return self._waiting > WAITING_BYTES_MAX
+    def report(self, limit: Limit) -> None:
+        """Tell the node that a limit has delayed, refused or displaced something."""
+        if self.now - self._reported_at.get(limit.quantity, -inf) >= REPORT_EVERY_S:
+            self._reported_at[limit.quantity] = self.now
+            self._on_limit(limit)
 
     def watch(self, fd: int, events: int, handler: Handler) -> None:
         """Call ``handler`` for each of ``events`` on a socket, and always for errors."""
@@ -138,7 +153,9 @@ class PollLoop:
     def count_waiting(self, size: int) -> None:
         """Add ``size``, which may be negative, to the bytes that wait for slow readers."""
         self._waiting += size
-        self.window = self._buffer[:CONGESTED_READ_BYTES] if self.is_congested else self._buffer
+        self.is_congested = self._waiting > WAITING_BYTES.maximum
+        if self.is_congested:
+            self.report(WAITING_BYTES)
 
     def _run(self) -> None:
         poll, handlers = self._poll.poll, self._handlers

@@ -21,6 +21,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Container, Itera
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 from typing import Any, Protocol, runtime_checkable
+from weakref import WeakSet
 
 import attrs
 import trio
@@ -47,6 +48,7 @@ from pyswarm._io.dataplane.mesh.sockets import SocketAddress
 from pyswarm._io.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm._io.dataplane.mesh.tunnels import TunnelPool
+from pyswarm._io.dataplane.mesh.udp_flows import FlowTable
 from pyswarm._io.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm._io.dataplane.overlay.task_networks import Observe
 from pyswarm._io.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
@@ -58,6 +60,7 @@ from pyswarm._io.ioutil.platforms import IS_WINDOWS, WINDOWS_HINT
 from pyswarm.errors import SwarmError, TaskRejected, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
+from pyswarm.model.limits import Limit
 from pyswarm.model.node_addresses import publish_addr_of
 from pyswarm.model.session import Traffic
 from pyswarm.model.states import Protocol as Transport
@@ -68,7 +71,6 @@ logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 LOOPBACK = "127.0.0.1"
 NEEDS_UNIX = "publishing a port needs Linux or macOS"
 START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
-DIALS_MAX = 8  # tunnels that a node opens at once
 REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
 DRAIN_NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
 DRAIN_QUIET_S = 0.5  # a connection without a byte for this long counts as idle
@@ -136,6 +138,8 @@ def _same_number_ports(task: Task) -> list[Port]:
 class Mesh:
     """Forwards connections to published ports while :meth:`running`."""
 
+    udp_flows: FlowTable  # exists once the loop has started
+
     def __init__(
         self,
         agent: Agent,
@@ -169,6 +173,7 @@ class Mesh:
         self._by_service: dict[str, tuple[Port, ...]] = {}
         self._proxies: dict[Port | LoopbackListener, Proxy] = {}
         """Used only in the loop's thread."""
+        self._closed_proxies: WeakSet[Proxy] = WeakSet()  # their last connections keep them alive
         self.unreachable_nodes: dict[str, float] = {}  # used only in the loop's thread
         self._networks = networks
         self._loopback_rules = LoopbackRules(networks.view)
@@ -178,7 +183,7 @@ class Mesh:
         self._loop: PollLoop | None = None
         self._deferred: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         """Calls that wait until the loop can be started."""
-        self._dials = trio.CapacityLimiter(DIALS_MAX)
+        self._dial_turn = trio.Lock()
         self._executor: object = None
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
@@ -461,10 +466,10 @@ class Mesh:
     def _start_loop(self) -> bool:
         """Start the loop with the deferred calls; return False if no file descriptor is free."""
         try:
-            loop = self._loop = PollLoop("pyswarm mesh", self._networks.open_socket)
+            loop = self._loop = PollLoop("pyswarm mesh", self._networks.open_socket, self._on_limit)
         except OSError:
             return False
-        self._tunnels = TunnelPool(loop, self)
+        self._tunnels, self.udp_flows = TunnelPool(loop, self), FlowTable(loop)
         loop.start()
         for function, args in self._deferred:
             loop.post(function, *args)
@@ -508,6 +513,7 @@ class Mesh:
         if proxy := self._proxies.pop(key, None):
             self._watch_withdrawn(proxy, ())
             proxy.close()
+            self._closed_proxies.add(proxy)
 
     def _make_way(self, published: Container[Port], on_loopback: Container[Port]) -> None:
         for proxy in self._proxies.values():
@@ -542,7 +548,7 @@ class Mesh:
             callback(address)
 
     def _end(self) -> None:
-        for proxy in self._proxies.values():
+        for proxy in (*self._proxies.values(), *self._closed_proxies):
             proxy.end()
         if self._tunnels is not None:
             self._tunnels.end()
@@ -582,6 +588,9 @@ class Mesh:
     def taken(self, port: Port, error: str, hint: str = PORT_TAKEN_HINT) -> None:
         self._post_to_node(self._report_taken, port, error, hint)
 
+    def _on_limit(self, limit: Limit) -> None:
+        self._post_to_node(limit.reached, self._observe)
+
     def _post_to_node(self, function: Callable[..., None], *args: Any) -> None:
         assert self._token is not None
         with suppress(trio.RunFinishedError):
@@ -606,8 +615,11 @@ class Mesh:
 
     async def _dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
         assert self._endpoint is not None
-        async with self._dials:
-            channel = await self._endpoint.open_tunnel(target.node_id, target.addr)
+        # One dial starts in each step of the node's loop, so that many handshakes cannot stall it.
+        # Their number needs no limit: there is one for each node, and silent nodes cost no time.
+        async with self._dial_turn:
+            pass
+        channel = await self._endpoint.open_tunnel(target.node_id, target.addr)
         if channel is None:
             self.probes.tracker.suspect(target.node_id)
         if self._loop is not None:

@@ -16,7 +16,7 @@ from pyswarm._io.dataplane.mesh.tunnel import StreamRequest
 
 PROBE = StreamRequest("-" * 1500, 0)  # it fills a packet, and so fails on a path that drops those
 PROBE_EVERY_S, CONFIRM_EVERY_S = 10.0, 1.0
-PEERS_PER_ROUND = 4  # unanswered probes must leave some of the mesh's concurrent dials to clients
+PEERS_PER_ROUND = 4  # so that the cost of the probes does not grow with the swarm
 
 
 class PeerProbes:

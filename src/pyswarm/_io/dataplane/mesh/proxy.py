@@ -19,6 +19,7 @@ from pyswarm._io.dataplane.host_ports import is_own_address
 from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_port
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
+from pyswarm._io.dataplane.mesh.udp_flows import FlowTable
 from pyswarm._io.ioutil.net.addresses import is_local_address
 from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm.model.session import is_loopback
@@ -46,6 +47,7 @@ class MeshCallbacks(Protocol):
     """Whether this node has no network, so that no other node can ever run a task."""
     unreachable_nodes: dict[str, float]
     """The nodes that did not answer, each with the time until which all ports avoid it."""
+    udp_flows: FlowTable
 
     def locate(self, wanted: StreamRequest, found: Found, /, *, peer: str = "") -> None:
         """Find the address at which a task of this node listens, and call ``found`` with it in the

@@ -3,16 +3,20 @@
 Data goes straight to the other side's socket. Large transfers use ``splice(2)`` where it is
 available. Other data passes through one buffer that all connections share. Only data that a slow
 reader does not accept is copied, once, and nothing more is read for that reader until this data is
-sent. Half-closed connections are supported: the relay closes when both directions have ended, or at
-the first error.
+sent. Half-closed connections are supported: the relay closes when both directions have ended.
 
 A truncated stream must not look complete. So the mesh's sockets reset their connections when they
-are closed, until their peer has been sent the whole stream. A relay has no timeout unless the node
-is short of resources: TCP keepalives find the peers that are gone.
+are closed, until their peer has been sent the whole stream. A reset also destroys unsent data. When
+one side *breaks*, the relay therefore first delivers what that side has sent, and then resets the
+other. Meanwhile it discards the other's data, because many clients read only after they have sent.
+
+A relay has no timeout unless the node is short of files: TCP keepalives find the peers that are
+gone.
 """
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,16 +24,19 @@ from os import read, write
 
 import attrs
 
-from pyswarm._io.dataplane.mesh.loop import CONGESTED_READ_BYTES, IN, OUT, READ_BYTES, PollLoop
-from pyswarm._io.dataplane.mesh.sockets import reset_on_close
+from pyswarm._io.dataplane.mesh import sockets
+from pyswarm._io.dataplane.mesh.loop import IN, OUT, READ_BYTES, PollLoop
 
-CROWDED_IDLE_S, CONGESTED_STALL_S = 60.0, 5.0
-"""The idle timeout while no more clients can be accepted, and the timeout for a reader that accepts
-nothing while too much data waits for slow readers. Such peers must not keep others out for long."""
+CROWDED_IDLE_S = 60.0  # the idle timeout while no more clients can be accepted
 
-SWEEP_S = 5.0  # the interval between checks for idle and stalled connections
+DISCARD_S = 5.0
+"""How long a peer may keep sending to a broken one, without taking any of that one's last data."""
 
-SMALL_BYTES = CONGESTED_READ_BYTES
+DELIVERY_POLL_S, DELIVERY_POLL_MAX_S = 0.001, 1.0  # no event tells that data was acknowledged
+
+SWEEP_S = 5.0  # the interval between checks for idle connections
+
+SMALL_BYTES = 4 * 1024
 """Messages below this size are read into a new ``bytes`` object, which costs less than a view of
 the shared buffer."""
 
@@ -50,10 +57,12 @@ class RelayEnd:
     events: int = 0
     has_ended: bool = False  # the peer sends nothing more
     is_finished: bool = False  # the sending direction has been shut down
+    is_broken: bool = False  # the peer accepts nothing more
+    is_truncated: bool = False  # the peer's data ends with a reset, and not with a FIN
     is_bulk: bool = False  # the last read brought more than a small message
     unsent: bytes = b""  # data that the socket has not accepted yet
     send_window: int = READ_BYTES  # how much may be sent at once
-    since: float = 0.0  # when the socket last accepted some of ``unsent``
+    since: float = 0.0  # when the other side broke, or this one last accepted some of ``unsent``
 
     def ready(self, event: int) -> None:
         """Handle an event of the loop. Most events are a small message that the other side accepts
@@ -68,7 +77,7 @@ class RelayEnd:
         except BlockingIOError:
             return
         except OSError:
-            self.relay.close()
+            self.abort()
             return
         self.relay.last_active_at = self.loop.now
         if not data:
@@ -83,8 +92,8 @@ class RelayEnd:
                 other._buffer_unsent(data[sent:])
         except BlockingIOError:
             other._buffer_unsent(data)
-        except OSError:
-            self.relay.close()
+        except OSError as error:
+            other._on_send_error(error)
 
     def handle(self, event: int) -> None:
         """Handle an event that is not on the fast path."""
@@ -93,58 +102,70 @@ class RelayEnd:
         if self.events & IN:
             if event & ~OUT:
                 self.pump()
-        elif event & ~OUT and self.relay.is_open:
-            self.relay.close()  # the connection broke before all data was sent
+        elif event & ~(IN | OUT) and self.unsent:
+            self.relay.close()  # sending has not shown the error, which would be reported for ever
 
     def pump(self) -> None:
         """Forward the available data to the other side."""
-        relay, window = self.relay, self.loop.window
+        loop, other = self.loop, self.other
+        most = min(READ_BYTES, other.send_window) or SMALL_BYTES
+        if loop.is_congested:
+            most = min(most, max(other.count_room(), SMALL_BYTES))
         try:
-            if self.is_bulk and self.splice():
+            if self.is_bulk and self.splice(most):
                 return
-            size = self.sock.recv_into(window, min(len(window), self.other.send_window))
+            size = self.sock.recv_into(loop.window, most)
         except BlockingIOError:
             return
         except OSError:
-            relay.close()
+            self.abort()
             return
-        relay.last_active_at, self.is_bulk = self.loop.now, size >= SMALL_BYTES
+        self.relay.last_active_at, self.is_bulk = loop.now, size >= SMALL_BYTES
         if size:
-            self.other.put(window[:size])
+            other.put(loop.window[:size])
         else:
             self.end()
 
-    def splice(self) -> bool:
+    def splice(self, most: int = READ_BYTES) -> bool:
         """Forward the available data inside the kernel; return False if nothing was spliced."""
         loop, other = self.loop, self.other
         if loop.pipe is None or type(other) is not RelayEnd or other.unsent:
             return False
-        size, rest = loop.pipe.move(self.fd, other.fd, len(loop.window))
+        # A splice can swallow the error that tells whether a FIN has preceded a reset.
+        if not other.has_ended and sockets.has_peer_ended(other.sock):
+            return False
+        size, rest = loop.pipe.move(self.fd, other.fd, most)
         if size:
             self.relay.last_active_at, self.is_bulk = loop.now, size >= SMALL_BYTES
         if rest:
+            other.is_truncated |= not (other.has_ended or sockets.is_connected(other.sock))
             other.put(rest)
         return size > 0
 
+    def count_room(self) -> int:
+        """Return how many bytes can be sent to this peer without waiting in this process."""
+        return sockets.count_room(self.sock)
+
     def put(self, data: Bytes) -> None:
         """Send data to this side's peer."""
+        if self.is_broken:
+            self._discard()
+            return
         sent = 0
         if not self.unsent:
             try:
                 sent = self.send(data)
             except BlockingIOError:
                 pass
-            except OSError:
-                self.relay.close()
+            except OSError as error:
+                self._on_send_error(error)
                 return
-            if sent == len(data) or not self.relay.is_open:
+            if sent == len(data) or self.is_broken:
                 return
         self._buffer_unsent(bytes(data[sent:]))
 
     def _buffer_unsent(self, rest: bytes) -> None:
         """Keep data that the socket did not accept, and stop reading the other side meanwhile."""
-        if not self.unsent:
-            self.since = self.loop.now
         self.unsent += rest
         self.loop.count_waiting(len(rest))
         self.wait_for(self.events | OUT)
@@ -155,10 +176,10 @@ class RelayEnd:
             sent = self.send(self.unsent)
         except BlockingIOError:
             return
-        except OSError:
-            self.relay.close()
+        except OSError as error:
+            self._on_send_error(error)
             return
-        if not self.relay.is_open:  # sending has shown that the tunnel is broken
+        if self.is_broken:  # sending has shown that the tunnel is lost
             return
         self.loop.count_waiting(-sent)
         self.unsent = self.unsent[sent:]
@@ -179,18 +200,72 @@ class RelayEnd:
             self.other.finish()
 
     def finish(self) -> None:
-        """Signal the end of the stream to this peer."""
-        self.is_finished = True
-        self.shut_down_sending()
-        if self.other.is_finished:
+        """Pass on the end of the other side, all of whose data this one has accepted."""
+        if not (self.is_finished or self.other.is_truncated):
+            self.is_finished = True
+            self.shut_down_sending()
+        if self.is_finished and self.other.is_finished:
             self.relay.close()
+        elif self.other.is_broken:
+            self._close_when_delivered()
 
     def shut_down_sending(self) -> None:
         """Shut down the sending direction, unless the relay is about to close the socket."""
-        reset_on_close(self.sock, False)
+        sockets.reset_on_close(self.sock, False)
         if not self.other.is_finished:
             with suppress(OSError):
                 self.sock.shutdown(socket.SHUT_WR)
+
+    def abort(self) -> None:
+        """Handle this peer's reset, after all of its data has been read."""
+        self.is_truncated |= not self.has_ended
+        self.has_ended = True
+        self._break()
+
+    def _on_send_error(self, error: OSError) -> None:
+        if self.is_broken:
+            self._discard()
+        elif sockets.is_connected(self.sock):
+            self.relay.close()  # the failure is local, so the peer's data would never end
+        else:
+            # The error is reported only once, so reading will find what looks like a regular end.
+            self.is_truncated |= error.errno != errno.EPIPE and not self.has_ended
+            self._break()
+
+    def _break(self) -> None:
+        other = self.other
+        if other.is_broken:
+            self.relay.close()
+            return
+        self.stop_sending()
+        other.since = self.loop.now
+        self.wait_for(0 if self.has_ended else self.events & IN)
+        if not other.has_ended:
+            other.wait_for(other.events | IN)
+        if self.has_ended and not other.unsent:
+            other.finish()
+
+    def stop_sending(self) -> None:
+        """Drop the data that waits for this peer, and all that follows."""
+        self.is_broken = True
+        if self.unsent:
+            self.loop.count_waiting(-len(self.unsent))
+            self.unsent = b""
+
+    def _discard(self) -> None:
+        if self.loop.now - self.other.since > DISCARD_S:
+            self.relay.close()
+
+    def is_delivered(self) -> bool:
+        """Return whether a reset would destroy none of the data that this side has accepted."""
+        return not (sockets.count_undelivered(self.sock) and sockets.is_connected(self.sock))
+
+    def _close_when_delivered(self, pause: float = DELIVERY_POLL_S) -> None:
+        if not self.relay.is_open or self.is_delivered():
+            self.relay.close()
+        else:
+            longer = min(2 * pause, DELIVERY_POLL_MAX_S)
+            self.loop.call_later(pause, lambda: self._close_when_delivered(longer))
 
     def release(self) -> None:
         """Close the socket at the relay's end."""
@@ -232,14 +307,12 @@ class Relay:
             side.wait_for(IN | OUT if side.unsent else IN)
 
     def is_stale(self) -> bool:
-        """Return whether the relay is idle or stalled, and holds resources that others need."""
-        loop = self.loop
-        if loop.is_congested and any(
-            end.unsent and loop.now - end.since > CONGESTED_STALL_S
-            for end in (self.client, self.task)
-        ):
-            return True
-        return loop.is_full and loop.now - self.last_active_at > CROWDED_IDLE_S
+        """Return whether the relay holds files that others need, and is idle. A relay whose reader
+        has paused is not idle."""
+        if self.loop.now - self.last_active_at <= CROWDED_IDLE_S or not self.loop.lacks_files():
+            return False
+        sides = self.client, self.task
+        return all(side.send_window and not side.unsent and side.is_delivered() for side in sides)
 
     def close(self) -> None:
         """End both sides now."""
@@ -248,8 +321,7 @@ class Relay:
         self.is_open = False
         for side in (self.client, self.task):
             side.wait_for(0)
-            if side.unsent:
-                self.loop.count_waiting(-len(side.unsent))
+            side.stop_sending()
         for side in (self.client, self.task):
             side.release()
         self.on_end(self)

@@ -5,12 +5,17 @@ from __future__ import annotations
 import errno
 import socket
 import struct
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from pyswarm._io.dataplane.mesh.loop import OUT, PollLoop
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm._io.ioutil import fork
+
+if sys.platform == "linux":
+    from fcntl import ioctl
+    from termios import TIOCOUTQ
 
 CONNECT_S = 3.0  # how long one task may take to accept a connection
 _IN_PROGRESS = (0, errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
@@ -34,6 +39,10 @@ _KEEPALIVE = [
 ]
 _LINGER = struct.Struct("ii")  # whether it is on, and its seconds
 _UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+_SO_NWRITE = 0x1024  # on macOS
+_TCP_INFO, _ESTABLISHED = 11, b"\1"  # on Linux
+_WINDOWS = struct.Struct("16xI60xI144xI")
+"""The fields ``snd_mss``, ``snd_cwnd`` and ``snd_wnd`` of ``tcp_info``, from Linux 5.4 on."""
 
 SocketAddress = tuple[str, int]  # an address and a port
 
@@ -104,7 +113,7 @@ def connect_socket(loop: PollLoop, sock: socket.socket, target: SocketAddress, d
     reset_on_close(sock, True)
     with suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNREAD_BYTES_MAX)
-    if sock.connect_ex(target) not in _IN_PROGRESS or _is_connected(sock):
+    if sock.connect_ex(target) not in _IN_PROGRESS or is_connected(sock):
         _finish_connect(sock, done)  # a connection within one host is established at once
         return
     fd, is_pending = sock.fileno(), True
@@ -142,17 +151,54 @@ def reset_on_close(sock: socket.socket, is_on: bool) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER.pack(is_on, 0))
 
 
+def is_connected(sock: socket.socket) -> bool:
+    """Return whether the connection was established, and has not failed or been reset since."""
+    try:
+        sock.getpeername()
+    except OSError:
+        return False
+    return True
+
+
+def has_peer_ended(sock: socket.socket) -> bool:
+    """Return whether a FIN or a reset has arrived, even behind unread data (Linux only)."""
+    try:
+        return sock.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, 1) != _ESTABLISHED
+    except OSError:
+        return False
+
+
+def count_undelivered(sock: socket.socket) -> int:
+    """Return how many of the bytes that the socket has accepted its peer has not acknowledged."""
+    try:
+        if sys.platform == "linux":
+            return int.from_bytes(ioctl(sock, TIOCOUTQ, bytes(4)), sys.byteorder)
+        return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
+    except OSError:
+        return 0
+
+
+def count_room(sock: socket.socket) -> int:
+    """Return how many bytes the socket will accept, even if its peer stops reading now."""
+    if sys.platform == "linux":
+        with suppress(OSError, struct.error):
+            info = sock.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _WINDOWS.size)
+            segment_bytes, congestion_window, receive_window = _WINDOWS.unpack(info)
+            in_flight_max: int = min(segment_bytes * congestion_window, receive_window)
+            return in_flight_max + UNSENT_BYTES_MAX - count_undelivered(sock)
+    return UNSENT_BYTES_MAX
+
+
 def _finish_connect(sock: socket.socket, done: Done) -> None:
-    if _is_connected(sock):
+    if is_connected(sock) or _has_data(sock):  # a quick task may have answered and reset already
         done(sock)
     else:
         sock.close()
         done(None)
 
 
-def _is_connected(sock: socket.socket) -> bool:
+def _has_data(sock: socket.socket) -> bool:
     try:
-        sock.getpeername()
+        return bool(sock.recv(1, socket.MSG_PEEK))
     except OSError:
         return False
-    return True

@@ -24,12 +24,16 @@ from pyswarm._io.dataplane.mesh.sockets import (
 from pyswarm._io.dataplane.mesh.task_search import TaskSearch
 from pyswarm._io.dataplane.mesh.tunnel import StreamRequest
 from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.host import open_files
+from pyswarm.model.limits import Limit
 
 ACCEPTS_PER_EVENT = 64  # clients accepted before other sockets get their turn
 
-PENDING_MAX = 256
-"""The most clients that may wait for a task at once. More would overflow the task's own backlog and
-be refused, so they stay in the backlog of the published port."""
+PENDING = Limit(
+    "TCP clients of a port that wait for a task", 256, "check that the service's tasks accept them"
+)
+"""More would overflow the task's own backlog and be refused, so they stay in the backlog of the
+published port."""
 
 ACCEPT_PAUSE_S = 0.5  # the pause in accepting clients when this process can open no more files
 TOO_MANY_FILES = "too many connections for the open files that this process may have (ulimit -n)"
@@ -52,7 +56,7 @@ class TcpProxy(Proxy):
         self.places: dict[str, SocketAddress] = {}  # task of this node → where it listens
         self.pending_clients: dict[PendingClient, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
-        self._is_busy = False  # whether accepting pauses because PENDING_MAX clients wait
+        self._is_busy = False  # whether accepting pauses because too many clients wait
         loop.call_later(SWEEP_S, self._sweep)
 
     def end(self) -> None:
@@ -70,12 +74,13 @@ class TcpProxy(Proxy):
 
     def _accept(self, listener: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_EVENT):
-            if len(self.pending_clients) >= PENDING_MAX:
+            if len(self.pending_clients) >= PENDING.maximum:
+                self.loop.report(PENDING)
                 self._is_busy = True
                 for sock in self._listeners:
                     self.loop.forget(sock.fileno())
                 return
-            if self.loop.is_full:
+            if self.loop.lacks_files(2 * len(self.pending_clients)):
                 self._pause(listener, TOO_MANY_FILES)
                 return
             try:
@@ -91,6 +96,7 @@ class TcpProxy(Proxy):
 
     def _pause(self, listener: socket.socket, error: str) -> None:
         """Stop accepting for a moment; further clients wait in the kernel's backlog."""
+        self.loop.report(open_files.shortage())
         self.callbacks.taken(self.port, error, TOO_MANY_FILES_HINT)
         self.loop.forget(listener.fileno())
         self.loop.call_later(ACCEPT_PAUSE_S, lambda: self._serve(listener))
@@ -105,7 +111,7 @@ class TcpProxy(Proxy):
     def remove_pending(self, pending: PendingClient) -> None:
         """Forget a pending client that has found its task or was given up."""
         self.pending_clients.pop(pending, None)
-        if self._is_busy and len(self.pending_clients) < PENDING_MAX // 2:
+        if self._is_busy and len(self.pending_clients) < PENDING.maximum // 2:
             self._is_busy = False
             for listener in self._listeners:
                 self._serve(listener)

@@ -13,6 +13,8 @@ or rejected. Once it is accepted, both ends forward data. For UDP each frame is 
 
 Each stream has flow control: it sends only as much as the other end's window allows, so a
 client that reads nothing delays no other. The window starts small and doubles while it is used up.
+A window cannot be taken back, and its data waits in the node if the reader pauses. So once a node
+has granted many large windows, it grants only what each reader's socket has room for.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from pyswarm._io.dataplane.mesh.loop import IN, OUT, PollLoop
 from pyswarm._io.dataplane.mesh.relay import Bytes, RelayEnd
 from pyswarm._io.dataplane.mesh.sockets import disable_buffering, keep_alive
 from pyswarm._io.ioutil.net.channel import RECORD_BYTES, Channel
+from pyswarm.model.limits import MIB, Limit
 
 HEAD = struct.Struct(">II")
 LENGTH_MAX = 2**24 - 1
@@ -44,8 +47,17 @@ INITIAL_WINDOW = 16 * 1024
 
 WINDOW_MAX = 1024 * 1024  # the largest window: enough for 100 MB/s to a node that is 10 ms away
 
+GRANTED_BYTES_MAX = 32 * WINDOW_MAX
+"""How much a node's windows grow without regard to their readers. To exceed this is harmless,
+because a reader that keeps up has room for a large window."""
+
 LARGE_FRAME_BYTES = 32 * 1024
 """Frames of this size or more are sent at once, without a copy into a batch."""
+
+HELD_BYTES = Limit(
+    "bytes of datagrams that wait for a link to a node", MIB, "send less, or use a faster link"
+)
+"""While a tunnel is blocked, datagrams are held back. They then take turns with the TCP streams."""
 
 ANSWER_TIMEOUT_S = 3.0  # how long the other node may take to find its task
 
@@ -104,6 +116,7 @@ class Tunnel:
         self._last_number = 0
         self._queue: list[bytes] = []
         self._unsent = b""
+        self._held = bytearray()  # frames of datagrams
         self._head = b""
         self._number, self._kind, self._missing_bytes = 0, DATA, 0
         """The stream and kind of the frame that is being received, and its missing bytes."""
@@ -144,6 +157,15 @@ class Tunnel:
             self._queue.append(head)
             self._flush(data)
 
+    def send_datagram(self, number: int, data: bytes) -> None:
+        """Send a datagram, or drop it if too many wait already."""
+        if not self.is_blocked:
+            self.send_frame(number, DATA, data)
+        elif len(self._held) < HELD_BYTES.maximum:
+            self._held += HEAD.pack(number, len(data)) + data
+        else:
+            self.loop.report(HELD_BYTES)
+
     def _flush(self, last: Bytes = b"") -> None:
         if not self._queue or not self.is_open:
             return
@@ -175,12 +197,21 @@ class Tunnel:
     def _handle_event(self, event: int) -> None:
         if event & OUT and self._unsent:
             self._send()
-            while self.waiting and not self.is_blocked and self.is_open:
-                stream = next(iter(self.waiting))
-                del self.waiting[stream]
-                stream.handle(OUT)
+            if not self.is_blocked:
+                self._resume()
         if event & ~OUT and self.is_open:
             self._pump()
+
+    def _resume(self) -> None:
+        """Send what has waited while the tunnel was blocked."""
+        while self.waiting and not self.is_blocked and self.is_open:
+            stream = next(iter(self.waiting))
+            del self.waiting[stream]
+            stream.handle(OUT)
+        if self._held:
+            self._queue.append(bytes(self._held))
+            self._held.clear()
+            self._flush()
 
     # -- from the other end
 
@@ -254,6 +285,8 @@ class Tunnel:
         stream = self.streams.get(number)
         if kind == DATA or (kind == OPEN and length <= REQUEST_BYTES_MAX):
             self._number, self._kind, self._missing_bytes = number, kind, length
+            if not length:  # an empty datagram
+                self._receive_part(memoryview(b""))
         elif stream is None and kind in (ACCEPT, REJECT, END, RESET, WINDOW):
             pass  # the stream has already ended on this side
         elif stream is not None and kind == WINDOW:
@@ -327,14 +360,13 @@ class TunnelStream(RelayEnd):
         if size:
             self.send_window -= size
             tunnel.send_frame(self.number, DATA, data[:size])
-            if not self.send_window:
+            if not (self.send_window or self.is_broken):
                 self.other.wait_for(self.other.events & ~IN)
         return size
 
     def send_datagram(self, data: bytes) -> None:
-        """Send a datagram, or drop it if the tunnel is blocked."""
-        if data and not self.tunnel.is_blocked:
-            self.tunnel.send_frame(self.number, DATA, data)
+        """Send a datagram of this flow."""
+        self.tunnel.send_datagram(self.number, data)
 
     def grow_window(self, size: int) -> None:
         """Enlarge the window by ``size`` bytes, and send waiting data."""
@@ -365,13 +397,18 @@ class TunnelStream(RelayEnd):
     def _update_window(self) -> None:
         """Let the other end send more, if the data that it sent is being forwarded."""
         if self.events & IN and self._allowed <= self._window // 2:
-            self._window = (
-                INITIAL_WINDOW if self.loop.is_congested else min(2 * self._window, WINDOW_MAX)
-            )
+            window = min(2 * self._window, WINDOW_MAX)
+            if self.loop.granted_bytes > GRANTED_BYTES_MAX:
+                window = min(window, max(self.other.count_room(), INITIAL_WINDOW))
+            self._resize_window(window)
             increment = self._window - self._allowed
             if increment > 0:
                 self._allowed += increment
                 self.tunnel.send_frame(self.number, WINDOW, length=increment)
+
+    def _resize_window(self, size: int) -> None:
+        self.loop.granted_bytes += size - self._window
+        self._window = size
 
     @property
     def is_open(self) -> bool:
@@ -388,11 +425,12 @@ class TunnelStream(RelayEnd):
     def lost(self) -> None:
         """End the stream after the other end has aborted it or is gone."""
         self._is_lost = True
+        self.drop()
         if not self.is_joined:
-            self.drop()
             self.on_lost()
-        elif not (self.has_ended and self.is_finished):  # else only a slow reader is left
-            self.relay.close()
+        elif not self.is_broken:
+            self.send_window = 0  # `put` then takes the path that discards data
+            self.abort()
 
     def drop(self) -> None:
         """Abort the stream, unless it has ended already."""
@@ -411,11 +449,18 @@ class TunnelStream(RelayEnd):
         self.events, self.is_joined = events, True
         self._update_window()
 
+    def count_room(self) -> int:
+        return 0 if self.tunnel.is_blocked else self.send_window
+
+    def is_delivered(self) -> bool:
+        return True  # RESET follows the data, which the other node then delivers
+
     def shut_down_sending(self) -> None:
         self.tunnel.send_frame(self.number, END)
 
     def release(self) -> None:
         self._is_lost = self._is_lost or (self.has_ended and self.is_finished)
+        self._resize_window(INITIAL_WINDOW)
         self.drop()
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Collection
+from functools import partial
 
 from pyswarm._core.network import Target
 from pyswarm._io.dataplane.mesh.loop import PollLoop
@@ -23,7 +24,8 @@ from pyswarm._io.dataplane.mesh.tunnel import (
     Tunnel,
     TunnelStream,
 )
-from pyswarm._io.dataplane.mesh.udp_proxy import connect_datagrams
+from pyswarm._io.dataplane.mesh.udp_flows import TunnelFlow
+from pyswarm._io.ioutil.host import open_files
 from pyswarm._io.ioutil.net.channel import Channel
 
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
@@ -171,28 +173,22 @@ class TunnelPool:
         def on_located(task_address: SocketAddress | None) -> None:
             if task_address is None:
                 self._answer(stream, peer, request, None)
-                return
-            if request.protocol == "udp":
-                self._serve_datagrams(stream, task_address)
-                return
-            self.places[peer, request] = task_address
-            connect(self.loop, task_address, lambda sock: self._answer(stream, peer, request, sock))
+            elif not stream.is_open:
+                pass  # the other node has given up
+            elif request.protocol == "udp":
+                TunnelFlow(self._node.udp_flows, stream, task_address)
+            elif self.loop.lacks_files():  # the client waits at its own node, for any task
+                self.loop.report(open_files.shortage())
+                stream.answer(is_accepted=False)
+            else:
+                self.places[peer, request] = task_address
+                connect(self.loop, task_address, partial(self._answer, stream, peer, request))
 
         address = self.places.get((peer, request))
         if address is not None:
             on_located(address)
         else:
             self._node.locate(request, on_located, peer=peer)
-
-    def _serve_datagrams(self, stream: TunnelStream, address: SocketAddress) -> None:
-        send_and_close = (
-            connect_datagrams(self.loop, address, stream.send_datagram) if stream.is_open else None
-        )
-        if send_and_close is None:
-            stream.drop()
-            return
-        stream.on_datagram, stream.on_lost = send_and_close
-        stream.answer(is_accepted=True)
 
     def _answer(
         self, stream: TunnelStream, peer: str, request: StreamRequest, task: socket.socket | None

@@ -1,7 +1,7 @@
 """One published UDP port of this node.
 
 All datagrams of a client go to one task, whose answers return to the client. This is a *flow*; it
-ends when it has been idle for :data:`FLOW_IDLE_S`, or when the task ends. The client's next
+ends when it is idle or displaced (:mod:`.udp_flows`), or when the task ends. The client's next
 datagram then starts another flow. Datagrams for tasks of other nodes go through tunnels, each as a
 frame.
 """
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import ClassVar
@@ -19,23 +19,22 @@ from pyswarm._core.network import Port
 from pyswarm._core.network.proxy_protocol import Address, proxy_header
 from pyswarm._io.dataplane.mesh.loop import IN, PollLoop
 from pyswarm._io.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, MeshCallbacks, Proxy
-from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_socket
+from pyswarm._io.dataplane.mesh.sockets import SocketAddress
 from pyswarm._io.dataplane.mesh.task_search import TaskSearch
 from pyswarm._io.dataplane.mesh.tunnel import StreamRequest, TunnelStream
+from pyswarm._io.dataplane.mesh.udp_flows import DATAGRAMS_PER_EVENT, Close, Send
+from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
+from pyswarm.model.limits import MIB, Limit
 
-FLOW_IDLE_S = 60.0
-"""The idle timeout of a flow; Linux's connection tracking uses 30 to 120 s."""
+WAITING = Limit(
+    "UDP clients of a port that wait for a task", 256, "check that the service has a healthy task"
+)
+"""Each keeps trying while no task accepts it, which takes processor time."""
 
-FLOWS_MAX = 16_384  # the most flows of one port; a new flow evicts the least recently used
-SWEEP_S = 5.0  # the interval between searches for idle flows
-DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
+QUEUED_BYTES = Limit("bytes of a port's datagrams that wait for a task", 8 * MIB, WAITING.hint)
+QUEUE_SHARES = 8  # one client can take one of so many parts
+DATAGRAM_OVERHEAD = 64  # the memory that even an empty datagram takes in a queue
 
-QUEUED_MAX = 256
-"""The most datagrams of one client that are queued until its task is found. They are then sent at
-once, and a socket's default buffer holds no more."""
-
-QUEUED_BYTES_MAX = 8 * 1024 * 1024  # the limit for the queues of all clients of one port
-WAITING_MAX = 256  # the most clients that keep trying while no task accepts them
 LATE_ANSWER_S = 5.0  # how long the answers of a stopping task are still forwarded
 
 IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8 if sys.platform == "linux" else 26)  # from 3.12 on
@@ -60,7 +59,6 @@ class UdpProxy(Proxy):
         self.draining: set[Flow] = set()  # flows of stopping tasks, which only forward answers
         self.task_ids: set[str] = set()
         self.queued_bytes: int = 0
-        loop.call_later(SWEEP_S, self._sweep)
 
     def close(self) -> None:
         """Close the port and end all flows at once, since UDP has no end of a connection."""
@@ -83,6 +81,7 @@ class UdpProxy(Proxy):
                 listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
             else:
                 listener.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+        enlarge_receive_buffer(listener)
         self.loop.watch(listener.fileno(), IN, partial(self._receive, listener))
 
     # -- datagrams
@@ -97,38 +96,31 @@ class UdpProxy(Proxy):
             if (flow := self.flows.get(key)) is None:
                 self._start_flow(key, data)
             else:
-                flow.last_active_at = self.loop.now
+                self.callbacks.udp_flows.touch(flow)
                 flow.send(data)
 
     def _start_flow(self, key: FlowKey, data: bytes) -> None:
-        if len(self.flows) >= FLOWS_MAX:
-            min(self.flows.values(), key=lambda flow: flow.last_active_at).give_up()
         flow = self.flows[key] = Flow(self, key)
+        self.callbacks.udp_flows.add(flow)
         flow.send(data)
         flow.begin()
-
-    def _sweep(self) -> None:
-        cutoff = self.loop.now - FLOW_IDLE_S
-        for flow in [flow for flow in self.flows.values() if flow.last_active_at < cutoff]:
-            flow.give_up()
-        if not self.is_closed:
-            self.loop.call_later(SWEEP_S, self._sweep)
 
 
 class Flow(TaskSearch[UdpProxy]):
     """One client and its task. ``send`` queues datagrams until the task is found."""
 
-    __slots__ = ("_close", "_has_ended", "_key", "_queued", "last_active_at", "send", "task_id")
+    __slots__ = ("_close", "_has_ended", "_key", "_queued", "_size", "port", "send", "task_id")
 
     def __init__(self, proxy: UdpProxy, key: FlowKey) -> None:
         super().__init__(proxy)
+        self.port: Hashable = proxy
         self.task_id: str = ""  # set once a task has accepted the client
-        self.last_active_at: float = proxy.loop.now
-        self.send: Callable[[bytes], None] = self._enqueue
+        self.send: Send = self._enqueue
         self._key = key
         self._has_ended = False
         self._queued: list[bytes] = []
-        self._close: Callable[[], None] | None = None
+        self._size = 0  # of the queue
+        self._close: Close | None = None
 
     def begin(self) -> None:
         """Try the next task, unless the flow has ended meanwhile."""
@@ -141,6 +133,7 @@ class Flow(TaskSearch[UdpProxy]):
             return
         self._has_ended = True
         self._stop_waiting()
+        self.proxy.callbacks.udp_flows.remove(self)
         if self in self.proxy.draining:
             self.proxy.draining.remove(self)
         else:
@@ -150,19 +143,27 @@ class Flow(TaskSearch[UdpProxy]):
             self._close()
 
     def _enqueue(self, data: bytes) -> None:
-        total = self.proxy.queued_bytes + len(data)
-        if len(self._queued) < QUEUED_MAX and total <= QUEUED_BYTES_MAX:
-            self.proxy.queued_bytes = total
+        size = len(data) + DATAGRAM_OVERHEAD
+        has_room = self.proxy.queued_bytes + size <= QUEUED_BYTES.maximum
+        if has_room and self._size < QUEUED_BYTES.maximum // QUEUE_SHARES:
+            self.proxy.queued_bytes += size
+            self._size += size
             self._queued.append(data)
+        else:
+            self.proxy.loop.report(QUEUED_BYTES)
 
     def _may_wait(self) -> bool:
         self.proxy.waiting.add(self)
-        return len(self.proxy.waiting) <= WAITING_MAX and super()._may_wait()
+        if len(self.proxy.waiting) > WAITING.maximum:
+            self.proxy.loop.report(WAITING)
+            return False
+        return super()._may_wait()
 
     def _stop_waiting(self) -> list[bytes]:
         """Release this flow's share of the port's limits, and return its queued datagrams."""
         queued, self._queued = self._queued, []
-        self.proxy.queued_bytes -= sum(map(len, queued))
+        self.proxy.queued_bytes -= self._size
+        self._size = 0
         self.proxy.waiting.discard(self)
         return queued
 
@@ -172,17 +173,20 @@ class Flow(TaskSearch[UdpProxy]):
     def _on_located(self, address: SocketAddress | None) -> None:
         assert self.target is not None
         _, client, _ = self._key
-        sock = self.proxy.open_as_client(self.target.task_id, client[0]) if address else None
-        if address and (opened := connect_datagrams(self.proxy.loop, address, self._answer, sock)):
+        table, opened = self.proxy.callbacks.udp_flows, None
+        if address and not self._has_ended and table.find_file():
+            sock = self.proxy.open_as_client(self.target.task_id, client[0])
+            opened = table.connect(address, self._answer, sock)
+        if opened:
             self._on_connected(*opened)
         else:
             self._on_refused()
 
     def _join(self, task: TunnelStream) -> None:
-        task.on_datagram, task.on_lost = self._answer, self._on_lost
+        task.on_datagram, task.on_lost = self._answer, partial(self._on_lost, task)
         self._on_connected(task.send_datagram, task.drop)
 
-    def _on_connected(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
+    def _on_connected(self, send: Send, close: Close) -> None:
         assert self.target is not None
         if self._has_ended or self.target.task_id not in self.proxy.task_ids:
             close()
@@ -200,12 +204,13 @@ class Flow(TaskSearch[UdpProxy]):
 
     def _answer(self, data: bytes) -> None:
         sock, client, local = self._key
-        self.last_active_at = self.proxy.loop.now
+        self.proxy.callbacks.udp_flows.touch(self)
         with suppress(OSError):
             sock.sendmsg([data], _from_address(local), 0, client)
 
-    def _on_lost(self) -> None:
-        self.proxy.balancer.rest(self.task_id, self.proxy.loop.now + AVOID_UNREACHABLE_S)
+    def _on_lost(self, stream: TunnelStream) -> None:
+        if not stream.tunnel.is_open:  # otherwise the task's node has only displaced the flow
+            self.proxy.balancer.rest(self.task_id, self.proxy.loop.now + AVOID_UNREACHABLE_S)
         self.give_up()
 
 
@@ -223,43 +228,3 @@ def _from_address(local: bytes) -> list[tuple[int, int, bytes]]:
     if len(local) == 16:
         return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, local + bytes(4))]
     return [(socket.IPPROTO_IP, IP_PKTINFO, bytes(4) + local + bytes(4))] if local else []
-
-
-def connect_datagrams(
-    loop: PollLoop,
-    address: SocketAddress,
-    answer: Callable[[bytes], None],
-    source: socket.socket | None = None,
-) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
-    """Return functions that send to a task of this host and that end the flow, or None. ``answer``
-    receives the task's datagrams. ``source`` is used in place of a new socket.
-    """
-    host, port = address
-    try:
-        sock, host = (source, host) if source else open_socket(loop, host, socket.SOCK_DGRAM)
-    except OSError:
-        return None
-    sock.setblocking(False)
-    if sock.connect_ex((host, port)):
-        sock.close()
-        return None
-
-    def on_readable(_: int) -> None:
-        for _ in range(DATAGRAMS_PER_EVENT):
-            try:
-                data = sock.recv(65_535)
-            except OSError:
-                return
-            answer(data)
-
-    def send(data: bytes) -> None:
-        with suppress(OSError):  # refused, or the buffer is full: UDP may lose datagrams
-            sock.send(data)
-
-    def close() -> None:
-        if sock.fileno() >= 0:
-            loop.forget(sock.fileno())
-            sock.close()
-
-    loop.watch(sock.fileno(), IN, on_readable)
-    return send, close

@@ -84,13 +84,19 @@ def count_spare() -> int:
     return soft_limit() - reserve() - count
 
 
-def is_half_of_reserve_used(open_fd: int) -> bool:
-    """Return whether that is so, without counting: a new descriptor gets the lowest free number."""
+def estimate_free(open_fd: int) -> int:
+    """Return at most how many files are free, including the reserve. This is quicker than counting
+    them, because a new descriptor gets the lowest free number."""
     try:
         os.close(lowest := os.dup(open_fd))
     except OSError:
-        return True
-    return lowest >= soft_limit() - reserve() // 2
+        return 0
+    return soft_limit() - lowest
+
+
+def is_half_of_reserve_used(open_fd: int) -> bool:
+    """Return whether that is so, without counting."""
+    return estimate_free(open_fd) <= reserve() // 2
 
 
 def shortage() -> Limit:
