@@ -14,10 +14,11 @@ import trio
 from dnslib import EDNS0, QTYPE, RCODE, RR, TXT, A, DNSQuestion, DNSRecord
 
 from pyswarm._core.network import DnsClient, Names, NetworksView
-from pyswarm._io.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, server
+from pyswarm._io.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, places, server
 from pyswarm.model import Network
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
+from support.limits import lower
 
 HOST = "127.0.0.1"
 BACK = DnsClient(("back",))
@@ -189,6 +190,15 @@ async def test_each_address_of_a_service_comes_first_in_turn() -> None:
     assert len({one[0] for one in answers}) == 3
 
 
+def test_every_address_comes_first_for_clients_that_ask_in_a_pattern() -> None:
+    found = NameServer(names(2), Forwarder(ResolvConf))
+    questions = [bytes(DNSRecord.question(name).pack()) for name in ("web", "web", "tasks.web")]
+    rounds = [
+        [said(DNSRecord.parse(found.answer(BACK, one)))[0] for one in questions] for _ in range(40)
+    ]
+    assert [len(set(firsts)) for firsts in zip(*rounds, strict=True)] == [2, 2, 2]
+
+
 async def test_changed_name_is_not_served_from_the_cache() -> None:
     view = NetworksView()
     network = Network("back", NetworkSpec(name="back"))
@@ -285,13 +295,119 @@ def test_arbitrary_messages_do_not_crash_the_server() -> None:
 
 async def test_idle_tcp_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "CLIENT_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(server, "CONNECTIONS_MAX", 3)
+    lower(monkeypatch, server.CONNECTIONS, 3)
     async with served() as at:
         silent = [await trio.open_tcp_stream(*at) for _ in range(6)]
         for one in silent:
             assert await one.receive_some() == b""
             await one.aclose()
         assert said(await ask(at, "db", tcp=True)) == ["10.0.9.9"]
+
+
+async def test_a_new_tcp_client_displaces_an_idle_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "CLIENT_TIMEOUT_S", 10_000)
+    monkeypatch.setattr(places, "TURN_S", 0.01)
+    lower(monkeypatch, server.CONNECTIONS, 2)
+    async with (
+        served() as at,
+        await trio.open_tcp_stream(*at) as busy,
+        await trio.open_tcp_stream(*at) as idle,
+    ):
+        for stream in (busy, idle, busy):
+            await stream.send_all(framed("db"))
+            await forwarder.read_message(stream)
+        assert said(await ask(at, "db", tcp=True)) == ["10.0.9.9"]
+        assert await idle.receive_some() == b""
+
+
+def framed(name: str) -> bytes:
+    data = bytes(DNSRecord.question(name).pack())
+    return len(data).to_bytes(2, "big") + data
+
+
+class Upstream(Forwarder):
+    """Answers after ``delay``, except for names below ``silent.example``."""
+
+    def __init__(self, delay: float = 0.0) -> None:
+        self.delay, self.pending, self.most_pending = delay, 0, 0
+
+    async def ask(self, question: bytes, **options: bool) -> bytes:
+        self.pending += 1
+        self.most_pending = max(self.most_pending, self.pending)
+        try:
+            await trio.sleep(10 if b"silent" in question else self.delay)
+        finally:
+            self.pending -= 1
+        return question[:2] + b"\x81\x80" + question[4:]
+
+
+async def test_a_slow_answer_does_not_delay_the_next_one_of_a_tcp_connection() -> None:
+    both = sockets()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(NameServer(names(), Upstream()).serve, BACK, both)
+        async with await trio.open_tcp_stream(*both[0].getsockname()) as stream:
+            await stream.send_all(framed("a.silent.example") + framed("good.example"))
+            await stream.send_eof()
+            assert b"good" in await forwarder.read_message(stream)
+        nursery.cancel_scope.cancel()
+
+
+class Task:
+    """A task's queries for outside names, without sockets so that time can be virtual."""
+
+    def __init__(self, node: NameServer, nursery: trio.Nursery, delay: float = 0.01) -> None:
+        self.node, self.nursery, self.upstream = node, nursery, Upstream(delay)
+        shares = places.Places(node._forwarded), places.Places(node._connections)
+        self.state = server._ClientState(BACK, self.upstream, *shares)
+        self.answered_after: list[float] = []
+
+    def ask(self, name: str, count: int = 1) -> None:
+        async def ask() -> None:
+            began = trio.current_time()
+            if not (await self.node._forward(self.state, question, by_tcp=False))[3] & 15:
+                self.answered_after.append(trio.current_time() - began)
+
+        question = bytes(DNSRecord.question(name).pack())
+        for _ in range(count):
+            self.nursery.start_soon(ask)
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> NameServer:
+    lower(monkeypatch, server.FORWARDED, 32)
+    return NameServer(names(), Forwarder(ResolvConf))
+
+
+@pytest.mark.virtual_time
+async def test_good_names_resolve_beside_a_stream_and_a_burst_of_unanswered_queries(node) -> None:
+    async with trio.open_nursery() as nursery:
+        task = Task(node, nursery)
+        task.ask("a.silent.example", 200)
+        for _ in range(20):
+            await trio.sleep(0.5)
+            task.ask("good.example")
+            task.ask("b.silent.example", 10)
+    assert sum(seconds < 1.1 for seconds in task.answered_after) == 20
+    assert task.upstream.most_pending == 32 and not node._forwarded.taken
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("count", "delay"), [(64, 0.9), (32, 4.0)])
+async def test_a_burst_of_good_queries_succeeds(node, count: int, delay: float) -> None:
+    async with trio.open_nursery() as nursery:
+        task = Task(node, nursery, delay)
+        task.ask("good.example", count)
+    assert len(task.answered_after) == count
+
+
+@pytest.mark.virtual_time
+async def test_a_task_that_fills_the_pool_of_its_node_delays_no_other(node) -> None:
+    async with trio.open_nursery() as nursery:
+        Task(node, nursery).ask("a.silent.example", 60)
+        await trio.sleep(0.1)
+        other = Task(node, nursery)
+        other.ask("good.example", 10)
+    assert len(other.answered_after) == 10 and max(other.answered_after) < 0.1
 
 
 def test_resolv_conf_is_read_as_the_c_library_does() -> None:

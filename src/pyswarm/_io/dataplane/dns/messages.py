@@ -34,7 +34,8 @@ UDP_BYTES_MAX = 4096
 TCP_BYTES_MAX = 65_535
 
 RECORDS_MAX = 2000
-"""The most addresses in one answer: more would not fit into a DNS message."""
+"""The most addresses in one answer: more would not fit into a DNS message. Each answer begins at
+another address, so every task still gets clients."""
 
 TTL_S = 0  # clients must not cache answers: a task may be gone the next moment
 HEAD_BYTES = 12

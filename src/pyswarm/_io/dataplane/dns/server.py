@@ -7,6 +7,7 @@ until :meth:`NameServer.serve` is cancelled.
 
 from __future__ import annotations
 
+import random
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
@@ -19,31 +20,31 @@ from pyswarm._core.network import Answer, DnsClient, Names, answer as answer_of
 from pyswarm._io.dataplane.dns import messages
 from pyswarm._io.dataplane.dns.forwarder import Forwarder, read_message
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuestion
+from pyswarm._io.dataplane.dns.places import Places, Pool
 from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
+from pyswarm.model.limits import Limit, Observe
 
-FORWARDED_MAX = 64  # questions of one client that are forwarded at once; each takes a socket
-WAITING_MAX = 1024  # questions of one client that wait to be forwarded; more are refused
-CONNECTIONS_MAX = 64  # TCP connections of one client; more are closed
+FORWARDED = Limit(
+    "DNS queries that a node forwards at once", 1024, "check that the upstream DNS servers answer"
+)
+CONNECTIONS = Limit("TCP connections to a node's DNS server", 1024, "close idle connections")
+QUERY_RATE = Limit("DNS queries of a task in one second", 5000, "cache answers in the task")
+"""Further ones wait for the next second: they would take processor time from the node itself."""
+
 CLIENT_TIMEOUT_S = 10.0  # the timeout for a TCP client to send a question or to read its answer
-
-QUESTIONS_PER_S = 5000
-"""The rate limit for one client. Further questions are dropped for the rest of the second: they
-would take processor time from the node itself."""
-
 ACCEPT_PAUSE_S = 0.1  # the pause in accepting clients when the process can open no more files
 CACHED_MAX = 1024  # encoded answers in the cache, which any change of the names empties
 
 
 @attrs.define(eq=False)
 class _ClientState:
-    """One client's forwarder and connections, with their limits."""
+    """One client's forwarder and places."""
 
     client: DnsClient
     forwarder: Forwarder
-    forwarded: trio.CapacityLimiter = attrs.field(
-        factory=lambda: trio.CapacityLimiter(FORWARDED_MAX)
-    )
-    tcp_connections: int = 0
+    forwarded: Places
+    connections: Places
     is_internal: bool = False
     """Once set, it stays set: the node may forget a network before the task has ended."""
 
@@ -51,15 +52,21 @@ class _ClientState:
 class NameServer:
     """Answers DNS questions from ``names``, and forwards all others to ``forwarder``."""
 
-    def __init__(self, names: Names, forwarder: Forwarder) -> None:
+    def __init__(
+        self, names: Names, forwarder: Forwarder, observe: Observe = lambda *event: None
+    ) -> None:
         self._names = names
         self._forwarder = forwarder
-        self._rotation = 0
+        self._observe = observe
+        self._forwarded, self._connections = Pool(FORWARDED, observe), Pool(CONNECTIONS, observe)
         self._cache: dict[tuple[DnsClient, bytes, bool], bytes] = {}
+        self._rotations: dict[tuple[DnsClient, str, str], list[int]] = {}
+        self._random = random.Random()
 
     def changed(self) -> None:
         """Empty the cache of answers, since the names have changed."""
         self._cache.clear()
+        self._rotations.clear()
 
     def answer(self, asker: DnsClient, data: bytes, *, by_tcp: bool = False) -> bytes | None:
         """Return the answer to the message ``data``, None if it must be forwarded, or b"" if it
@@ -75,26 +82,35 @@ class NameServer:
         result = answer_of(self._names, asker, question.name, question.kind)
         if result is None:
             return None
-        reply = self._write(question, result, by_tcp=by_tcp)
-        if len(result.records) <= 1 and len(self._cache) < CACHED_MAX:
+        size = TCP_BYTES_MAX if by_tcp else question.size
+        if len(result.records) > 1:
+            rotation = self._next_rotation(asker, question, len(result.records))
+            return messages.encode_answer(question, result, size=size, rotation=rotation)
+        reply = messages.encode_answer(question, result, size=size)
+        if len(self._cache) < CACHED_MAX:
             self._cache[key] = reply[2:]
         return reply
 
-    def _write(self, question: DnsQuestion, answer: Answer, *, by_tcp: bool) -> bytes:
-        self._rotation += 1
-        size = TCP_BYTES_MAX if by_tcp else question.size
-        return messages.encode_answer(question, answer, size=size, rotation=self._rotation)
+    def _next_rotation(self, asker: DnsClient, question: DnsQuestion, count: int) -> int:
+        """Return the record to begin with. Each comes first once in a round, and the rounds are
+        shuffled, because clients that ask in a regular pattern would always get the same one."""
+        remaining = self._rotations.setdefault((asker, question.name.lower(), question.kind), [])
+        if not remaining:
+            remaining += self._random.sample(range(count), count)
+        return remaining.pop()
 
     async def serve(
         self, asker: DnsClient, sockets: Iterable[socket.socket], forwarder: Forwarder | None = None
     ) -> None:
         """Answer ``asker`` on these bound UDP sockets and listening TCP sockets, and close them at
         the end. ``forwarder`` overrides the default forwarder, which uses the host's servers."""
-        state = _ClientState(asker, forwarder or self._forwarder)
+        places = Places(self._forwarded), Places(self._connections)
+        state = _ClientState(asker, forwarder or self._forwarder, *places)
         state.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
                 fork.close_on_fork(sock).setblocking(False)
+                enlarge_receive_buffer(sock)
                 serve = self._serve_udp if sock.type == socket.SOCK_DGRAM else self._accept_tcp
                 nursery.start_soon(serve, state, trio.socket.from_stdlib_socket(sock))
 
@@ -120,8 +136,9 @@ class NameServer:
                         continue  # an earlier client is gone
                     now = int(trio.current_time())
                     second, question_count = now, question_count + 1 if now == second else 1
-                    if question_count > QUESTIONS_PER_S:
-                        continue
+                    if question_count > QUERY_RATE.maximum:
+                        QUERY_RATE.reached(self._observe)
+                        await trio.sleep_until(second + 1)
                     reply = self.answer(state.client, data)
                     if reply is None:
                         nursery.start_soon(self._forward_datagram, state, sock, data, address)
@@ -138,16 +155,16 @@ class NameServer:
 
     async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
         state.is_internal = state.is_internal or self._is_internal(state.client)
-        if state.forwarded.statistics().tasks_waiting >= WAITING_MAX:
-            return messages.encode_error(data, "REFUSED")
-        async with state.forwarded:
+        reply = messages.encode_error(data, "SERVFAIL")
+        with state.forwarded.claim() as place:
+            await place.granted.wait()
             # Forwarding from the host would let a task leak data out of an internal network.
             reply = await state.forwarder.ask(data, by_tcp=by_tcp, is_internal=state.is_internal)
         if reply[3] & 15:
             # After NXDOMAIN for one type, such as MX, clients do not ask for the name's addresses.
             question = messages.parse_question(data)
             if answer_of(self._names, state.client, question.name) is not None:
-                return self._write(question, Answer(), by_tcp=by_tcp)
+                return messages.encode_answer(question, Answer(), size=question.size)
         return reply
 
     # -- TCP
@@ -161,31 +178,44 @@ class NameServer:
                     except OSError:
                         await trio.sleep(ACCEPT_PAUSE_S)
                         continue
-                    if state.tcp_connections >= CONNECTIONS_MAX:
-                        sock.close()
+                    # Further clients wait in the backlog until this one has a place.
+                    await nursery.start(self._serve_tcp_client, state, sock)
+
+    async def _serve_tcp_client(
+        self, state: _ClientState, sock: trio.socket.SocketType, task_status: trio.TaskStatus[None]
+    ) -> None:
+        """Answer a connection's questions. A slow answer does not delay later ones (RFC 7766)."""
+        sending = trio.Lock()
+
+        async def send(reply: bytes) -> None:
+            try:
+                async with sending:
+                    with trio.fail_after(CLIENT_TIMEOUT_S):
+                        await stream.send_all(len(reply).to_bytes(2, "big") + reply)
+            except (trio.BrokenResourceError, trio.TooSlowError):
+                place.scope.cancel()
+
+        async def forward(data: bytes) -> None:
+            await send(await self._forward(state, data, by_tcp=True))
+
+        with sock, state.connections.claim() as place:
+            await place.granted.wait()
+            task_status.started()
+            stream = trio.SocketStream(sock)
+            async with trio.open_nursery() as nursery:
+                while data := await _read_question(stream):
+                    state.connections.renew(place)
+                    if (reply := self.answer(state.client, data, by_tcp=True)) is None:
+                        async with sending:  # a client that reads no answers must not add to them
+                            nursery.start_soon(forward, data)
+                    elif reply:
+                        await send(reply)
                     else:
-                        state.tcp_connections += 1
-                        nursery.start_soon(self._serve_tcp_client, state, trio.SocketStream(sock))
+                        break
 
-    async def _serve_tcp_client(self, state: _ClientState, stream: trio.SocketStream) -> None:
-        try:
-            async with stream:
-                while await self._exchange(state, stream):
-                    pass
-        except (OSError, EOFError, trio.BrokenResourceError, trio.TooSlowError):
-            pass
-        finally:
-            state.tcp_connections -= 1
 
-    async def _exchange(self, state: _ClientState, stream: trio.SocketStream) -> bool:
-        """Answer one question; return whether another one may follow."""
-        with trio.fail_after(CLIENT_TIMEOUT_S):
-            data = await read_message(stream)
-        reply = self.answer(state.client, data, by_tcp=True)
-        if reply is None:
-            reply = await self._forward(state, data, by_tcp=True)
-        if not reply:
-            return False
-        with trio.fail_after(CLIENT_TIMEOUT_S):
-            await stream.send_all(len(reply).to_bytes(2, "big") + reply)
-        return True
+async def _read_question(stream: trio.SocketStream) -> bytes:
+    """Return a TCP client's next message, or b"" if it sends no more."""
+    with suppress(EOFError, trio.BrokenResourceError), trio.move_on_after(CLIENT_TIMEOUT_S):
+        return await read_message(stream)
+    return b""

@@ -1,0 +1,92 @@
+"""Places for the work of DNS clients that takes a socket: forwarded queries and TCP connections.
+
+Each client has a share of places of its own. Beyond it, the clients of a node compete for a pool.
+A client that finds no place waits for its own work, and never for that of another client.
+
+Unanswered queries must not keep good ones out. So while some of a client's work waits, its oldest
+holder loses its place after a second. The newest waiter comes first, because resolvers give up
+after a few seconds.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import inf
+
+import attrs
+import trio
+
+from pyswarm._io.ioutil.host import open_files
+from pyswarm.model.limits import Limit, Observe
+
+TURN_S = 1.0  # how long a holder keeps its place while others wait
+SHARES = 16  # a client's own share is one of so many parts of the limit
+
+
+@attrs.define(eq=False)
+class Pool:
+    """Counts the places that all clients of a node hold."""
+
+    limit: Limit
+    observe: Observe
+    taken: int = 0
+
+
+@attrs.define(eq=False)
+class Place:
+    """A claim to a place. ``scope`` is cancelled if it loses the place, or its turn."""
+
+    scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    granted: trio.Event = attrs.Factory(trio.Event)
+
+
+class Places:
+    """One client's part of a pool. As many of its claims may wait as the limit has places."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._holders: OrderedDict[Place, float] = OrderedDict()  # since when; the oldest first
+        self._waiters: OrderedDict[Place, None] = OrderedDict()
+
+    @contextmanager
+    def claim(self) -> Iterator[Place]:
+        """Claim a place for the block, which must first wait until it is granted."""
+        pool, place = self._pool, Place()
+        self._waiters[place] = None
+        try:
+            self._hand_out()
+            if self._waiters:
+                pool.limit.reached(pool.observe)
+            if len(self._waiters) > pool.limit.maximum:
+                self._waiters.popitem(last=False)[0].scope.cancel()
+            with place.scope:
+                yield place
+        finally:
+            self._waiters.pop(place, None)
+            if self._holders.pop(place, None) is not None:
+                pool.taken -= 1
+            self._hand_out()
+
+    def renew(self, place: Place) -> None:
+        """Note that a holder has made progress."""
+        place.scope.deadline = inf
+        self._holders[place] = trio.current_time()
+        self._holders.move_to_end(place)
+        self._hand_out()
+
+    def _hand_out(self) -> None:
+        while self._waiters and self._has_room():
+            place, _ = self._waiters.popitem()
+            self._holders[place] = trio.current_time()
+            self._pool.taken += 1
+            place.granted.set()
+        if self._holders:
+            oldest, since = next(iter(self._holders.items()))
+            oldest.scope.deadline = since + TURN_S if self._waiters else inf
+
+    def _has_room(self) -> bool:
+        maximum = self._pool.limit.maximum
+        is_within_share = len(self._holders) < max(maximum // SHARES, 1)
+        return is_within_share or self._pool.taken < min(maximum, open_files.reserve())
