@@ -182,7 +182,7 @@ MODULES = {
     "runtime.executors.supervised": "executors.process.supervised",
     "runtime.executors.supervisor": "executors.process.supervisor",
     "runtime.executors.surroundings": "executors.process.sandbox_plan",
-    "runtime.executors.tasknames": "_io.dataplane.hosts_files",
+    "runtime.executors.tasknames": "_io.dataplane.task_names",
     "runtime.executors.thread": "_io.ioutil.thread",
     "runtime.executors.usage": "_io.ioutil.host.process_table",
     "runtime.executors.volumemounts": "executors.process.volume_mounts",

@@ -62,9 +62,9 @@ from pyswarm._core.node.coordination.listeners import Interest, Listeners
 from pyswarm._core.store import Commit, Store
 from pyswarm._io.dataplane.attachments import NetworkAttachments
 from pyswarm._io.dataplane.host_ports import HostPorts
-from pyswarm._io.dataplane.hosts_files import TaskNames
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.dataplane.rootless import NodeNetworks
+from pyswarm._io.dataplane.task_names import TaskNames
 from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm._io.ioutil.host.disk_space import DiskSpace
 from pyswarm._io.ioutil.host.temporary import has_temporary_directory
@@ -183,7 +183,7 @@ class RunningNode:
 
     def _create_data_plane(self, network: Network) -> None:
         self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
-        self.names: TaskNames = TaskNames(self.networks, self.disk.path)
+        self.names: TaskNames = TaskNames(self.networks, self.disk.path, self.observe)
         self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self.observe)
         self.attachments: NetworkAttachments = NetworkAttachments(self.overlay, self.names)
         # Real sockets cannot be served while a test's clock jumps.

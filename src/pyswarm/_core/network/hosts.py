@@ -8,15 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm._core.network.answers import TASKS, DnsClient
+from pyswarm._core.network.answers import TASKS, DnsClient, answer
 from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
 from pyswarm._core.network.topology import ChangeKey, NetworkView
+from pyswarm.model.limits import Limit
 from pyswarm.model.session import NetworkMember
 
-LINES_MAX = 5000
-"""The most lines in a hosts file, since the C library scans the whole file for each lookup. The DNS
-server knows the remaining names."""
+LINES = Limit(
+    "lines of the swarm's names in a hosts file", 5000, "the DNS server knows the remaining names"
+)
+"""The C library scans the whole file for each lookup."""
 
 
 class HostsTable:
@@ -29,7 +31,9 @@ class HostsTable:
         self._names = names
         self._client = client
         self._stale = dict.fromkeys(names.all_of(client.networks))
-        self._text = ""
+        self.revision: int = 0  # it grows with every change of the names
+        self.is_truncated: bool = False  # whether the last text lacks lines
+        self._text = self._single_text = ""
         self._virtual_ips: dict[str, str] = {}
         self._service_lines: dict[str, str] = {}
         self._task_lines: dict[str, str] = {}
@@ -40,12 +44,27 @@ class HostsTable:
         """Record that the object with this key has changed. ``names`` are its old and new names."""
         network_id, _, id = key
         self._addresses[network_id].pop(id, None)
-        self._stale.update({name: None for name in names if not name.endswith(REVERSE)})
+        changed = {name: None for name in names if not name.endswith(REVERSE)}
+        self._stale.update(changed)
+        self.revision += bool(changed)
 
     def text(self) -> str:
         """Return the lines. Services come first, so that the line limit drops them last."""
         self._refresh()
         return self._text
+
+    def text_beside_dns(self, listed: Iterable[str]) -> str:
+        """Return the lines for a resolver that also asks the DNS server. They leave names with
+        several addresses to that server, which varies their order, and because c-ares drops a line
+        whose address has another name too. But resolvers do not ask for names that the file has
+        ``listed`` elsewhere, so those keep all their lines."""
+        self._refresh()
+        kept = (self._service_lines.get(name) or self._task_lines.get(name, "") for name in listed)
+        return "".join([lines for lines in kept if lines.count("\n") > 1]) + self._single_text
+
+    def knows(self, name: str) -> bool:
+        """Return whether the swarm answers for a name, even if the name has no line."""
+        return answer(self._names, self._client, name, "A") is not None
 
     def virtual_ips(self) -> dict[str, str]:
         """Return the virtual IP of each service that has one, by name and by alias."""
@@ -58,10 +77,11 @@ class HostsTable:
         for name in self._stale:
             self._render(name)
         self._stale = {}
-        text = "".join([*self._service_lines.values(), *self._task_lines.values()])
-        if text.count("\n") > LINES_MAX:
-            text = text[: -len(text.split("\n", LINES_MAX)[-1])]
-        self._text = text
+        by_name = [*self._service_lines.values(), *self._task_lines.values()]
+        text = "".join(by_name)
+        self._text = _truncate(text)
+        self._single_text = _truncate("".join([one for one in by_name if one.count("\n") == 1]))
+        self.is_truncated = len(self._text) < len(text)
 
     def _render(self, name: str) -> None:
         for table in (self._virtual_ips, self._service_lines, self._task_lines):
@@ -97,6 +117,12 @@ class HostsTable:
         if self._client.on_loopback:
             return [loopback_of(network.network, address) for address in ipv4]
         return ipv4
+
+
+def _truncate(text: str) -> str:
+    if text.count("\n") <= LINES.maximum:
+        return text
+    return text[: -len(text.split("\n", LINES.maximum)[-1])]
 
 
 def _lines(addresses: list[str], name: str) -> str:

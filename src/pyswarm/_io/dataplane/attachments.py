@@ -17,8 +17,8 @@ import trio
 
 from pyswarm._core.agent import Operation, Perform, Started, TaskFailed
 from pyswarm._core.network import DnsClient
-from pyswarm._io.dataplane.hosts_files import TaskNames
 from pyswarm._io.dataplane.overlay import TaskNetworks
+from pyswarm._io.dataplane.task_names import TaskNames
 from pyswarm._io.ioutil import fork
 from pyswarm.model import Task
 

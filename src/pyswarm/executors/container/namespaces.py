@@ -32,7 +32,8 @@ import trio
 from pyswarm._core.agent import TaskContext, TaskFailed, TaskFile, TemporaryFailure
 from pyswarm._core.agent.executor import Attachment
 from pyswarm._io.dataplane.host_ports import in_namespace
-from pyswarm._io.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
+from pyswarm._io.dataplane.hosts_files import HOSTS, hosts_file
+from pyswarm._io.dataplane.task_names import NAMESPACE_DNS_ADDRESS
 from pyswarm._io.docker_client.engine import (
     EngineClient,
     EngineRefusal,

@@ -28,11 +28,19 @@ CHECK_S = 5.0  # how often a supervisor without a node checks that it can still 
 
 class Handover:
     """The supervisor's side of live restore. ``kept`` are temporary directories that the task
-    needs."""
+    needs. ``hosts_files`` are its complete and its partial hosts file, if it has them."""
 
     def __init__(
-        self, directory: str, kept: "list[str]", record: str, stop_signal: int, grace_s: float
+        self,
+        directory: str,
+        kept: "list[str]",
+        hosts_files: "list[str]",
+        record: str,
+        stop_signal: int,
+        grace_s: float,
     ) -> None:
+        self.hosts_files = hosts_files
+        self.hosts_fds: list[int] = []
         self.stop_signal = stop_signal
         self.grace_s = grace_s
         self.inode: int = 0  # the socket's inode
@@ -54,6 +62,11 @@ class Handover:
                     fcntl.flock(self.locks[-1], fcntl.LOCK_SH | fcntl.LOCK_NB)
                 except OSError:
                     pass  # a cleaner of temporary files has removed it
+        for path in self.hosts_files:  # opened now, since the task's mount outlasts their names
+            try:
+                self.hosts_fds.append(os.open(path, os.O_RDWR | os.O_NOFOLLOW))
+            except OSError:
+                pass  # a cleaner has removed it
         os.chdir(self.directory)  # the whole path may be too long for a socket's address
         self.listener.bind(SOCKET)
         self.inode = os.stat(SOCKET).st_ino
@@ -72,6 +85,18 @@ class Handover:
         except OSError:
             return False
         return True
+
+    def complete_hosts(self) -> None:
+        """Add the names to the task's ``/etc/hosts`` that it has left to the node's DNS server."""
+        if len(self.hosts_fds) < 2:
+            return
+        complete, partial = self.hosts_fds
+        try:
+            data = os.pread(complete, os.fstat(complete).st_size, 0)
+            os.pwrite(partial, data, 0)
+            os.ftruncate(partial, len(data))
+        except OSError:
+            pass  # with a full disk, these names resolve again when the node is back
 
     def due_signal(self) -> int:
         """Return the signal to send now to a task whose node is away, or 0: the stop signal once no

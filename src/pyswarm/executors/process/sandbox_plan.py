@@ -11,14 +11,14 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
 import attrs
 
 from pyswarm._core.agent.executor import TaskContext
-from pyswarm._io.dataplane.hosts_files import hosts_file, read_host_entries, with_host_entries
+from pyswarm._io.dataplane.hosts_files import PARTIAL, host_lines, hosts_file, read_host_entries
 from pyswarm._io.ioutil.host.capabilities import capabilities_to_drop, capability_numbers
 from pyswarm._io.ioutil.host.paths import make_directory, native_path
 from pyswarm._io.ioutil.host.task_identity import SOCKET_TARGET
@@ -50,6 +50,7 @@ PRIVATE_PROPAGATIONS = ("", "rprivate", "private")
 FOLLOWING_PROPAGATIONS = ("slave", "rslave", "shared", "rshared")
 
 NSSWITCH = Path("/etc/nsswitch.conf")
+_NSS_HOSTS = re.compile(r"^[ \t]*hosts:([^#\n]*)", re.MULTILINE)
 _NSS_RESOLVE = re.compile(r"^([ \t]*hosts:[^#\n]*?)\bresolve\b(?:[ \t]*\[.*?\])?(.*)", re.MULTILINE)
 
 MOUNTED_MAX = 200
@@ -306,14 +307,18 @@ def _plan_etc_files(task: TaskContext, directory: Path) -> list[PlannedMount]:
     dns_server = server if port == "53" else ""  # resolv.conf cannot name another port
     shared_hosts = task.env.get("PYSWARM_HOSTS", "")
     lacks_hostname = container.hostname and os.path.basename(shared_hosts) != task.id
+    targets = (*task.files, *(mount.target for mount in container.mounts))
     if shared_hosts and not (dns_server and lacks_hostname):
+        asks_server = dns_server and _uses_resolv_conf(targets)
+        if asks_server and os.path.exists(shared_hosts + PARTIAL):  # a service may name any file
+            shared_hosts += PARTIAL
         planned.append(_bind(shared_hosts, "/etc/hosts", read_only=True))  # other tasks share it
     elif container.hosts or container.hostname:
-        entries = "" if dns_server else read_host_entries()  # they could hide a service's name
-        texts["hosts"] = with_host_entries(hosts_file(task), entries)
+        entries = [] if dns_server else read_host_entries()  # they could hide a service's name
+        head = hosts_file(task)
+        texts["hosts"] = head + host_lines(entries, head)
     if dns_server or (dns is not None and (dns.nameservers or dns.search or dns.options)):
         texts["resolv.conf"] = resolver_file(container, dns_server)
-        targets = (*task.files, *(mount.target for mount in container.mounts))
         if str(NSSWITCH) not in targets and (text := nsswitch_file()):
             texts[NSSWITCH.name] = text
     for name, text in texts.items():
@@ -324,13 +329,26 @@ def _plan_etc_files(task: TaskContext, directory: Path) -> list[PlannedMount]:
     return planned
 
 
+def _uses_resolv_conf(targets: Sequence[str]) -> bool:
+    """Return whether a task with mounts at ``targets`` surely asks the server that the node puts
+    into its ``resolv.conf``."""
+    if "/etc/resolv.conf" in targets or str(NSSWITCH) in targets:
+        return False
+    line = _NSS_HOSTS.search(_read_nsswitch())
+    return line is None or not {"dns", "resolve"}.isdisjoint(line[1].split())
+
+
+def _read_nsswitch() -> str:
+    try:
+        return NSSWITCH.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""
+
+
 def nsswitch_file() -> str:
     """Return the host's ``nsswitch.conf`` with DNS in place of nss-resolve, or "" if the host does
     not use that module. It asks systemd-resolved directly, and ignores a task's ``resolv.conf``."""
-    try:
-        text = NSSWITCH.read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return ""
+    text = _read_nsswitch()
     if (match := _NSS_RESOLVE.search(text)) is None:
         return ""
     has_dns = re.search(r"\bdns\b", match[0].partition("#")[0])

@@ -99,6 +99,8 @@ class Launch:
     """Where a later node finds the supervisor; "" if the task ends with its node."""
     kept: tuple[str, ...] = ()
     """The temporary directories that must stay while the node is away."""
+    hosts_files: tuple[str, ...] = ()
+    """The task's complete hosts file and its partial one, if the node maintains them."""
     record: str = attrs.field(default="", repr=False)
     """What the supervisor tells a later node about the task."""
     stop_signal: int = 0

@@ -8,15 +8,19 @@ from functools import partial
 import pytest
 import trio
 
-from e2e._api.sdk import crowding
+from e2e._api.sdk import crowded_traffic, crowding
 from pyswarm import Cluster
 from pyswarm._api.control import guard, server as control_server
 from pyswarm._api.docker_server import execs, server as engine_server
 from pyswarm._api.sdk.backends.local import incidents, task_credentials
 from pyswarm._api.web import server as web_server
+from pyswarm._core.network import hosts
 from pyswarm._core.node.base import config
 from pyswarm._core.node.coordination import work_records
 from pyswarm._core.node.turns import supervisor
+from pyswarm._io.dataplane import hosts_files
+from pyswarm._io.dataplane.dns import server as dns_server
+from pyswarm._io.dataplane.mesh import loop, tcp_proxy, tunnel, udp_flows, udp_proxy
 from pyswarm._io.ioutil import user_calls
 from pyswarm._io.ioutil.host import open_files
 from pyswarm._io.ioutil.net import listener
@@ -51,9 +55,22 @@ ROWS = [  # the limits to lower, of which the first must be reached, and the loa
     ((web_server.VIEWS,), crowding.open_log_views),
     ((user_calls.HUNG_CALLS,), crowding.hang_for_one_secret),
     ((work_records.RECORDS,), crowding.fail_many_singletons),
+    ((loop.WAITING_BYTES,), crowded_traffic.pause_downloads),
+    ((tcp_proxy.PENDING,), crowded_traffic.connect_without_a_task),
+    ((udp_flows.FLOWS,), crowded_traffic.use_many_source_ports),
+    ((udp_proxy.WAITING,), crowded_traffic.send_without_a_task),
+    ((udp_proxy.QUEUED_BYTES,), crowded_traffic.send_without_a_task),
+    ((tunnel.HELD_BYTES,), crowded_traffic.outrun_the_link),
+    ((dns_server.FORWARDED,), crowded_traffic.query_a_silent_domain),
+    ((dns_server.QUERY_RATE,), crowded_traffic.query_in_a_loop),
+    ((dns_server.CONNECTIONS,), crowded_traffic.idle_at_the_dns_server),
+    ((hosts.LINES,), crowded_traffic.name_many_tasks),
+    ((hosts_files.OWN_FILES,), crowded_traffic.name_many_tasks),
+    ((hosts_files.HOST_LINES,), crowded_traffic.block_many_hosts),
 ]
 WITHOUT_LOAD = [supervisor.SUSPECTS]  # only a bug reaches it
 SMALL = 2
+LARGER = {udp_flows.FLOWS.quantity: 4, udp_proxy.QUEUED_BYTES.quantity: 4000}
 
 
 @pytest.fixture(autouse=True)
@@ -105,7 +122,7 @@ async def test_a_bystander_is_served_beside_a_caller_at_a_limit(
 ):
     limit = limits[0]
     for one in limits:
-        lower(monkeypatch, one, SMALL)
+        lower(monkeypatch, one, LARGER.get(one.quantity, SMALL))
     if load is crowding.stall_reads_and_followers:
         monkeypatch.setattr(log_places, "STALLED_S", 0.3)
     if limit is FILES:

@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from pyswarm._core.network import Answer, DnsClient, Names, NetworksView, answer
-from pyswarm._core.network.hosts import LINES_MAX, HostsTable
+from pyswarm._core.network.hosts import LINES, HostsTable
 from pyswarm.model.session import NetworkNews, NetworkService
 from support.network_names import BACK, network, task
 
@@ -159,10 +159,10 @@ def test_a_hosts_table_agrees_with_dns_after_every_change(
 
 
 def test_hosts_table_at_its_line_limit_keeps_the_service_names(view: NetworksView) -> None:
-    many = tuple(task("db", n, f"10.1.{n // 250}.{n % 250}") for n in range(LINES_MAX // 2 + 9))
+    many = tuple(task("db", n, f"10.1.{n // 250}.{n % 250}") for n in range(LINES.maximum // 2 + 9))
     view.learn([NetworkNews("back", members=many)])
     lines = HostsTable(Names(view), DnsClient(("back", "front"))).text().splitlines()
-    assert len(lines) == LINES_MAX and "10.0.2.3\tlb" in lines
+    assert len(lines) == LINES.maximum and "10.0.2.3\tlb" in lines
 
 
 def test_a_starting_task_has_only_its_host_name_and_yields_it_to_a_healthy_task(view) -> None:

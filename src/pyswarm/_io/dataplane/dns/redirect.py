@@ -14,8 +14,8 @@ from typing import Any
 
 from pyswarm._io.dataplane.dns.forwarder import Forwarder, family_of
 from pyswarm._io.dataplane.dns.resolvconf import PORT, ResolvConf
-from pyswarm._io.dataplane.hosts_files import NAMESPACE_DNS_ADDRESS, open_dns_sockets
 from pyswarm._io.dataplane.overlay import filters
+from pyswarm._io.dataplane.task_names import NAMESPACE_DNS_ADDRESS, open_dns_sockets
 
 RunInside = Callable[[Callable[[], Sequence[Any]]], Awaitable[Sequence[Any]]]
 """Calls a function in the namespace; returns an empty sequence if the namespace is gone."""
