@@ -72,7 +72,7 @@ def summary(what: str, answers: list[Answer], workload: str) -> Row:
 
 
 def measure(
-    first: int = 1001, count: int = 40, priorities: bool = False, accept_simulated: bool = False
+    first: int = 2001, count: int = 40, priorities: bool = False, accept_simulated: bool = False
 ) -> Iterator[Row]:
     options = {"accept_simulated": True} if accept_simulated else {}
     by_question, by_load = (
