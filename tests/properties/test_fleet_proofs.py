@@ -21,10 +21,7 @@ from pyswarm.testing.placement.few_losses import FewLosses
 from pyswarm.testing.placement.fleets import _Maintenance
 from pyswarm.testing.placement.survival import failure_domains
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.filterwarnings("ignore::pyswarm.errors.PlacementWarning"),
-]
+pytestmark = pytest.mark.filterwarnings("ignore::pyswarm.errors.PlacementWarning")
 
 NAMES = ["db", "api", "web", "batch"]
 
@@ -196,6 +193,22 @@ def check_release(seed):
     return check_bounds(fleet.deploy(*specs)._step)
 
 
+@pytest.mark.parametrize(
+    ("check", "seed"),
+    [
+        (check_drains, 18),  # the waiting tasks do not fit on the returning nodes
+        (check_drains, 40),  # an unwanted neighbour blocks a node
+        (check_drains, 46),  # a victim waits, although it had no task on the drained nodes
+        (check_losses, 3333),  # a victim has more tasks in a zone than its limit allows
+        (check_release, 189),  # the previous run of a job still holds its room
+        (check_release, 415),  # an update finds no room despite its priority
+    ],
+)
+def test_nothing_false_is_proved_in_a_known_difficult_case(check, seed):
+    check(seed)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("check", [check_drains, check_losses, check_release])
 @pytest.mark.seeds("seed", range(8), others=pytest.mark.release)
 def test_what_is_proved_holds_in_every_order(check, seed):

@@ -108,6 +108,74 @@ def fleet_of(nodes, services, existing):
     return p.fleet(given.nodes, given.services, existing=given.existing)
 
 
+def not_in_the_zone_of_db(node, group):
+    taken = [task.node_id[0] for task in group.cluster.tasks_of("db")]
+    return group.service_name != "web" or node.id[0] not in taken
+
+
+@pytest.mark.parametrize(("rule", "spare"), [(not_beside_db, 1), (not_in_the_zone_of_db, 3)])
+def test_a_displaced_task_can_change_the_answer_of_a_filter(rule, spare):
+    nodes = [p.node(name, labels={"rack": 1}) for name in "ab"]
+    fleet = p.fleet(
+        [*nodes, *p.nodes(spare, "c")], [p.service("db"), p.service("web")], filters=[rule]
+    )
+    with pytest.raises(AssertionError, match="web lacks 1"):
+        fleet.assert_survives(any_of="rack")
+
+
+def test_a_filter_may_refuse_an_updated_task_the_room_that_its_slot_has_kept(only_proofs):
+    old, new = (service_spec("web", image=image, replicas=4, reserve_cpu=1) for image in "ab")
+    fleet = p.fleet(p.nodes(2, cpus=2), [old], filters=[not_beside_db])
+    fleet.assert_rolls_out(new, accept_simulated=True)
+    with pytest.raises(p.UnprovedWarning, match="no proof for web,"):
+        fleet.assert_rolls_out(new)
+
+
+def test_a_task_with_two_devices_uses_up_two():
+    nodes = [p.node("a", generic={"gpu": 6})]
+    fleet = p.fleet(nodes, [p.service("model", replicas=3, generic={"gpu": 2})]).settled()
+    with pytest.raises(AssertionError, match="loss of a, model lacks 1"):
+        fleet.add(p.node("b", generic={"gpu": 4})).assert_survives()
+
+
+def beside_x(node, group):
+    return group.service_name != "y" or any(t.service_name == "x" for t in node.tasks.values())
+
+
+@pytest.mark.parametrize(
+    ("of_x", "of_y", "filters"),
+    [(["services!=q"], ["services!=q"], []), ([], ["services==x"], []), ([], [], [beside_x])],
+)
+def test_two_tasks_that_may_share_a_node_can_take_the_room_of_a_third(of_x, of_y, filters):
+    services = [
+        p.service("x", replicas=2, reserve_cpu=1, constraints=of_x),
+        p.service("y", reserve_cpu=1, constraints=of_y),
+        p.service("z", reserve_cpu=3),
+        p.service("idle", replicas=3, constraints=["node.hostname==b"]),
+    ]
+    fleet = p.fleet([p.node("a", cpus=5), p.node("b", cpus=2)], services, filters=filters).settled()
+    with pytest.raises(AssertionError, match="loss of a, z lacks 1"):
+        fleet.add(p.node("c", cpus=4)).assert_survives()
+
+
+@pytest.mark.parametrize(
+    ("first", "lacking"),
+    [
+        ({"reserve_cpu": 1}, "second"),  # it takes the larger node
+        ({"reserve_cpu": 1, "priority": 1}, "agent"),  # and is ahead of a global service there
+    ],
+)
+def test_tasks_need_not_return_to_their_own_nodes_of_a_zone(first, lacking):
+    nodes = [{"name": n, "cpus": cpus, "labels": {"zone": 1}} for n, cpus in (("a", 2), ("b", 1))]
+    other = {"name": lacking, "reserve_cpu": 2, "constraints": ["node.hostname==a"]}
+    other["mode"] = "global" if lacking == "agent" else "replicated"
+    fleet = fleet_of(
+        nodes, [{"name": "first", **first}, other], [{"service": "first", "node": "b"}]
+    )
+    with pytest.raises(AssertionError, match=f"after the maintenance of zone=1, {lacking} lacks"):
+        fleet.assert_drains(any_of="zone")
+
+
 def test_a_taint_does_not_remove_the_tasks_that_were_there_before():
     tainted = {"cpus": 2, "taints": ["db"], "labels": {"type": "memory"}}
     db = {"name": "db", "reserve_cpu": 2, "tolerations": ["db"], "constraints": ON_MEMORY}
@@ -123,6 +191,16 @@ def test_a_taint_does_not_remove_the_tasks_that_were_there_before():
     )
     with pytest.raises(AssertionError, match="a cannot be emptied: db"):
         fleet.assert_drains()
+
+
+def test_a_drain_preempts_nothing_of_a_service_with_a_budget_of_zero():
+    nodes = [{"name": name, "cpus": 1, "labels": {"type": "memory"}} for name in "ab"]
+    nodes += [{"name": name, "cpus": 4} for name in "cd"]
+    keys = {"reserve_cpu": 1, "update_order": "start-first"}
+    db = {"name": "db", "priority": 1, "constraints": ON_MEMORY, **keys}
+    web = {"name": "web", "max_unavailable": 0, **keys}
+    with pytest.raises(AssertionError, match="a cannot be emptied: db"):
+        fleet_of(nodes, [db, web], [{"service": "web", "node": "b"}]).assert_drains()
 
 
 def test_a_drain_fails_if_it_preempts_a_sticky_task():

@@ -85,6 +85,29 @@ def test_a_migration_in_batches_does_not_end_if_a_waiting_task_may_take_its_room
         waiting.assert_survives()
 
 
+RACE = """
+services:
+  a_old: {image: a, deploy: {replicas: 2, resources: {reservations: {cpus: "2"}}}}
+  b_free: {image: a, deploy: {resources: {reservations: {cpus: "2"}}}}
+  migrate:
+    image: a
+    deploy: {resources: {reservations: {cpus: "2"}}, placement: {constraints: [node.hostname==b]}}
+  web:
+    image: a
+    deploy: {replicas: 2}
+    depends_on: {migrate: {condition: service_completed_successfully}}
+"""
+
+
+def test_a_migration_has_not_ended_in_the_orders_in_which_it_finds_no_room(load):
+    fleet = load(RACE, "nodes: [{name: a, cpus: 2}, {name: b, cpus: 2}]").remove("a_old")
+    assert not fleet.missing
+    with pytest.raises(AssertionError, match=r"(?s)without any loss, migrate lacks 1.*on timing"):
+        fleet.assert_survives()
+    with pytest.raises(AssertionError, match="depends on timing"):
+        p.assert_placed(fleet.scale("web", 4), "migrate")
+
+
 def test_the_migration_of_a_release_needs_room_and_then_leaves_it_to_the_update(load):
     load(WEB=5).assert_rolls_out(*load(WEB=5, TAG=2).services)
     with pytest.raises(AssertionError, match="after the update, migrate lacks 1"):

@@ -83,17 +83,17 @@ def assert_placed(
     A scheduled job has no tasks between its runs. Without ``tasks``, a fleet checks its next run.
     """
     __tracebackhide__ = True
-    if isinstance(made, Fleet) and made._has_ended(service):
-        if tasks is None and on is None:
-            return  # a migration ends only after all its tasks were placed
-        made = made._with_run(service)
-    elif isinstance(made, Fleet) and tasks is None and made._is_scheduled(service):
-        made = made._with_run(service)
+    if isinstance(made, Fleet):
+        is_specific = tasks is not None or on is not None
+        if (is_specific and made._has_ended(service)) or (
+            tasks is None and made._is_scheduled(service)
+        ):
+            made = made._with_run(service)
     where = on if on is None or isinstance(on, str | Mapping) else list(on)
 
     def is_proved(bounds: Bounds) -> bool:
         if (service_bounds := bounds.services.get(service)) is None:
-            return False
+            return isinstance(made, Fleet)  # the migration has ended in every order
         if where is None:
             is_exact = tasks is not None and service_bounds.least == service_bounds.most
             return is_exact or are_complete(bounds, [service])
@@ -118,6 +118,8 @@ def _check_placed(
     subject: Plan | Fleet | HasPlacement, service: str, tasks: int | None, on: Where | None
 ) -> None:
     __tracebackhide__ = True
+    if isinstance(subject, Fleet) and subject._has_ended(service):
+        return  # a migration ends only after all its tasks were placed
     plan = plan_of(subject)
     counts = plan.counts(service)
     total = sum(counts.values())

@@ -295,7 +295,8 @@ def balance_of(bounds: Bounds, *, is_quick: bool = False) -> Balance:
 
 def are_complete(bounds: Bounds, service_ids: Iterable[str], *, is_quick: bool = False) -> bool:
     """Return whether these services are proved to have all their tasks in every order."""
-    unproved = [id for id in service_ids if not bounds.services[id].is_complete]
+    services = filter(None, map(bounds.services.get, service_ids))  # a migration may have ended
+    unproved = [service.stored.id for service in services if not service.is_complete]
     return not unproved or all(map(balance_of(bounds, is_quick=is_quick).is_complete, unproved))
 
 

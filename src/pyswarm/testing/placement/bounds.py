@@ -219,6 +219,7 @@ class Bounds:
             reserved = old_spec.task.resources.reservations
             _require(all(task.spec.resources.reservations == reserved for task in old.fixed), new)
             _require(not old.has_gaps, new)
+            _require(new.is_updated or not old.floating or self.keeps_limits(new), new)
         if new.is_updated or (is_shrunk and old.floating):
             _make_floating(new, new.fixed)
         elif is_shrunk:
@@ -293,6 +294,7 @@ class Bounds:
                 is_own_gang = other is service and service.policy.is_gang
                 is_victim = self.may_preempt(service, other) and other.possible_nodes & demand.nodes
                 if (is_own_gang or is_victim) and not other.is_disrupted:
+                    _require(self.keeps_limits(other), other)
                     stopped += other.fixed
                     _make_floating(other, other.fixed)
                     other.least, other.is_disrupted, has_changed = 0, True, True
@@ -393,6 +395,15 @@ class Bounds:
             or not self.may_preempt(service, other)
             or (keeps_budgets and other.policy.budget)
         }
+
+    def keeps_limits(self, service: ServiceBounds) -> bool:
+        """Return whether the fixed tasks of a service keep its limits per node and per label, as
+        floating tasks are assumed to. Lowering a limit stops no task."""
+        nodes = [self.store.need("node", task.node_id) for task in service.fixed]
+        limits = [([node.id for node in nodes], service.stored.spec.task.placement.max_replicas)]
+        for label, limit in service.policy.max_replicas_per:
+            limits.append(([node.spec.labels.get(label, "") for node in nodes], limit))
+        return not any(0 < limit < max(Counter(keys).values(), default=0) for keys, limit in limits)
 
     def may_preempt_unowned(self, service: ServiceBounds) -> bool:
         """Return whether the tasks of ``service`` may preempt a task that has no service."""

@@ -202,20 +202,14 @@ class _AnyPlacement:
         if (template := self._bounds.template(service)) is None:
             return not had
         if not is_pinned(service.stored):
-            return not had or (self._fits_again(template, had) and self._is_within_limits(service))
+            return not had or (
+                self._fits_again(template, had) and self._bounds.keeps_limits(service)
+            )
         if template.group.shape.constrained_service and not template.nodes & nodes <= had:
             return False  # it gets a further task once an unwanted neighbour has left
         # A node that no longer admits the service gets no task, so another node must have one.
         runs = not service.possible_nodes.isdisjoint(template.nodes)
         return not had or (runs and not template.has_task_filter)
-
-    def _is_within_limits(self, service: ServiceBounds) -> bool:
-        """Return whether the fixed tasks of a service keep its limits per node and per label."""
-        infos = [self._bounds.scheduler.by_id[task.node_id] for task in service.fixed]
-        limits = [([info.id for info in infos], service.stored.spec.task.placement.max_replicas)]
-        for label, limit in service.policy.max_replicas_per:
-            limits.append(([info.labels.get(label, "") for info in infos], limit))
-        return not any(0 < limit < max(Counter(keys).values()) for keys, limit in limits)
 
     def _fits_again(self, demand: Demand, nodes: frozenset[str]) -> bool:
         """Return whether the tasks of a demand can return to a node in any order, beside any of the

@@ -561,7 +561,7 @@ class Fleet:
         """Warn about the services whose lost tasks would start elsewhere with empty volumes."""
         store = self._preview.store
         losable = set(chain(*failure_domains(store, any_of).values()))
-        for spec in (store.need("service", name).spec for name in names):
+        for spec in (service.spec for service in filter(None, map(store.service, names))):
             volumes = named_local_volumes(spec.task)
             if not volumes or requests.is_global(spec):
                 continue
@@ -708,7 +708,7 @@ class Fleet:
         names = [self._service(name).name for name in services] or [s.name for s in self.services]
         return Losses(
             self._step,
-            [name for name in names if not self._has_ended(name)],
+            names,
             ignores_timing=self._ignores_timing,
             quorum=quorum,
             previews_all=previews_all,

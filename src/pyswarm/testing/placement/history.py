@@ -177,7 +177,7 @@ class Step:
         """Return the services that keep the bounds from proving that these ones are complete."""
         if isinstance(bounds := self._prove(), NoBounds):
             return list(bounds.args)
-        return [id for id in names if id in bounds.services and not are_complete(bounds, [id])]
+        return [id for id in names if not are_complete(bounds, [id])]
 
     def other_outcomes(self, work_max: float = inf) -> Iterator[Outcome]:
         """Yield the states that the swarm may be in instead, after another order of events.

@@ -48,7 +48,8 @@ class EndMigrations:
     def _migrations(self, view: Reader) -> list[Service]:
         conditions = (item for awaited in self.dependencies.values() for item in awaited.items())
         names = dict.fromkeys(name for name, condition in conditions if condition == COMPLETED)
-        return [job for job in filter(None, map(view.service, names)) if not has_never_run(job)]
+        awaited = filter(None, map(view.service, names))
+        return [job for job in awaited if is_job(job) and not has_never_run(job)]
 
     def _needed(self, view: Reader, job: Service) -> list[Service]:
         """Return the services that must have their tasks before a migration is sure to end."""
