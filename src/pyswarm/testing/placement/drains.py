@@ -120,8 +120,8 @@ class _AnyPlacement:
         bounds, service, count = self._bounds, self._services[demand], self._counts[demand]
         placed = self._headroom.least(demand, self._counts, count, without=without)
         usable, counts = demand.nodes - without, self._counts
-        if placed < count:  # a rival with a limit per node cannot gather on a few nodes
-            counts = {other: self._most_on(other, usable) for other in counts}
+        if placed < count:
+            counts = {other: self._most_rivals(other, usable) for other in counts}
             placed = self._headroom.least(demand, counts, count, without=without)
         if placed >= count:
             return 0, []
@@ -161,6 +161,13 @@ class _AnyPlacement:
         waiting task reserves the room of a job."""
         jobs = (other for other in self._bounds.services.values() if is_job(other.stored))
         return bool(self._overfull) or not all(self._bounds.may_preempt(service, s) for s in jobs)
+
+    def _most_rivals(self, rival: Demand, nodes: frozenset[str]) -> int:
+        """Return how many tasks of a rival can take room on these nodes. Only a limit per node
+        bounds that, because waiting tasks may reserve more room than is free."""
+        count, limit = self._counts[rival], rival.group.max_replicas
+        is_limited = limit and rival in self._regular and not is_job(self._services[rival].stored)
+        return min(count, limit * len(rival.possible_nodes & nodes)) if is_limited else count
 
     def _most_on(self, demand: Demand, nodes: frozenset[str]) -> int:
         """Return how many tasks of a demand can be on these nodes at most."""
