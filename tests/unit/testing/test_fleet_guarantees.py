@@ -204,12 +204,12 @@ def test_a_drain_preempts_nothing_of_a_service_with_a_budget_of_zero():
 
 
 def test_a_drain_fails_if_a_waiting_job_reserves_the_room():
-    nodes = [p.node(name, cpus=cpus) for name, cpus in (("a", 7), ("b", 5), ("c", 3))]
+    nodes = [p.node("a", cpus=7, labels={"rack": 1}), p.node("b", cpus=5), p.node("c", cpus=3)]
     web = p.service("web", replicas=2, reserve_cpu=1, update_order="start-first")
     job = p.service("job", mode="replicated-job", replicas=3, reserve_cpu=3, priority=1)
     fleet = p.fleet(nodes[:1], [web]).settled().add(*nodes[1:]).deploy(job)
-    with pytest.raises(AssertionError, match=r"(?s)a cannot be emptied: web.*reserved for job"):
-        fleet.assert_drains()
+    with pytest.raises(AssertionError, match=r"(?s)cannot be emptied: web.*reserved for job"):
+        fleet.assert_drains(any_of="rack")
 
 
 def test_a_drain_fails_if_it_preempts_a_sticky_task():
