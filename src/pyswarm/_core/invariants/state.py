@@ -7,7 +7,7 @@ always hold, and ``check_settled`` adds the invariants that hold once everything
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 import attrs
@@ -37,6 +37,7 @@ from pyswarm.model.references import names_in, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import UNIT
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.sickness import sickness
 from pyswarm.model.states import PublishMode, UpdateState
 
 _COMPLETED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
@@ -371,6 +372,8 @@ def check_rebuilt_reconcilers(
     Reconcilers((reconciler, rng.child(type(reconciler).__name__)) for reconciler in rebuilt).run(
         tx, now
     )
+    if _only_leaves_sick_node(store, tx.changes()):
+        return []
     violations = [
         Violation(
             "twins", f"a rebuilt reconciler writes {change.kind} {change.id}: {change.because}"
@@ -383,6 +386,15 @@ def check_rebuilt_reconcilers(
             name = type(reconciler).__name__
             violations.append(Violation("twins", f"{name} wakes at {at}, rebuilt at {rebuilt_at}"))
     return violations or _check_leaks(originals, rebuilt)
+
+
+def _only_leaves_sick_node(view: Reader, changes: Sequence[Change]) -> bool:
+    """Return whether a rebuilt scheduler has started and stopped no task, but has moved a
+    reservation off a sick node. A running one keeps that until the task's next turn."""
+    if any(change.because.code != "unplaced" for change in changes):
+        return False
+    moved = (old for _, old, new, _ in changes if new.reserved_on not in ("", old.reserved_on))
+    return any(map(sickness, filter(None, (view.node(task.reserved_on) for task in moved))))
 
 
 def _rebuilt(live: Any, store: Store, now: float) -> Any:
