@@ -152,6 +152,24 @@ def test_a_drain_names_the_job_that_it_waits_for(swarm: Cluster) -> None:
         swarm.nodes.get("self").drain(wait=True, timeout=5)
 
 
+@pytest.mark.parametrize("mode", ["replicated-job", "global-job"])
+def test_a_job_has_an_outcome_but_cannot_be_cancelled(swarm: Cluster, mode: str) -> None:
+    job = swarm.services.create("job", **SLEEP, mode=mode)
+    assert job.outcome() is None
+    with pytest.raises(Unimplemented, match="cannot cancel a job"):
+        job.cancel()
+    with pytest.raises(Unimplemented, match="runs a job again"):
+        job.update(labels={"a": "b"}, rerun=False)
+    for setting in ({"remove_after": "1h"}, {"retry_exit_codes": []}, {"affects_health": False}):
+        with pytest.raises(Unimplemented, match="does not have the setting"):
+            job.update(**setting)
+    done = swarm.services.create("done", image=IMAGE, command=["true"], mode=mode)
+    assert len(until(done.outcome).tasks) == 1
+    assert isinstance(done.wait_converged(timeout=0), Converged)
+    bad = swarm.services.create("bad", **FAIL, mode=mode, restart_condition="none")
+    assert isinstance(until(bad.outcome), Failed)
+
+
 # -- settings
 
 

@@ -321,6 +321,9 @@ class DockerBackend(StoreBackend):
                 with trio.move_on_after(max(POLL_S, elapsed * POLL_SHARE)):
                     await changed.wait()
 
+        # Every look asks the engine, so one look must be possible even without any time to wait.
+        if timeout == 0 and (current := await self.read(look)) is not None:
+            return current
         return await with_timeout(wait, timeout, late)
 
     def convergence_watcher(self, seen: Service, *, monitored: bool) -> DockerConvergenceWatcher:
