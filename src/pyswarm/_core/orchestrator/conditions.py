@@ -72,7 +72,7 @@ def is_cancelled(service: Service) -> bool:
 def check_run_may_continue(service: Service, spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` unless a job can get ``spec`` and keep its run."""
     name, before, after = service.spec.name, service.spec.mode, spec.mode
-    hint = "let the update start a new run"
+    hint = "start a new run with an ordinary update"
     if service.job_status is None:
         raise InvalidArgument(f"service {name} is not a job, so it has no run to continue")
     if spec.task.force_update != service.spec.task.force_update:

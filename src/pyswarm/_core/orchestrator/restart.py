@@ -104,6 +104,7 @@ class Restarts(LoadsInSteps):
         # Service -> tasks that start after it, or that stay on a drained node while it serves.
         self._waiting_for_service: dict[str, dict[str, None]] = {}
         self._earlier_runs: dict[str, str] = {}  # job -> a task to wait for, during one call
+        self._awaited: dict[str, list[str]] = {}  # service -> its dependencies, during one call
         self._start_loading(self._load(view), in_steps)
 
     def _load(self, view: Reader) -> Iterator[None]:
@@ -127,6 +128,7 @@ class Restarts(LoadsInSteps):
                 self._on_service(tx, change)
         self._to_check.update(self._delays.pop_due(now))
         self._earlier_runs.clear()
+        self._awaited.clear()
         while (
             self._to_check
             and tx.writes_left > 0
@@ -215,7 +217,9 @@ class Restarts(LoadsInSteps):
     def _may_start(self, tx: Transaction, task: Task, now: float) -> bool:
         service = tx.service(task.service_id)
         if service is not None and service.after:
-            if dependencies := awaited_services(tx, service):
+            if service.id not in self._awaited:
+                self._awaited[service.id] = awaited_services(tx, service)
+            if dependencies := self._awaited[service.id]:
                 for dependency in dependencies:
                     self._waiting_for_service.setdefault(dependency, {})[task.id] = None
                 return False

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import attrs
 from pytest import MonkeyPatch
 
 from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.store import Transaction
 from pyswarm.model.objects import Task
+from pyswarm.model.requests import UpdateService
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from support.reconciler_harness import (
@@ -261,3 +264,54 @@ def test_a_new_run_retires_a_task_that_was_rejected_during_its_restart_delay() -
     world.run(60)
     assert completed(world, service_id, 1) == [0]
     assert TaskState.READY not in [task.desired_state for task in world.tasks(service_id)]
+
+
+def test_throttling_withdraws_the_last_waiting_tasks_even_over_several_turns() -> None:
+    world = ReconcilerHarness(1, changes_max=30)
+    world.programs["app:1"] = Program(ends_after=100.0)
+    service_id = job(world, ReplicatedJob(50, 50), placement=Placement(max_replicas=2))
+    world.run(2)
+    service = world.service(service_id)
+    spec = attrs.evolve(service.spec, mode=ReplicatedJob(5, 50))
+    world._request(UpdateService(service_id, service.version, spec, keeps_run=True))
+    world.run(2)
+    slots = [task.slot for task in world.tasks(service_id)]
+    assert len(slots) == 5 and {task.slot for task in world.live(service_id)} < set(slots)
+
+
+def test_cancelling_a_job_larger_than_one_turn_stops_every_task() -> None:
+    world = ReconcilerHarness(changes_max=30)
+    world.programs["app:1"] = Program(ends_after=100.0)
+    service_id = job(world, ReplicatedJob(50, 60))
+    world.run(2)
+    world._request(UpdateService(service_id, 0, cancel=True))
+    world.run(200)
+    assert [task.state for task in world.tasks(service_id)] == [TaskState.SHUTDOWN] * 50
+
+
+def test_a_global_job_completes_without_nodes_that_cannot_run_it_any_more() -> None:
+    world = ReconcilerHarness(4)
+    world.programs["app:1"] = Program(ends_after=10.0)
+    service_id = job(world, GlobalJob())
+    world.run(2)
+    world.node("n1", state=NodeState.DOWN)
+    for node_id in ("n2", "n3"):
+        world.node(node_id, availability=Availability.PAUSE)
+    world.report(next(t for t in world.tasks() if t.node_id == "n2"), TaskState.FAILED)
+    assert read_run_status(world.store, world.service(service_id)).wanted == 2
+    world.run(20)
+    run = read_run_status(world.store, world.service(service_id))
+    assert (run.state, run.completed, sorted(run.skipped)) == (JobState.COMPLETED, 2, ["n1", "n2"])
+
+
+def test_a_cancelled_job_completes_if_its_lost_task_had_completed() -> None:
+    world = ReconcilerHarness(1)
+    world.programs["app:1"] = Program(ends_after=10.0)
+    service_id = job(world, ReplicatedJob(1, 1))
+    world.run(2)
+    (task,) = world.tasks()
+    world.node("n1", state=NodeState.DOWN)
+    world._request(UpdateService(service_id, 0, cancel=True))
+    assert read_run_status(world.store, world.service(service_id)).state is JobState.CANCELLED
+    world.report(task, TaskState.COMPLETE)
+    assert read_run_status(world.store, world.service(service_id)).state is JobState.COMPLETED

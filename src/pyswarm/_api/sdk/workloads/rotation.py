@@ -34,6 +34,7 @@ from pyswarm._io.ioutil.time_limit import time_left
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.model import (
     FailureAction,
+    ReplicatedJob,
     Sealed,
     Secret,
     Service,
@@ -241,9 +242,16 @@ def _runs_on_update(service: Service) -> bool:
 
 
 def _keeps_run(service: Service, rerun_jobs: bool | None) -> bool:
-    is_cancelled = service.job_status is not None and service.job_status.is_cancelled
-    is_spared = rerun_jobs is False or (rerun_jobs is None and is_cancelled)
+    is_spared = rerun_jobs is False or (rerun_jobs is None and _was_stopped(service))
     return _runs_on_update(service) and (is_spared or KEEP_OUTPUT in service.spec.labels)
+
+
+def _was_stopped(job: Service) -> bool:
+    """Return whether a user has cancelled or suspended a job's run."""
+    mode = job.spec.mode
+    if isinstance(mode, ReplicatedJob) and mode.total_completions and not mode.max_concurrent:
+        return True
+    return job.job_status is not None and job.job_status.is_cancelled
 
 
 def _rerun_warnings(services: Iterable[Service], versions: str) -> tuple[str, ...]:

@@ -436,7 +436,8 @@ def _roll_back(
     )
     changed = _with_spec(tx, service, spec, context, is_rollback=True)
     if service.job_status is not None and spec_version == service.spec_version != tx.version:
-        changed = replace(changed, job_status=service.job_status)  # as in the change that it undoes
+        status = _continued_run(service, changed)  # as in the change that it undoes
+        changed = replace(changed, job_status=status)
     else:
         changed = replace(changed, spec_version=spec_version, ordered_after=())
     changed = _with_memory(tx, stored, changed, is_rollback=True)

@@ -442,6 +442,16 @@ async def test_a_suspended_gang_runs_whole_or_not_at_all():
         assert jobs.finished() == [0, 1]
 
 
+async def test_a_rotation_does_not_start_a_suspended_job_over():
+    async with job_swarm() as jobs:
+        await jobs.cluster.secrets.create("key", "1")
+        job = await jobs.submit(replicas=2, max_concurrent=1, secrets=["key"], env={"SECONDS": "1"})
+        await job.update(max_concurrent=0, rerun=False).wait_converged()
+        await jobs.cluster.secrets.rotate("key", "2")
+        await job.update(max_concurrent=1, rerun=False).wait_converged(check=True)
+        assert jobs.started() == [0, 1]
+
+
 async def test_later_tasks_of_a_continued_run_get_the_new_spec():
     async with job_swarm() as jobs:
         job = await jobs.submit(replicas=2, max_concurrent=1, retry_exit_codes=[])
@@ -464,6 +474,9 @@ async def test_a_run_that_cannot_continue_is_refused():
                 await service.update(rerun=False, **changes)
         with pytest.raises(InvalidArgument, match="web is not a job"):
             await web.cancel()
+        await job.update(replicas=3, rerun=False)
+        with pytest.raises(InvalidArgument, match="cannot continue with 2 of its 3 replicas"):
+            await job.rollback()
         await job.update(schedule="* * * * *", rerun=False)
         await jobs.advance(1)
         assert ((await job.refresh()).job_status.missed, jobs.started()) == (0, [0, 1])
