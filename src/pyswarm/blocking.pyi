@@ -494,6 +494,11 @@ class Cluster(Block[Cluster]):
         that the view returns. A write that times out may still be applied. For a block or a stream,
         only the start is limited. See docs/reference/cluster.md.
         """
+    def without_owner(self) -> Cluster:
+        """Return a view of a controller's cluster that creates things which no object owns, so that
+        they outlive the object. It keeps the fence and the timeout. On any other cluster, it
+        changes nothing.
+        """
     @property
     def services(self) -> Services:
         """The swarm's services."""

@@ -82,6 +82,14 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             )
         return self._view(self._backend.with_timeout(seconds))
 
+    def without_owner(self) -> Cluster:
+        """Return a view of a controller's cluster that creates things which no object owns, so that
+        they outlive the object. It keeps the fence and the timeout. On any other cluster, it
+        changes nothing."""
+        from pyswarm._api.sdk.ownership import without_owner  # only controllers need it
+
+        return self._view(without_owner(self._backend))
+
     @property
     def _origin(self) -> Cluster:
         """The cluster of which this one is a view, or else this one."""

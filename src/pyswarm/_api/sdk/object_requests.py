@@ -361,6 +361,13 @@ class ObjectRequests(ApiObject, target="objects"):
         extension = await self._store_backend.read(lambda store: store.by_name("extension", kind))
         return extension.finalizer_version if extension and extension.has_finalizer else 0
 
+    @reads(in_any_loop=True)
+    async def _created_by_finalizer(self, id: str) -> list[str]:
+        """Name what an object has come to own since its removal began."""
+        return await self._store_backend.read(
+            lambda store: core.objects.created_by_finalizer(store, id), stale=True
+        )
+
     @reads
     async def _is_permanent(self, id: str) -> bool:
         """Return whether an object exists, and is neither held nor about to be removed."""

@@ -1,21 +1,24 @@
-"""The keyword ``owner``, which ties a new service, secret, config or network to a lease or object.
+"""Ties new services, secrets, configs, networks and objects to a lease or object, or to none.
 
 The owner's id travels in the scope of the request, as it does for the requests of a controller.
 """
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+import functools
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
 
 import attrs
 
 import pyswarm
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.backends.protocols import StoreBackend, require
+from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, require
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
 
 S = TypeVar("S")  # the spec of an object that is an owner
+A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 async def prepare_owner(collection: object, arguments: dict[str, Any]) -> None:
@@ -49,3 +52,29 @@ def with_owner(backend: StoreBackend, owner_id: str) -> StoreBackend:
     require(backend, "owners")
     scope = backend.scope or core.requests.RequestScope()
     return backend.scoped(attrs.evolve(scope, owner=owner_id))
+
+
+def without_owner(backend: Backend) -> Backend:
+    """Return a backend with the same fences, whose new objects belong to nobody."""
+    if backend.scope is None or not backend.scope.owner:
+        return backend
+    view = backend.scoped(attrs.evolve(backend.scope, owner=""))
+    if backend.fenced_views is not None:
+        backend.fenced_views.add(view)
+        vars(view)["_itself"] = view  # that set is weak, and `with_timeout` keeps only these fields
+    return view
+
+
+def notes_applied(method: A, /) -> A:
+    """Tell a controller what a declared method has applied. This runs in the caller's process."""
+
+    @functools.wraps(method)
+    async def apply(collection: Any, /, *args: Any, **kwargs: Any) -> Any:
+        handle = await method(collection, *args, **kwargs)
+        if (note := collection._backend.note_applied) is not None:
+            value = handle._resource if isinstance(handle, pyswarm.ObjectHandle) else handle.value
+            for applied in getattr(value, "services", (value,)):  # a stack has several
+                note(applied)
+        return handle
+
+    return cast("A", apply)

@@ -45,6 +45,35 @@ def test_a_job_is_suspended_and_cancelled(caller: Caller) -> None:
     caller.run(behaviour)
 
 
+def test_a_controller_declines_ownership_and_is_told_of_sharing(caller: Caller, caplog) -> None:
+    def plain(session, cluster) -> dict:
+        cluster.services.apply("shared", image="greeter")
+        if session.pending_delete:
+            cluster.without_owner().configs.create("kept", "1")
+            cluster.configs.create("lost", "1")
+        return {"shares": cluster.services.get("shared").owner != session.id}
+
+    async def asynchronous(session, cluster) -> dict:
+        service = await cluster.services.apply("shared", image="greeter")
+        if session.pending_delete:
+            await cluster.without_owner().configs.create("kept", "1")
+            await cluster.configs.create("lost", "1")
+        return {"shares": service.owner != session.id}
+
+    async def behaviour(cluster) -> None:
+        function, sessions = plain if caller.style == "blocking" else asynchronous, []
+        async with entered(cluster.controller(Session, function, finalize=function)):
+            for name in ("ada", "bob"):
+                sessions.append(await done(cluster.objects(Session).create(name, Session(name))))
+                await done(sessions[-1].wait_for(lambda one: one.status, timeout=WAIT_S))
+            await done(sessions[0].remove())
+            await done(sessions[1].wait_for(lambda one: not one.status["shares"], timeout=WAIT_S))
+            assert [one.name for one in await done(cluster.configs.list())] == ["kept"]
+
+    caller.run(behaviour)
+    assert "service shared" in caplog.text and "config lost" in caplog.text
+
+
 def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> None:
     async def behaviour(cluster) -> None:
         token = await done(cluster.secrets.create("token", "tulip"))

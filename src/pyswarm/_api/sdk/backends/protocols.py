@@ -43,6 +43,8 @@ from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
 
 if TYPE_CHECKING:
+    from weakref import WeakSet
+
     from pyswarm._api.sdk.admin.recovery_plan import Recovery
     from pyswarm._api.sdk.admin.status import Status
     from pyswarm._api.sdk.streams import Stream
@@ -119,6 +121,10 @@ class Backend(Protocol):
     """The fences and the owner that are sent with every request."""
     started_blocks: tuple[StartedBlocks, ...] = ()
     """For each of those fences, the blocks that end with its lease."""
+    fenced_views: WeakSet[Backend] | None = None
+    """The views whose last fence their lease invalidates as soon as it considers itself lost."""
+    note_applied: Callable[[Any], None] | None = None
+    """Tells a controller's call which service or object it has applied."""
     may_write: bool = True
     """False for a connection with ``write=False``."""
     is_limited: bool = False

@@ -9,6 +9,9 @@ instance runs these trio tasks, none of which polls:
 
 An object is not taken from the queue again until the outcome of its call has been stored.
 
+Several objects may apply one thing, which only its creator owns. The active instance remembers the
+others, and reconciles them when it is removed. Its successor learns that again from its own calls.
+
 During a rollout, each instance queues for the lock with a rank, and the active one yields to a
 higher rank. An instance without ``finalize`` leaves removed objects alone for as long as the swarm
 requires a finalizer. The leader decides whether that instance ends the requirement, or belongs to
@@ -50,7 +53,7 @@ from pyswarm.errors import (
     Unavailable,
     exception_text,
 )
-from pyswarm.model import Resource, replace
+from pyswarm.model import Resource, Service, replace
 from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
 from pyswarm.model.object_codec import encode_status
 from pyswarm.model.object_names import key_of, name_key
@@ -65,6 +68,16 @@ BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB
 BATCH_S = 0.02  # how long an outcome waits for further outcomes, so that they share a commit
 REQUEUE_MIN_S = 0.01  # without a pause, a loop of calls would fill a core and stop virtual time
 RETRY_S = 0.5  # the pause after a request that found no leader
+
+OWNERSHIP_FORMAT = 11  # from this format on, a server can tell what a finalizer has created
+
+SHARED_HINT = (
+    "it is removed with its owner: create it through cluster.without_owner(), or give each object "
+    "its own"
+)
+FINALIZER_HINT = (
+    "it is removed with the object: to keep it, create it through cluster.without_owner()"
+)
 
 FINALIZER_WAIT_S = 2.0
 """How long entering the block waits for a leader to register the finalizer."""
@@ -194,6 +207,14 @@ class _Call:
             on_late_error=partial(owner._note_call_failure, resource),
         )
         self.is_slow = self.is_obsolete = False
+        self.shared: dict[str, Service | Resource] = {}  # what it has applied, and others own
+
+    def note_applied(self, applied: Service | Resource) -> None:
+        """Note what the function has applied, from any thread. The object itself, and whatever is
+        removed together with it, is not shared."""
+        own = self.resource
+        if applied.id != own.id and applied.owner not in ("", own.id, own.owner):
+            self.shared[applied.id] = applied
 
     def cancel(self) -> None:
         """Cancel the call, because its object is being removed."""
@@ -284,6 +305,9 @@ class _ActiveController(Generic[S]):
         self._recorded: dict[str, _Outcome] = {}
         """Outcomes that were stored but that the watch has not delivered yet."""
         self._logged: dict[str, list[str]] = {}  # by id, the error that was last logged
+        # The objects that have applied each thing without owning it, and the reverse, by id.
+        self._sharers: dict[str, set[str]] = {}
+        self._shared: dict[str, set[str]] = {}
         owner._running.on_overdue = lambda: self._has_work.set()
 
     async def run(self) -> None:
@@ -345,6 +369,10 @@ class _ActiveController(Generic[S]):
                         source = content
                     elif update_kind == "owned" and content in objects:
                         self.queue.related_changed(content, source, now)
+                    elif update_kind == "gone":
+                        for id in sorted(self._sharers.pop(content, ())):
+                            self._shared[id].discard(content)
+                            self.queue.related_changed(id, "shared", now)
                     elif update_kind == "list":  # the objects are listed again after missed changes
                         for id in objects:
                             self.queue.related_changed(id, "gap", now)
@@ -360,6 +388,10 @@ class _ActiveController(Generic[S]):
         if action == "remove":
             self.queue.forget(id)
             self._logged.pop(id, None)
+            for shared_id in self._shared.pop(id, ()):
+                self._sharers[shared_id].discard(id)
+                if not self._sharers[shared_id]:
+                    del self._sharers[shared_id]
             if self._ids.get(name) == id:
                 del self._ids[name]
             if call is not None:
@@ -456,12 +488,18 @@ class _ActiveController(Generic[S]):
             return _outcome_of(result, resource, resource.generation)
         if isinstance(result, Requeue):
             return _outcome_of(result, resource, resource.observed_generation)
+        if function is not None and self._backend.peer_format >= OWNERSHIP_FORMAT:
+            for name in await self._requests._created_by_finalizer(resource.id):
+                self._owner._log_call(
+                    "controller.discarded", resource, created=name, hint=FINALIZER_HINT
+                )
         with suppress(NotFound):
             await self._requests._remove(resource.id, True)
         return None
 
     async def _invoke(self, call: _Call, function: Callable[..., object]) -> object:
         cluster = self._lease._cluster_for(call.resource.id)
+        cluster._backend.note_applied = call.note_applied
         handle = ObjectHandle(cluster._backend, self._options.objects._codec, call.resource)
         handle._stop = call.stop
         with call.scope:
@@ -476,7 +514,27 @@ class _ActiveController(Generic[S]):
         del self.calls[call.resource.id]
         self._owner._durations.add(trio.current_time() - call.began_at)
         self._owner._errors += bool(outcome and outcome.error)
+        if call.resource.id in self._mirror.objects and not call.resource.pending_delete:
+            for shared in list(call.shared.values()):
+                self._note_sharing(call.resource, shared)
         self._has_work.set()
+
+    def _note_sharing(self, resource: Resource, shared: Service | Resource) -> None:
+        """Remember that an object has applied something that it does not own."""
+        if shared.id not in self._sharers:
+            owner = self._mirror.objects.get(shared.owner)
+            self._owner._log_call(
+                "controller.shared",
+                resource,
+                applied=core.objects.describe_owned(shared),
+                owner=shared.owner if owner is None else core.objects.describe_owned(owner),
+                hint=SHARED_HINT,
+            )
+        if resource.id not in (sharers := self._sharers.setdefault(shared.id, set())):
+            sharers.add(resource.id)
+            self._shared.setdefault(resource.id, set()).add(shared.id)
+            # It may have been removed during the call, while nobody was known to need it.
+            self.queue.related_changed(resource.id, "shared", trio.current_time())
 
     async def _store(self, outcome: _Outcome) -> None:
         await self._recorder.store(outcome)

@@ -54,6 +54,7 @@ from pyswarm._api.sdk.operations import (
     local_stream,
     takes_default,
 )
+from pyswarm._api.sdk.ownership import notes_applied
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import Caller
@@ -638,6 +639,7 @@ class Objects(ApiObject, Generic[S]):
             handle._claim = claim
             yield handle
 
+    @notes_applied
     @local(in_any_loop=True, may_write=True)
     async def apply(
         self,

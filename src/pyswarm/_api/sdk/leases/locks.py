@@ -372,6 +372,7 @@ class Lease(ApiObject):
         scope = RequestScope((*outer.fences, self._fence), outer.owner if owner is None else owner)
         cluster = self._cluster._view(backend.scoped(scope))
         cluster._backend.started_blocks = (*backend.started_blocks, self._started_blocks)
+        cluster._backend.fenced_views = self._fenced_backends
         self._fenced_backends.add(cluster._backend)
         return cluster
 

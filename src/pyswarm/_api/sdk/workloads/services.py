@@ -17,7 +17,7 @@ from pyswarm._api.sdk.backends.protocols import StoreBackend, require, require_n
 from pyswarm._api.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
-from pyswarm._api.sdk.ownership import S, id_of_owner, prepare_owner, with_owner
+from pyswarm._api.sdk.ownership import S, id_of_owner, notes_applied, prepare_owner, with_owner
 from pyswarm._api.sdk.sources import resolve_arguments, resolved_in_caller
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._api.sdk.workloads.code import with_uploaded_code
@@ -591,6 +591,7 @@ class Services(Collection[ServiceHandle], target="services"):
             )
         self._store_backend.images = resolver
 
+    @notes_applied
     @writes(prepare=_prepare_apply, in_any_loop=True)
     async def apply(
         self,

@@ -17,6 +17,7 @@ from pyswarm._api.sdk.backends.protocols import StoreBackend, supports
 from pyswarm._api.sdk.handles import CHANGE_ATTEMPTS, Collection, Handle, retry_on_conflict
 from pyswarm._api.sdk.operations import REQUIRED, reads, takes_default, writes
 from pyswarm._api.sdk.options import ListFilters
+from pyswarm._api.sdk.ownership import notes_applied
 from pyswarm._api.sdk.workloads.convergence import (
     CRASH_PATIENCE_S,
     PLAIN_CRASH_PATIENCE_S,
@@ -459,6 +460,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
 
     handle: ClassVar[type[StackHandle]] = StackHandle
 
+    @notes_applied
     @writes(prepare=_read_files)
     async def deploy(
         self,

@@ -52,6 +52,7 @@ Update = tuple[str, Any]
 - ``("remove", resource)``: an object was removed.
 - ``("owned", id)``: something that belongs to the object with this id has changed.
 - ``("source", name)``: the kind of object whose change caused the next ``owned``.
+- ``("gone", id)``: something that had an owner was removed. Earlier releases ignore this.
 - ``("at", bookmark)``: the updates so far are complete up to this position. It ends every batch.
 """
 
@@ -236,6 +237,8 @@ class ObjectCursor:
             if subject is not None and subject.owner:
                 yield "source", source
                 yield "owned", subject.owner
+                if change.new is None and change.kind != "task":
+                    yield "gone", subject.id
 
 
 def _topic_of(kind: str, where: ObjectFilter) -> Topic:

@@ -483,6 +483,29 @@ def adopt(tx: Transaction, mark: int, owner: str) -> None:
             tx.change(created, because, owner=owner)
 
 
+def created_by_finalizer(view: Reader, id: str) -> list[str]:
+    """Name what the object with this id has come to own since its removal began. A job that has
+    ended is left out, because it has done its work."""
+    from pyswarm._core.orchestrator.job_state import read_run_status  # it loads the scheduler
+
+    if (owner := view.get("resource", id)) is None:
+        return []
+    return [
+        describe_owned(obj)
+        for kind in OWNABLE_KINDS
+        for obj in view.select(kind, "owner", id)
+        if obj.created_at >= owner.unsettled_since and not getattr(obj, "predecessors", None)
+        if not (getattr(obj, "job_status", None) and read_run_status(view, obj).state.has_ended)
+    ]
+
+
+def describe_owned(obj: Any) -> str:
+    """Return the kind and name of something that can have an owner."""
+    if isinstance(obj, Resource):
+        return f"{obj.spec.kind} {object_name(obj)}"
+    return f"{type(obj).__name__.lower()} {obj.spec.name}"
+
+
 def _register(tx: Transaction, kind: str, context: Context) -> Extension:
     check_kind(kind)
     extension: Extension | None = tx.by_name("extension", kind)

@@ -1,0 +1,203 @@
+"""A controller can decline ownership, and is told when ownership may surprise it."""
+
+import gc
+from collections import Counter
+from dataclasses import dataclass
+
+import pytest
+
+from pyswarm import InvalidArgument, LeaseLost
+from support.job_swarms import job_swarm
+
+pytestmark = pytest.mark.computes
+
+SERVER = {"image": "work", "env": {"SECONDS": "9000"}}
+
+
+@dataclass(frozen=True)
+class Tenant:
+    shares: bool = True
+
+
+@dataclass(frozen=True)
+class Team:
+    pass
+
+
+@dataclass(frozen=True)
+class Invoice:
+    cents: int = 1
+
+
+def logged(caplog, event: str) -> list[dict]:
+    return [record.fields for record in caplog.records if getattr(record, "event", "") == event]
+
+
+async def create_everything(cluster, name: str) -> None:
+    await cluster.services.apply(name, **SERVER)
+    await cluster.objects(Invoice).apply(name, Invoice())
+    await cluster.with_timeout(10).secrets.create(name, "x")
+    async with cluster.lock("billing") as lease:
+        await lease.cluster.configs.create(name, "x")
+    async with cluster.transaction() as tx:
+        tx.networks.create(name)
+
+
+async def names_in(cluster) -> Counter:
+    collections = (cluster.services, cluster.secrets, cluster.configs, cluster.networks)
+    found = [
+        one.name for each in (*collections, cluster.objects(Invoice)) for one in await each.list()
+    ]
+    return Counter(name for name in found if name in ("kept", "owned"))
+
+
+async def test_what_a_finalizer_creates_is_kept_without_an_owner_and_reported_with_one(caplog):
+    async def reconcile(tenant, cluster):
+        await cluster.services.apply("site", **SERVER)
+
+    async def finalize(tenant, cluster):
+        await create_everything(cluster.without_owner(), "kept")
+        await create_everything(cluster, "owned")
+        backup = await cluster.services.apply("backup", image="work", mode="replicated-job")
+        await backup.wait_converged(check=True)
+
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile, finalize=finalize):
+        tenant = await jobs.cluster.objects(Tenant).create("shop", Tenant())
+        await jobs.advance(1)
+        await tenant.remove()
+        await jobs.advance(60)
+        assert await names_in(jobs.cluster) == {"kept": 5}
+    warnings = logged(caplog, "controller.discarded")
+    kinds = ("Invoice", "config", "network", "secret", "service")
+    assert sorted(one["created"] for one in warnings) == [f"{kind} owned" for kind in kinds]
+    assert all("without_owner()" in one["hint"] and one["object"] == "shop" for one in warnings)
+
+
+async def test_a_view_without_an_owner_keeps_its_fence_and_timeout():
+    views = []
+
+    async def reconcile(tenant, cluster):
+        views.append(cluster.with_timeout(5).without_owner())
+        views.append(cluster.without_owner().with_timeout(5))
+
+    async with job_swarm() as jobs:
+        assert jobs.cluster.without_owner()._backend is jobs.cluster._backend
+        async with jobs.cluster.controller(Tenant, reconcile) as controller:
+            await jobs.cluster.objects(Tenant).create("shop", Tenant())
+            await jobs.advance(1)
+            gc.collect()
+            controller._active._lease._refuse_writes()  # the leader does not know that yet
+            for view in views[:2]:
+                assert view._backend.timeout == 5
+                with pytest.raises(LeaseLost):
+                    await view.secrets.create("late", "x")
+
+
+@pytest.mark.parametrize("thing", ["service", "object", "stack"])
+@pytest.mark.parametrize("first_kind", [Tenant, Team])
+async def test_those_that_applied_a_shared_thing_create_it_again(
+    thing, first_kind, caplog, tmp_path
+):
+    calls = Counter()
+    path = tmp_path / "stack.yml"
+    path.write_text("services: {proxy: {image: work, environment: {SECONDS: '9000'}}}")
+
+    async def reconcile(obj, cluster):
+        calls[obj.name] += 1
+        if not getattr(obj.spec, "shares", True):
+            return
+        if thing == "service":
+            await cluster.services.apply("proxy", **SERVER)
+        elif thing == "object":
+            await cluster.objects(Invoice).apply("proxy", Invoice())
+        else:
+            await cluster.stacks.deploy("front", path)
+
+    async with job_swarm() as jobs:
+        cluster = jobs.cluster
+        things = cluster.objects(Invoice) if thing == "object" else cluster.services
+        async with cluster.controller(Tenant, reconcile), cluster.controller(Team, reconcile):
+            first = await cluster.objects(first_kind).create("one", first_kind())
+            await jobs.advance(5)
+            assert logged(caplog, "controller.shared") == []
+            others = [await cluster.objects(Tenant).create(name, Tenant()) for name in "ab"]
+            await cluster.objects(Tenant).create("alone", Tenant(shares=False))
+            await jobs.advance(5)
+            (warning,) = logged(caplog, "controller.shared")
+            assert "proxy" in warning["applied"] and "without_owner()" in warning["hint"]
+            assert warning["owner"] == ("Tenant one" if first_kind is Tenant else first.id)
+            for removed in (first, others[0]):
+                await removed.remove()
+                await jobs.advance(5)
+                assert len(await things.list()) == 1
+            await others[1].remove()
+            await jobs.advance(5)
+            assert (await things.list(), calls["alone"]) == ([], 1)
+
+
+async def test_a_shared_service_returns_if_its_owner_is_removed_during_the_call():
+    async def reconcile(tenant, cluster):
+        await cluster.services.apply("proxy", **SERVER)
+        if tenant.name == "two" and (first := await tenants.get("one", default=None)):
+            await first.remove()
+            await jobs.advance(1)
+
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile):
+        tenants = jobs.cluster.objects(Tenant)
+        for name in ("one", "two"):
+            await tenants.create(name, Tenant())
+            await jobs.advance(5)
+        assert len(await jobs.cluster.services.list()) == 1
+
+
+async def test_objects_that_disagree_on_a_shared_service_do_not_loop():
+    calls = Counter()
+
+    async def reconcile(tenant, cluster):
+        calls[tenant.name] += 1
+        await cluster.services.apply("proxy", **SERVER, labels={"for": tenant.name})
+
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile):
+        for name in ("one", "two"):
+            await jobs.cluster.objects(Tenant).create(name, Tenant())
+            await jobs.advance(30)
+        assert calls["two"] == 2
+
+
+async def test_sharing_within_a_family_or_without_an_owner_is_not_reported(caplog):
+    async def reconcile_team(team, cluster):
+        await cluster.services.apply("of-team", **SERVER)
+        for name in "ab":
+            await cluster.objects(Tenant).apply(name, Tenant())
+
+    async def reconcile_tenant(tenant, cluster):
+        await cluster.objects(Tenant).apply(tenant.name, tenant.spec)
+        await cluster.services.apply("of-team", **SERVER)
+        await cluster.without_owner().services.apply("kept", **SERVER)
+
+    async with job_swarm() as jobs:
+        cluster = jobs.cluster
+        async with (
+            cluster.controller(Team, reconcile_team),
+            cluster.controller(Tenant, reconcile_tenant),
+        ):
+            team = await cluster.objects(Team).create("sales", Team())
+            await jobs.advance(5)
+            await team.remove()
+            await jobs.advance(5)
+        assert [service.name for service in await cluster.services.list()] == ["kept"]
+    assert logged(caplog, "controller.shared") == []
+
+
+async def test_a_job_of_an_object_cannot_expire_but_one_of_a_lease_can():
+    async with job_swarm() as jobs:
+        tenant = await jobs.cluster.objects(Tenant).create("shop", Tenant())
+        with pytest.raises(InvalidArgument, match="its controller would run it again"):
+            await jobs.submit(owner=tenant, remove_after="1m")
+        job = await jobs.submit(owner=tenant)
+        with pytest.raises(InvalidArgument, match="its controller would run it again"):
+            await job.update(remove_after="1m")
+        async with jobs.cluster.lock("export") as lease:
+            await jobs.submit("leased", owner=lease, remove_after="1s")
+            await jobs.advance(30)
+            assert [service.name for service in await jobs.cluster.services.list()] == ["job"]
