@@ -49,6 +49,23 @@ def test_the_database_operator_backs_up_and_cleans_up() -> None:
 
 
 @pytest.mark.long
+def test_the_ci_system_runs_a_pipeline_and_archives_it() -> None:
+    assert _run("ci_system.py") == (
+        0,
+        "{'build': 'passed', 'ship': 'skipped', 'test': 'failed'}\n"
+        "Record(result='failed', logs={'main-build': ['built'], 'main-test': ['1 test failed']})\n",
+    )
+    assert len((EXAMPLES / "ci_system.py").read_text().splitlines()) < 120
+
+
+@pytest.mark.long
+def test_the_ci_system_passes_its_test_under_faults() -> None:
+    options = ["-n0", "-o", f"pythonpath={EXAMPLES}", "--swarm-seed=0"]
+    command = [sys.executable, "-m", "pytest", *options, EXAMPLES / "test_ci_system.py"]
+    subprocess.run(command, check=True)
+
+
+@pytest.mark.long
 def test_each_notebook_server_reports_only_its_own_progress() -> None:
     assert _run("notebook_servers.py") == (
         0,
