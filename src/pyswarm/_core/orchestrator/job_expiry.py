@@ -38,9 +38,11 @@ class JobExpiry:
         for kind, old, new, _ in changed:
             if kind == "service" and any(one and _period(one) for one in (old, new)):
                 self._check_at((new or old).id, now)
-            elif kind == "task" and (id := (new or old).service_id) in self._unended:
-                service = tx.service(id)
-                self._check_at(id, now + _period(service) if service and new else now)
+            elif kind == "task" and (new is None or new.service_id in self._unended):
+                service = tx.service((new or old).service_id)
+                if service is not None and (period := _period(service)):
+                    # Without a deleted task, the run may have ended earlier.
+                    self._check_at(service.id, now if new is None else now + period)
             elif kind == "node" and self._unended and may_change_fit(old, new):
                 for id in list(self._unended):
                     self._check_at(id, now)

@@ -6,6 +6,7 @@ import attrs
 from pytest import MonkeyPatch
 
 from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.job_expiry import JobExpiry
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.restart import Restarts
@@ -287,6 +288,20 @@ def test_cancelling_a_job_larger_than_one_turn_stops_every_task() -> None:
     world._request(UpdateService(service_id, 0, cancel=True))
     world.run(200)
     assert [task.state for task in world.tasks(service_id)] == [TaskState.SHUTDOWN] * 50
+
+
+def test_every_leader_removes_a_job_at_the_same_time_after_it_has_lost_a_task() -> None:
+    world = ReconcilerHarness(1)
+    world.programs["app:1"] = Program(ends_after=100.0)
+    spec = make_spec("job", mode=ReplicatedJob(1, 1))
+    service_id = world.create(attrs.evolve(spec, labels={"pyswarm.remove-after": "30s"}))
+    world.run(2)
+    world._request(UpdateService(service_id, 0, cancel=True))
+    world.run(10)
+    (task,) = world.tasks()
+    world.turn(lambda tx: tx.delete("task", task.id, Reason("test")))
+    (live,) = [one for one in world._running if isinstance(one, JobExpiry)]
+    assert live.wake_at() == JobExpiry(world.store, world.now).wake_at() is not None
 
 
 def test_a_global_job_completes_without_nodes_that_cannot_run_it_any_more() -> None:
