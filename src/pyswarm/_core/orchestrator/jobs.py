@@ -347,7 +347,8 @@ def _fill_node(
     if node is None:
         change_slot(tx, because("node-removed", node_id), stop=tasks, desired=TaskState.REMOVE)
     elif is_invalid_node(node):
-        unfinished = [task for task in tasks if not has_ended(task)]
+        # A task that was rejected while it waited for its start would wait there for ever.
+        unfinished = [t for t in tasks if not has_ended(t) or t.desired_state is TaskState.READY]
         change_slot(tx, because("node-unfit", node_id), stop=unfinished)
     elif not _fits(tx, service, node):
         unplaced = list(filter(is_unplaced, tasks))

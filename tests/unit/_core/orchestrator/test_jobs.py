@@ -304,6 +304,19 @@ def test_every_leader_removes_a_job_at_the_same_time_after_it_has_lost_a_task() 
     assert live.wake_at() == JobExpiry(world.store, world.now).wake_at() is not None
 
 
+def test_a_drain_retires_a_global_jobs_task_that_was_rejected_during_its_restart_delay() -> None:
+    world = ReconcilerHarness(1)
+    service_id = job(world, GlobalJob())
+    world.run(0.5)
+    world.report(*world.live(service_id), TaskState.FAILED)
+    world.report(world.tasks(service_id)[-1], TaskState.REJECTED)
+    world.node("n1", availability=Availability.DRAIN)
+    assert {task.desired_state for task in world.tasks(service_id)} == {TaskState.SHUTDOWN}
+    world.node("n1", availability=Availability.ACTIVE)
+    world.run(10)
+    assert completed(world, service_id) == [0]
+
+
 def test_a_global_job_completes_without_nodes_that_cannot_run_it_any_more() -> None:
     world = ReconcilerHarness(4)
     world.programs["app:1"] = Program(ends_after=10.0)
