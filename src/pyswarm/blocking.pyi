@@ -1225,7 +1225,9 @@ class ObjectHandle(SyncProxy, Generic[S]):
         whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``.
         """
     def to_dict(self) -> dict[str, Json]:
-        """Return the object as plain JSON data, with the spec as it is stored."""
+        """Return the object as plain JSON data, with the spec as it is stored. If the spec has
+        details that JSON cannot express, such as a named time zone, they are under ``types``.
+        """
     def refresh(self, *, stale: bool = False) -> None:
         """Read the object again. Raises ``NotFound`` if it was removed."""
     def update(

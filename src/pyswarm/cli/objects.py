@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
@@ -11,6 +12,7 @@ import attrs
 import click
 
 from pyswarm._base.machine import Caller
+from pyswarm._base.spelling import closest_match
 from pyswarm.cli.address import ON, connected
 from pyswarm.cli.formatting import chosen_template, go_fields
 from pyswarm.cli.names import remove_each
@@ -22,7 +24,10 @@ from pyswarm.cli.output import (
     print_objects,
     print_result,
     print_rows,
+    print_warning,
+    wants_json,
 )
+from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model.kinds import kind as declare_kind
 from pyswarm.model.object_names import shown_name
 from pyswarm.model.selectors import parse_selector
@@ -61,6 +66,35 @@ def _collection(cluster: Cluster, kind: str, stale: bool = False) -> Objects[Any
 
     is_exact = _run(cluster, kind, is_case_sensitive, kind, stale)
     return cluster.objects(_AnyCaseSensitiveSpec if is_exact else _AnySpec, kind=kind)
+
+
+def _report_unknown(
+    cluster: Cluster, kind: str, *, stale: bool = False, is_new: bool = False
+) -> None:
+    """Warn if ``kind`` has no objects although other kinds have, because it may be misspelt. If the
+    command creates the kind, only a similar name is suspicious."""
+    with suppress(PermissionDenied):  # the caller may not read the other kinds
+        if _collection(cluster, kind, stale).list(limit=1, stale=stale):
+            return
+        kinds = cluster.object_kinds(stale=stale)
+        by_lowercase = {other.lower(): other for other in kinds}
+        if near := closest_match(kind.lower(), by_lowercase, 0.8):
+            similar = by_lowercase[near[0]]
+            print_warning(f"no object has the kind {kind!r}; did you mean {similar!r}?")
+        elif kinds and not is_new:
+            print_warning(f"no object has the kind {kind!r}; `pyswarm object ls` lists all kinds")
+
+
+@contextmanager
+def _connected_for(kind: str, *, write: bool = False, stale: bool = False) -> Iterator[Cluster]:
+    """Connect for a command that names objects, and explain one that is missing with its kind."""
+    with connected(write=write) as cluster:
+        try:
+            yield cluster
+        except NotFound:
+            if not wants_json():  # standard error then has only the error's JSON
+                _report_unknown(cluster, kind, stale=stale)
+            raise
 
 
 def _combined(selectors: tuple[str, ...]) -> tuple[str, ...]:
@@ -102,7 +136,7 @@ def objects(kind: str | None, name: str | None, pretty: bool, stale: bool) -> No
 
 
 def _print_one(kind: str, name: str, *, pretty: bool, stale: bool) -> None:
-    with connected() as cluster:
+    with _connected_for(kind, stale=stale) as cluster:
         row = _collection(cluster, kind, stale).get(name, stale=stale).to_dict()
     if chosen_template() is None:
         print_objects(row, pretty=pretty)
@@ -118,6 +152,8 @@ def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **whe
             for each_kind in kinds
             for obj in _collection(cluster, each_kind, stale).list(stale=stale, **where)
         ]
+        if kind and not rows:
+            _report_unknown(cluster, kind, stale=stale)
 
     def name(row: dict[str, Any]) -> str:
         return shown_name(row["name"])
@@ -185,8 +221,13 @@ def get(kind: str, name: str, pretty: bool, stale: bool) -> None:
     required=True,
     help="A JSON or YAML file, or `-` for standard input (repeatable).",
 )
+@click.option(
+    "--skip-owned",
+    is_flag=True,
+    help="Leave out the objects that were held, owned or being removed when they were printed.",
+)
 @CONNECTING
-def apply(files: tuple[BinaryIO, ...]) -> None:
+def apply(files: tuple[BinaryIO, ...], skip_owned: bool) -> None:
     """Create or replace the objects of a file, all or none.
 
     Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version`, and `ttl`
@@ -202,12 +243,18 @@ def apply(files: tuple[BinaryIO, ...]) -> None:
         for file in files
         for document in parse_objects(file.read(SIZE_MAX + 1), getattr(file, "name", "<stdin>"))
     ]
+    chosen = [document for document in documents if not (skip_owned and document.is_dependent)]
     with connected(write=True) as cluster:
-        results = _run(cluster, documents[0].kind, apply_objects, documents)
-    rows = [
-        {"kind": document.kind, "name": document.name, "result": result}
-        for document, result in zip(documents, results, strict=True)
-    ]
+        for kind in dict.fromkeys(document.kind for document in chosen):
+            _report_unknown(cluster, kind, is_new=True)
+        applied = iter(_run(cluster, documents[0].kind, apply_objects, chosen))
+    rows = []
+    for document in documents:
+        result, warnings = (
+            ("skipped", ()) if skip_owned and document.is_dependent else next(applied)
+        )
+        print_warning(*warnings)
+        rows.append({"kind": document.kind, "name": document.name, "result": result})
     print_result(rows, *("{kind} {name}: {result}".format(**row) for row in rows))
 
 
@@ -218,7 +265,7 @@ def apply(files: tuple[BinaryIO, ...]) -> None:
 @CONNECTING
 def renew(kind: str, name: str, ttl: str | None) -> None:
     """Restart the ttl of an object."""
-    with connected(write=True) as cluster:
+    with _connected_for(kind, write=True) as cluster:
         collection = _collection(cluster, kind)
         renewed = collection.renew(name) if ttl is None else collection.renew(name, ttl=ttl)
     print_result(renewed.to_dict(), f"{kind} {name}: renewed")
@@ -242,9 +289,11 @@ def rm(kind: str, names: tuple[str, ...], prefix: str, label: tuple[str, ...], f
         raise click.UsageError("Give either names, or --prefix or --label.")
     if force and not names:
         raise click.UsageError("--force needs the names of the objects.")
-    with connected(write=True) as cluster:
+    with _connected_for(kind, write=True) as cluster:
         if names:
             remove_each(names, lambda name: _run(cluster, kind, remove_named, kind, name, force))
         else:
             count = _collection(cluster, kind).remove_all(prefix=prefix, label=label)
+            if not count:
+                _report_unknown(cluster, kind)
             print_result({"removed": count}, f"removed {quantity(count, 'object')}")

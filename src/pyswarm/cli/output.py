@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from itertools import zip_longest
 from pathlib import Path
 from types import MappingProxyType
@@ -230,8 +231,17 @@ def _without_empty(value: Any) -> Any:
         return [_without_empty(item) for item in value]
     if not isinstance(value, dict):
         return value
-    fields = {key: _pretty_field(key, content) for key, content in value.items()}
-    return {key: content for key, content in fields.items() if content not in (None, "", [], {})}
+    kept = _read_by_apply(value) if value.keys() >= {"kind", "spec", "class_version"} else {}
+    fields = {key: kept[key] if key in kept else _pretty_field(key, value[key]) for key in value}
+    return {key: x for key, x in fields.items() if key in kept or x not in (None, "", [], {})}
+
+
+def _read_by_apply(row: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of an application's object that must stay exact for `object apply`."""
+    kept: dict[str, Any] = {key: row[key] for key in ("spec", "types") if key in row}
+    if row["expires_at"]:
+        kept["expires_at"] = str(datetime.fromtimestamp(row["expires_at"]).astimezone())
+    return kept
 
 
 def _pretty_field(key: str, value: Any) -> Any:

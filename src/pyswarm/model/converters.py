@@ -367,7 +367,7 @@ class _NamedTuple(_Collection):
         return self._cls(*self._read_items(untag(data)[1]))
 
 
-_ORDER_TAG = "OrderedDict "
+ORDER_TAG = "OrderedDict "
 """JSON is stored with sorted keys, so this tag lists the position of each key among them."""
 
 
@@ -375,15 +375,17 @@ def _sorted_keys(data: dict[Any, Any]) -> list[Any]:
     return sorted(data, key=lambda key: untag(key)[1])
 
 
-def _with_order_tag(data: dict[Any, Any]) -> Tagged:
+def with_order_tag(data: dict[Any, Any]) -> Tagged:
+    """Return ``data`` with sorted keys, and with a tag that records their present order."""
     positions = {key: position for position, key in enumerate(_sorted_keys(data))}
     order = ",".join(str(positions[key]) for key in data)
-    return Tagged(_ORDER_TAG + order, {key: data[key] for key in positions})
+    return Tagged(ORDER_TAG + order, {key: data[key] for key in positions})
 
 
-def _in_tagged_order(tag: str, data: dict[Any, Any]) -> dict[Any, Any]:
+def in_tagged_order(tag: str, data: dict[Any, Any]) -> dict[Any, Any]:
+    """Undo :func:`with_order_tag`."""
     keys = _sorted_keys(data)
-    ordered = [keys[int(position)] for position in tag.removeprefix(_ORDER_TAG).split(",")]
+    ordered = [keys[int(position)] for position in tag.removeprefix(ORDER_TAG).split(",")]
     return {key: data[key] for key in ordered} | data
 
 
@@ -420,7 +422,7 @@ class _Mapping:
         if len({untag(key)[1] for key in data}) < len(value):
             raise ConversionError("two keys would be stored as the same string")
         if self._format == "json" and type(value) is OrderedDict and data:
-            return _with_order_tag(data)
+            return with_order_tag(data)
         if type(value) is defaultdict and value.default_factory is not self._factory:
             data = with_detail_tag(value, data)
         return _tagged_unless(self._cls, value, data)
@@ -438,8 +440,8 @@ class _Mapping:
     def read(self, data: Any) -> Any:
         tag, data = untag(data)
         _expect(data, dict, self._cls.__name__)
-        if tag.startswith(_ORDER_TAG):
-            data = _in_tagged_order(tag, data)
+        if tag.startswith(ORDER_TAG):
+            data = in_tagged_order(tag, data)
         items = {}
         for key, item in data.items():
             step = f"[{untag(key)[1]!r}]"
@@ -473,7 +475,7 @@ class _Field:
     is_required: bool
 
 
-_MEMBER_TAG = " not "
+MEMBER_TAG = " not "
 """The separator in the tag of a union's value, such as ``Tape not Archive Disk``. The tag names the
 value's class, and then the union's other classes. A reader whose union lacks ``Tape`` therefore
 does not mistake the value for an ``Archive``, but can still read it if ``Tape`` was only
@@ -481,7 +483,7 @@ renamed."""
 
 
 def _check_member(cls: type, data: Any) -> None:
-    name, _, others = untag(data)[0].partition(_MEMBER_TAG)
+    name, _, others = untag(data)[0].partition(MEMBER_TAG)
     if cls.__name__ in others.split():
         raise ConversionError(f"this was stored as {name}, which the type hint lacks")
 
@@ -664,6 +666,11 @@ _BUILT_IN: dict[str, type] = {
 }
 
 
+def is_built_in(tag: str) -> bool:
+    """Return whether a tag names a class that is read without a type hint."""
+    return class_name(tag) in _BUILT_IN
+
+
 class _Untyped:
     """A value without a usable hint. Only built-in classes can be read back."""
 
@@ -757,7 +764,7 @@ class _Union:
         name = type(value).__name__
         others = [cls.__name__ for cls, _ in self._members if is_record(cls)]
         others = [other for other in others if other != name]
-        tagged = Tagged(name + _MEMBER_TAG + " ".join(others), untag(data)[1])
+        tagged = Tagged(name + MEMBER_TAG + " ".join(others), untag(data)[1])
         return tagged if others and self._round_trips(tagged, value) else None
 
     def _round_trips(self, data: Any, value: Any) -> bool:

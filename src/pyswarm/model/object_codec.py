@@ -107,7 +107,7 @@ class ObjectCodec(Generic[T]):
                 form.cls = self.cls
                 return form
             data, version = self._write(spec, stored)
-            return StoredForm(_serialize(data), version)
+            return StoredForm(serialize_tagged(data), version)
         except ConversionError as problem:
             raise InvalidArgument(
                 f"this {class_name} cannot be stored: {problem}",
@@ -128,7 +128,7 @@ class ObjectCodec(Generic[T]):
         """Return the spec of the object called ``name``. Raises ``UndecodableObject``."""
         self.check_version(version, name)
         try:
-            return self._read(call_at_root(_parse, payload), version)[0]
+            return self._read(call_at_root(parse_tagged, payload), version)[0]
         except ConversionError as problem:
             is_earlier = version < self.kind.version
             raise UndecodableObject(
@@ -160,7 +160,7 @@ class ObjectCodec(Generic[T]):
 
     def _payload(self, spec: T) -> bytes:
         """Return the JSON of ``spec`` alone."""
-        return _serialize(self._merged(spec, None, None))
+        return serialize_tagged(self._merged(spec, None, None))
 
     def _is_own(self, stored: StoredForm) -> bool:
         """Return whether this class would write ``stored`` as it is, so that a merge has nothing to
@@ -170,7 +170,7 @@ class ObjectCodec(Generic[T]):
         if stored.version != self.kind.version:
             return False
         try:
-            old, _ = self._read(_parse(stored.payload), stored.version)
+            old, _ = self._read(parse_tagged(stored.payload), stored.version)
             return stored.payload == self._payload(old)
         except ConversionError:
             return False
@@ -178,7 +178,7 @@ class ObjectCodec(Generic[T]):
     def _write(self, spec: T, stored: StoredForm | None) -> tuple[Any, int]:
         """Return the data to store, and its version."""
         own = self.kind.version
-        data = _parse(stored.payload) if stored else None
+        data = parse_tagged(stored.payload) if stored else None
         version = stored.version if stored else own
         try:
             old, upgraded = self._read(data, version) if stored else (None, None)
@@ -332,7 +332,7 @@ def encode_status(status: object) -> bytes:
         data = to_data(value, Any, "json", _is_application_class)
         if type(data) is not dict:
             raise ConversionError("the model does not convert to a dict")
-        return _serialize(data)
+        return serialize_tagged(data)
     except ConversionError as problem:
         raise InvalidArgument(
             f"a status must be a dict of JSON data: {problem}",
@@ -343,7 +343,7 @@ def encode_status(status: object) -> bytes:
 
 def decode_status(stored: bytes) -> Any:
     """Return the status that :func:`encode_status` stored."""
-    return from_data(_parse(stored or b"{}"), Any, "json")
+    return from_data(parse_tagged(stored or b"{}"), Any, "json")
 
 
 def plain_json(stored: bytes) -> Any:
@@ -366,7 +366,7 @@ def check_payload(payload: bytes, depth_max: int) -> None:
         else:
             raise ConversionError(f"it has {depth_max} or more levels of nesting")
         if type(data) is dict and TYPES_KEY in data:
-            call_at_root(_parse, payload)
+            call_at_root(parse_tagged, payload)
     except ConversionError as problem:
         raise InvalidArgument(f"the spec of an object must be valid JSON: {problem}") from None
 
@@ -380,7 +380,8 @@ def _is_json_data(value: Any) -> bool:
     return type(value) in (str, int, bool, NoneType) or (type(value) is float and isfinite(value))
 
 
-def _serialize(data: Any) -> bytes:
+def serialize_tagged(data: Any) -> bytes:
+    """Return the stored form of tagged data. Raises ``ConversionError``."""
     plain, tags = call_at_root(split_tags, data)
     if tags:  # `dumps` sorts the keys, so the positions of the tags must be counted in that order
         plain, tags = call_at_root(split_tags, call_at_root(_sorted, data))
@@ -393,7 +394,8 @@ def _serialize(data: Any) -> bytes:
     return encoded
 
 
-def _parse(stored: bytes) -> Any:
+def parse_tagged(stored: bytes) -> Any:
+    """Undo :func:`serialize_tagged`."""
     data = json.loads(stored)
     if type(data) is not dict or not _is_tag_table(data.get(TYPES_KEY)):
         return data

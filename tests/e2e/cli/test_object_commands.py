@@ -1,9 +1,14 @@
 """``pyswarm object``, on the socket of an application's node."""
 
 import json
+from collections import OrderedDict
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
+from math import inf
+from typing import Any, Literal
+from zoneinfo import ZoneInfo
 
+import pydantic
 import pytest
 from click.testing import CliRunner
 
@@ -165,3 +170,109 @@ def test_repeated_labels_are_neither_dropped_nor_misread(cluster, run):
         assert "cannot be combined" in run("rm", "Database", "-l", label, "-l", "tier=1", code=2)
     assert "orders" in run("ls", "-l", "team=a b")
     assert "removed 1" in run("rm", "Database", "-l", "team", "-l", "tier in (1,2)")
+
+
+NINE = datetime(2027, 3, 22, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+class Cat(pydantic.BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(pydantic.BaseModel):
+    kind: Literal["dog"] = "dog"
+
+
+@dataclass
+class Disk:
+    size: int = 0
+
+
+@dataclass
+class Tape:
+    length: int = 0
+
+
+@dataclass
+class Report:
+    value: Any = None
+    due: date | str = ""
+    pet: Cat | Dog | None = None
+    medium: Disk | Tape | None = None
+
+
+def edited(cluster, run, before, **fields):
+    """Return the spec after an edit of these fields, and the command's output."""
+    cluster.objects(Report).apply("weekly", before)
+    printed = json.loads(run("get", "Report", "weekly"))
+    printed["spec"] |= fields
+    output = run("apply", "-f", "-", input=json.dumps(printed, ensure_ascii=False))
+    return cluster.objects(Report).get("weekly").spec, output
+
+
+def test_an_edited_value_keeps_its_type_if_that_still_fits(cluster, run):
+    text, day = NINE.isoformat(), NINE.date()
+    for name, before, written, after in [
+        ("value", NINE, "2027-03-22T10:00:00+01:00", NINE.replace(hour=10)),
+        ("value", NINE, "2027-03-22T10:00:00", datetime(2027, 3, 22, 10)),
+        ("value", NINE, [text], [text]),
+        ("value", {"a": NINE}, {"b": text}, {"b": NINE}),
+        ("value", {"a": NINE, "b": text}, {"b": text}, {"b": text}),
+        ("value", [day, str(day)], ["now", str(day)], ["now", str(day)]),
+        ("value", OrderedDict(c=1, b=2), {"a": 3, "b": 2, "c": 1}, OrderedDict(c=1, b=2, a=3)),
+        ("value", OrderedDict(c=1), {}, OrderedDict()),
+        ("due", day, "2027-03-23", day.replace(day=23)),
+        ("due", day, "tomorrow", "tomorrow"),
+        ("pet", Cat(), {"kind": "dog"}, Dog()),
+        ("medium", Disk(1), {"length": 2}, Tape(2)),
+        ("medium", Tape(1), {}, Tape()),
+    ]:
+        spec, _ = edited(cluster, run, Report(**{name: before}), **{name: written})
+        assert repr(getattr(spec, name)) == repr(after)
+
+
+def test_an_edit_keeps_the_json_that_yaml_would_change(cluster, run):
+    value = {"k" * 2000: [inf, float("nan"), 10**70, "a\x85b\u2028", "NaN"], "at": NINE}
+    spec, _ = edited(cluster, run, Report(value), due="later")
+    assert repr(sorted(spec.value.items())) == repr(sorted(value.items()))
+
+
+def test_a_list_whose_items_cannot_be_matched_is_reported(cluster, run):
+    _, output = edited(cluster, run, Report([NINE]), value=["2027-01-01T00:00:00+01:00", "more"])
+    assert "items of spec.value are stored as plain JSON" in output
+
+
+def test_a_spec_that_is_no_mapping_is_exported_and_imported(cluster, run):
+    ports = cluster.objects(pydantic.RootModel[list[int]], kind="Ports")
+    ports.create("web", pydantic.RootModel[list[int]]([80]))
+    exported = run("ls", "--json")
+    run("rm", "Ports", "web")
+    run("apply", "-f", "-", input=exported)
+    assert ports.get("web").spec.root == [80]
+
+
+def test_an_import_reports_or_skips_what_was_held(cluster, run):
+    databases = cluster.objects(Database)
+    with databases.hold("held", Database(1)):
+        exported = run("ls", "--json")
+        assert "Warning" not in run("apply", "-f", "-", input=exported)
+    assert "held: skipped" in run("apply", "-f", "-", "--skip-owned", input=exported)
+    assert databases.list() == []
+    assert "Database held was held or owned" in run("apply", "-f", "-", input=exported)
+    ending = {"kind": "Database", "name": "old", "spec": {"size_gb": 1}, "pending_delete": True}
+    assert "old was being removed" in run("apply", "-f", "-", input=json.dumps(ending))
+
+
+def test_a_misspelt_kind_is_reported(cluster, run):
+    assert run("ls", "Database", "--json") == "[]\n"
+    cluster.objects(Database).create("orders", Database(1))
+    assert "Warning" not in run("ls", "Database", "--prefix", "none")
+    assert "Warning" not in run("apply", "-f", "-", input="{kind: Flag, name: a, spec: {}}")
+    assert "no object has the kind 'Tenant'" in run("ls", "Tenant")
+    for output in (
+        run("ls", "database", "--json"),
+        run("get", "Databse", "orders", code=1),
+        run("rm", "Databases", "--prefix", "o"),
+        run("apply", "-f", "-", input="{kind: Databas, name: a, spec: {}}"),
+    ):
+        assert "did you mean 'Database'" in output

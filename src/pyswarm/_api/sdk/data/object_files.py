@@ -6,10 +6,12 @@ edited and applied again.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import json
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
+from math import inf, nan
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -27,46 +29,89 @@ from pyswarm._api.sdk.data.object_arguments import (
     update_arguments,
     warn_about_spelling,
 )
+from pyswarm._api.sdk.data.object_types import Types, read_types, types_of, with_types
 from pyswarm._api.sdk.data.objects import APPLY_ATTEMPTS
 from pyswarm._api.sdk.data.transactions import TransactionRequests, Write
 from pyswarm._api.sdk.handles import retry_on_conflict
 from pyswarm._api.sdk.object_requests import ObjectRequests, case_option
-from pyswarm._base.document import Place, ScalarNode, read_documents
+from pyswarm._base.document import MappingNode, Place, ScalarNode, SequenceNode, read_documents
 from pyswarm._base.document.place import check_not_octal
+from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, PermissionDenied
 from pyswarm.model import Resource
 from pyswarm.model.converters import dumps
-from pyswarm.model.object_codec import TYPES_KEY, plain_json
+from pyswarm.model.object_codec import TYPES_KEY, plain_json, serialize_tagged
 from pyswarm.model.object_names import KEYS_FORMAT, name_key, shown_name
+from pyswarm.model.round_trip import ConversionError
 from pyswarm.model.value import INT_MAX
 
 OUTPUT_FIELDS = (
     *("id", "status", "error", "running_since", "created_at", "updated_at", "updated_by"),
-    *("version", "generation", "observed_generation", "pending_delete", "owner"),
+    *("version", "generation", "observed_generation"),
 )
-"""The fields that the swarm sets. A file may have them, but they are not written."""
+"""The fields that the swarm sets. A file may have them, but they are not read."""
+
+YAML_FLOATS = {".inf": inf, "-.inf": -inf, ".nan": nan}
+PRINTED_PRECISION_S = 1e-6  # of a time in the format of ISO 8601
 
 
 @attrs.frozen
 class ObjectDocument:
-    """One object of a file. Without ``labels``, ``class_version`` or ``expiry``, the stored ones
-    are kept."""
+    """One object of a file. Without ``labels``, ``class_version``, ``expiry`` or ``types``, the
+    stored ones are kept."""
 
     kind: str
     name: str
-    spec: Mapping[str, Any]
+    spec: Any
     labels: Mapping[str, str] | None = None
     class_version: int | None = None
     expiry: Expiry = UNCHANGED
     case_sensitive: bool | None = None
     """None stands for the rule of the stored kind."""
+    types: Types | None = None
+    owner: str = ""
+    """The holder's lease or the owning object, where the object was printed. It is not written."""
+    pending_delete: bool = False
+
+    @property
+    def is_dependent(self) -> bool:
+        """Whether the printed object would have ended in a way that a file cannot reproduce."""
+        return bool(self.owner or self.pending_delete)
+
+    def __str__(self) -> str:
+        return f"{self.kind} {shown_name(self.name)}"
+
+
+class Applied(NamedTuple):
+    """What became of a document."""
+
+    result: str
+    """``"created"``, ``"updated"``, ``"renewed"`` or ``"unchanged"``."""
+    warnings: Sequence[str] = ()
 
 
 def parse_objects(text: bytes, file: str) -> list[ObjectDocument]:
     """Return the objects of a file, which may have several documents, each an object or a list of
     objects. Raises ``InvalidArgument``."""
+    # As YAML, JSON would lose NaN, very long keys and some characters. But only YAML's parser gives
+    # line numbers, so it also reports the errors.
+    with suppress(ValueError, RecursionError, InvalidArgument):
+        if len(text) <= SIZE_MAX:
+            data = json.loads(text, object_pairs_hook=_without_duplicates)
+            dumps(data).encode()  # refuses lone surrogates
+            return _documents([data], file)
+    return _documents(read_documents(text, file), file)
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(mapping := dict(pairs)) < len(pairs):
+        raise ValueError("a key is repeated")
+    return mapping
+
+
+def _documents(nodes: list[Any], file: str) -> list[ObjectDocument]:
     places: list[Place] = []
-    for node in read_documents(text, file):
+    for node in nodes:
         place = Place(node, file)
         places += place.items() if isinstance(node, list) else [place]
     if not places:
@@ -75,15 +120,20 @@ def parse_objects(text: bytes, file: str) -> list[ObjectDocument]:
 
 
 def _document(place: Place) -> ObjectDocument:
-    readers = {
+    # A class can convert itself to other JSON than a mapping, but a person rarely means that.
+    is_printed = isinstance(place.value, Mapping) and "id" in place.value
+    readers: dict[str, Callable[[Place], Any]] = {
         "kind": lambda at: at.parse(_checked_kind),
         "name": Place.text,
-        "spec": _spec,
+        "spec": _json_data if is_printed else _spec,
+        "types": read_types,
         "labels": Place.labels,
         "class_version": _class_version,
         "ttl": _ttl,
         "expires_at": _deadline,
         "case_sensitive": _flag,
+        "owner": lambda at: str(at.value),
+        "pending_delete": lambda at: _json_data(at) is True,
     }
     if isinstance(place.value, Mapping) and "apiVersion" in place.value:
         raise place.refuse(
@@ -142,7 +192,9 @@ def _json_data(place: Place) -> Any:
     if isinstance(node, ScalarNode):
         if isinstance(node.value, int):
             check_not_octal(place)
-        return node.value
+        return YAML_FLOATS.get(node.lower(), node.value) if node.plain else node.value
+    if not isinstance(node, SequenceNode | MappingNode):
+        return node  # it was parsed as JSON
     if isinstance(node, list):
         return [_json_data(item) for item in place.items()]
     return {str(key): _json_data(place.at(key)) for key in node}
@@ -181,21 +233,17 @@ async def _with_rules(
     return completed
 
 
-async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -> list[str]:
-    """Create or replace the objects in one transaction. Return ``"created"``, ``"updated"``,
-    ``"renewed"`` or ``"unchanged"`` for each."""
+async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -> list[Applied]:
+    """Create or replace the objects in one transaction."""
     documents = await _with_rules(backend, documents)
     seen: set[tuple[str, str]] = set()
     for document in documents:
         key = document.kind, name_key(document.name, bool(document.case_sensitive))
         if key in seen:
-            raise InvalidArgument(
-                f"{document.kind} {shown_name(document.name)} is given twice",
-                hint="remove one of the two",
-            )
+            raise InvalidArgument(f"{document} is given twice", hint="remove one of the two")
         seen.add(key)
 
-    async def attempt() -> list[str]:
+    async def attempt() -> list[Applied]:
         find = ObjectRequests(backend)._find_to_write
         found = [
             (one, await find(one.kind, one.name, bool(one.case_sensitive))) for one in documents
@@ -212,26 +260,52 @@ async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -
     return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
 
 
-def _plan(backend: Backend, document: ObjectDocument, stored: Resource | None) -> tuple[str, Write]:
+def _plan(
+    backend: Backend, document: ObjectDocument, stored: Resource | None
+) -> tuple[Applied, Write]:
     """Return the result, and the change that makes ``stored`` equal to ``document``, or ()."""
-    payload = dumps(document.spec).encode()
+    payload, warnings = _payload(document, stored)
     expiry, version = document.expiry, document.class_version or 1
     if stored is None:
         optional = creation_arguments(backend, version, expiry, bool(document.case_sensitive))
         labels = dict(document.labels or {})
         creation = document.kind, document.name, payload, labels, *optional
-        return "created", ("create", "object", *creation)
+        if document.is_dependent:
+            state = "held or owned" if document.owner else "being removed"
+            warnings.append(
+                f"{document} was {state} when it was printed, but is created as an independent "
+                "object; remove it, and pass --skip-owned to leave out such objects"
+            )
+        return Applied("created", warnings), ("create", "object", *creation)
     # The `expires_at` that was printed for an object with a ttl is not a new deadline.
-    if not affects_expiry(expiry, stored) or 0 < expiry.deadline == stored.expires_at:
+    is_printed = expiry.deadline and abs(expiry.deadline - stored.expires_at) < PRINTED_PRECISION_S
+    if is_printed or not affects_expiry(expiry, stored):
         expiry = UNCHANGED
     current = stored.spec
-    if payload == dumps(plain_json(current.payload)).encode():
-        payload = current.payload  # this keeps its type tags
     labels = dict(current.labels if document.labels is None else document.labels)
     wanted = document.class_version or current.class_version
     is_same = (payload, labels, wanted) == (current.payload, current.labels, current.class_version)
     if is_same and not (stored.pending_delete or affects_expiry(expiry, stored)):
-        return "unchanged", ()
+        return Applied("unchanged"), ()
     optional = update_arguments(backend, wanted, expiry, stored)
     write = "update", "object", stored.id, stored.generation, payload, labels, *optional
-    return "renewed" if is_same and expiry != NEVER else "updated", write
+    return Applied("renewed" if is_same and expiry != NEVER else "updated", warnings), write
+
+
+def _payload(document: ObjectDocument, stored: Resource | None) -> tuple[bytes, list[str]]:
+    """Return the spec with its type tags, and warnings about tags that may have been lost."""
+    current = stored.spec.payload if stored else b""
+    stored_types = types_of(current)
+    types = stored_types if document.types is None else document.types
+    if current and types == stored_types and dumps(document.spec) == dumps(plain_json(current)):
+        return current, []
+    unclear: list[str] = []
+    try:
+        payload = serialize_tagged(with_types(document.spec, types, unclear))
+    except ConversionError as problem:
+        raise InvalidArgument(f"the spec of {document} cannot be stored: {problem}") from None
+    return payload, [
+        f"{document}: the changed items of {path} are stored as plain JSON, without details such "
+        "as a time zone; to keep those, edit items and add or remove others in separate steps"
+        for path in unclear
+    ]

@@ -33,6 +33,7 @@ from pyswarm._api.sdk.data.object_arguments import (
 )
 from pyswarm._api.sdk.data.object_cache import ObjectCache
 from pyswarm._api.sdk.data.object_removal import remove_selected
+from pyswarm._api.sdk.data.object_types import types_of
 from pyswarm._api.sdk.deadlines import limited_block
 from pyswarm._api.sdk.handles import Handles, assign_with_warning, is_final, retry_on_conflict
 from pyswarm._api.sdk.leases.callbacks import arguments_for
@@ -302,7 +303,9 @@ class ObjectHandle(ApiObject, Generic[S]):
         return self.is_cancelled
 
     def to_dict(self) -> dict[str, Json]:
-        """Return the object as plain JSON data, with the spec as it is stored."""
+        """Return the object as plain JSON data, with the spec as it is stored. If the spec has
+        details that JSON cannot express, such as a named time zone, they are under ``types``."""
+        types = types_of(self._resource.spec.payload)
         return {
             "id": self.id,
             "kind": self.kind,
@@ -324,6 +327,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             "ttl": self._resource.ttl or None,
             "expires_at": self.expires_at,
             **case_option(self._resource.spec.case_sensitive),
+            **({"types": types} if types else {}),
         }
 
     @local(in_any_loop=True)
