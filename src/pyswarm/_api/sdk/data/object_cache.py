@@ -70,7 +70,8 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     slower, so that no reader can change what the others see.
 
     An object that does not fit the class is left out, and looking it up raises
-    ``UndecodableObject``. After its block, the cache keeps its last contents.
+    ``UndecodableObject``. After its block, the cache keeps its last contents. So it does if its
+    node stops or its credential is removed, which it logs as ``cache.stopped``.
     """
 
     def __init__(
@@ -167,15 +168,21 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
 
     async def _follow(self, updates: ObjectUpdates) -> None:
         """Apply the changes. The application keeps its contents whatever happens to the watch."""
+        reason = ""
         while True:
             try:
                 await self._receive(updates)
+                reason = ""
             except SwarmError as error:  # the node has stopped, or is a worker for now
                 self._failure = error
                 self._advanced.unpark_all()
                 updates.close()
+                fields = {"kind": self._kind, "reason": error.message}
                 if self._backend.has_stopped:
+                    log_event(self._backend.log_name, "cache.stopped", "warning", fields)
                     return
+                if reason != (reason := error.message):
+                    log_event(self._backend.log_name, "watch.waiting", "warning", fields)
                 await trio.sleep(CONFIRM_EVERY_S)
                 self._failure = None
 

@@ -181,6 +181,9 @@ class Singleton(ApiObject):
         ):
             raise error
         if self._backend.has_stopped or self._cluster._closed.is_set():
+            if not self._cluster._closed.is_set():
+                reason = "its node has stopped, or its connection has ended"
+                self._log("singleton.stopped", "warning", reason=reason)
             await trio.sleep_forever()  # the application gets this error from its own calls
         if error.message != self._standby_reason:
             is_worker = isinstance(error, FailedPrecondition) and "format" not in error.details
