@@ -1,4 +1,5 @@
 """``printf`` as in Go's ``fmt``: ``%s %v %d %q %t %x %X %o %b %c %U %e %f %g %T %%``.
+A directive can select its value by position, as in ``%[2]s``.
 
 As in Go, errors appear in the output instead of raising (``%!d(string=x)``, ``%!s(MISSING)``,
 ``%!(EXTRA …)``), so that the rest of the text is still printed. A width or precision beyond the
@@ -19,60 +20,88 @@ OUTPUT_MAX = 1 << 20
 """The maximum number of characters in a string or in a template's output. It is enough for a config
 and a secret of the maximum size."""
 
-_DIRECTIVE = re.compile(r"%([-+# 0]*)(\d+|\*)?(?:\.(\d+|\*)?)?(.)?", re.DOTALL)
+_DIRECTIVE = re.compile(
+    r"%(?P<flags>[-+# 0]*)(?P<WIDTH>(?:{0})?(?:\d+|\*))?(?:\.(?P<PREC>(?:{0})?(?:\d+|\*)|))?"
+    r"(?P<index>{0})?(?P<verb>.)?".format(r"\[[^\]%]{0,20}\]"),
+    re.DOTALL,
+)
 
 
 def sprintf(form: str, values: Sequence[object]) -> str:
     """Format ``values`` by ``form``. Raises :class:`TemplateFailure` if the output is too long."""
     parts: list[str] = []
-    used_count = end = size = 0
+    arguments, end, size = _Arguments(values), 0, 0
     for match in _DIRECTIVE.finditer(form):
         parts.append(form[end : match.start()])
         end = match.end()
-        text, used_count = _format_directive(match, values, used_count)
-        parts.append(text)
+        parts.append(text := _format_directive(match, arguments))
         size += len(text)
         if size > OUTPUT_MAX:
             raise TemplateFailure("too much output")
     parts.append(form[end:])
-    if used_count < len(values):
-        extra = ", ".join(map(_with_type, values[used_count:]))
+    if arguments.position < len(values) and not arguments.is_reordered:
+        extra = ", ".join(map(_with_type, values[arguments.position :]))
         parts.append(f"%!(EXTRA {extra})")
     return "".join(parts)
 
 
-def _format_directive(
-    match: re.Match[str], values: Sequence[object], used_count: int
-) -> tuple[str, int]:
-    """Format one directive. Return the text and the number of values used so far."""
-    flags, width, precision, verb = match.groups()
+class _Arguments:
+    """The values of one call, and the position of the next."""
+
+    def __init__(self, values: Sequence[object]) -> None:
+        self.values, self.position, self.is_reordered = values, 0, False
+
+    def select(self, index: str) -> bool:
+        """Move to the value that an index such as ``[2]`` names; return whether there is one."""
+        self.is_reordered, digits = True, index[1:-1]
+        if is_valid := digits.isdecimal() and 0 < int(digits) <= len(self.values):
+            self.position = int(digits) - 1
+        return is_valid
+
+    @property
+    def has_next(self) -> bool:
+        return self.position < len(self.values)
+
+    def take(self) -> object:
+        """Return the next value, or None if none is left."""
+        if not self.has_next:
+            return None
+        self.position += 1
+        return self.values[self.position - 1]
+
+
+def _format_directive(match: re.Match[str], arguments: _Arguments) -> str:
+    flags, verb = match["flags"], match["verb"]
     if verb is None:
-        return "%!(NOVERB)", used_count
+        return "%!(NOVERB)"
     if verb == "%":
-        return "%", used_count
-    problem = ""
+        return "%"
+    problem, has_valid_indexes = "", True
     numbers: list[int | None] = []
-    dotted = "." in match.group()[len(flags) :].split(verb)[0]
-    for text, bad in ((width, "WIDTH"), (precision, "PREC")):
+    for part in ("WIDTH", "PREC"):
+        index, bracket, text = (match[part] or "").rpartition("]")
+        if index:  # Go allows an index before a star, and before the digits of a precision
+            has_valid_indexes &= arguments.select(index + bracket) and (
+                text == "*" or part == "PREC"
+            )
         number = None
         if text == "*":
-            given = values[used_count] if used_count < len(values) else None
-            used_count += 1
-            number = given if is_int(given) else None
-            problem += "" if number is not None else f"%!(BAD{bad})"
+            number = given if is_int(given := arguments.take()) else None
+            problem += "" if number is not None else f"%!(BAD{part})"
         elif text:
             number = int(text) if len(text) < 8 else WIDTH_MAX + 1
         if number is not None and abs(number) > WIDTH_MAX:
-            number, problem = None, f"{problem}%!(BAD{bad})"
-        numbers.append(number)
-    if dotted and precision is None:
-        numbers[1] = 0
-    if used_count >= len(values):
-        return f"{problem}%!{verb}(MISSING)", max(used_count, len(values))
+            number, problem = None, f"{problem}%!(BAD{part})"
+        numbers.append(0 if match[part] == "" else number)
+    if match["index"]:
+        has_valid_indexes &= arguments.select(match["index"])
+    if not has_valid_indexes:
+        return f"{problem}%!{verb}(BADINDEX)"
+    if not arguments.has_next:
+        return f"{problem}%!{verb}(MISSING)"
     if numbers[0] is not None and numbers[0] < 0:
         flags, numbers[0] = flags + "-", -numbers[0]
-    text = _formatted(verb, flags, numbers[0], numbers[1], values[used_count])
-    return problem + text, used_count + 1
+    return problem + _formatted(verb, flags, numbers[0], numbers[1], arguments.take())
 
 
 def _formatted(

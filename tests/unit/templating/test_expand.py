@@ -89,6 +89,9 @@ def test_templates_expand_as_in_go(text: str, wanted: str | None) -> None:
         ('"100%"', "100%!(NOVERB)"),
         ('"%99999999d" 1', "%!(BADWIDTH)1"),
         ('"%x" "hi"', "6869"),
+        ('"%[2]s %[1]s %s" "a" "b" "c"', "b a b"),
+        ('"%[3]*.[2]*[1]f|%-3[2]d|%.[2]d" 12.0 2 6', " 12.00|2  |2"),
+        ('"%[3]d %[0]d %[x]d %[1]2d" 1 2', " ".join(["%!d(BADINDEX)"] * 4)),
     ],
 )
 def test_printf_formats_as_in_go(form: str, wanted: str | None) -> None:
