@@ -131,7 +131,8 @@ def describe_change(old: Any, new: Any, because: Reason, nodes: Mapping[str, str
         case Task():
             return _describe_task_change(old, new, because, nodes) if new is not None else ""
         case Service():
-            return _describe_service_change(old, new)
+            text = _describe_service_change(old, new)
+            return f"{text}: {because.args[-1]}" if text and because.code == "scaled" else text
         case Node():
             return _describe_node_change(old, new)
     return ""
@@ -145,7 +146,7 @@ def describe_event(kind: str, name: str, old: Any, new: Any, because: Reason) ->
             state = _NODE_PHRASE.sub("", STATES[task.state]).format("its node")
             return f"task {name} {state}" + (f": {describe_problem(task)}" if task.err else "")
     elif text := describe_change(old, new, because, {}):
-        return f"{kind} {text}" + (f": {because.args[-1]}" if because.code == "scaled" else "")
+        return f"{kind} {text}"
     action = "created" if old is None else "removed" if new is None else "updated"
     why = f": {plain_sentence(because)}" if because.code in CODES else ""
     return f"{kind} {name} was {action}{why}"

@@ -137,6 +137,8 @@ def test_service_and_node_changes_are_described() -> None:
         (down, attrs.evolve(down, version=2), ""),
     ):
         assert describe_change(old, new, Reason("request"), {}) == text
+    because = Reason("scaled", (2, 5, "the queue is long"))
+    assert describe_change(SERVICE, scaled, because, {}).endswith("5 replicas: the queue is long")
 
 
 def test_an_event_shows_no_id_and_no_plural_for_one() -> None:
