@@ -60,6 +60,7 @@ HINTS: dict[str, dict[str, str]] = {
     },
     "TaskHandle": {
         "returncode": "Use `exit_code`",
+        "error": "Use `err`",
         "stdout stderr communicate": "Use `logs()`",
         "stop kill terminate": "Use `remove()`",
         "exec exec_run": "Use `pyswarm.TaskHandle.run()`, or `pyswarm.Cluster.run()` for a job",

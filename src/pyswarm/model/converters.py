@@ -43,6 +43,7 @@ from pyswarm.model.round_trip import (
     is_model,
     is_record,
     real_class,
+    secret_hint,
 )
 from pyswarm.model.strings import with_slashes
 from pyswarm.model.type_hints import evaluate, field_hints, substitute
@@ -685,7 +686,10 @@ class _Untyped:
         converter = _converter(cls, self._format)
         if isinstance(converter, _Untyped):
             raise ConversionError(
-                f"a {cls.__name__} is not plain data, and no type hint converts it"
+                f"a {cls.__name__} is not plain data, and no type hint converts it",
+                hint=secret_hint(cls)
+                or "declare its class in the type hint if it has fields; otherwise "
+                "use a Pydantic model, which converts more classes, or store the value as a string",
             )
         data = converter.write(value)
         if _BUILT_IN.get(cls.__name__) is not cls:

@@ -111,7 +111,8 @@ class ObjectCodec(Generic[T]):
         except ConversionError as problem:
             raise InvalidArgument(
                 f"this {class_name} cannot be stored: {problem}",
-                hint="give each field a value of its declared type, and let the constructor "
+                hint=problem.hint
+                or "give each field a value of its declared type, and let the constructor "
                 "accept the values of the fields unchanged",
                 details={"field": f"${problem.path}"},
             ) from problem

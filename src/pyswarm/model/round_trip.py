@@ -12,6 +12,11 @@ from typing import Any, cast
 
 import attrs
 
+UNVALIDATED_DEFAULT = (
+    "Pydantic has not converted this field's default; set validate_default=True for the field or "
+    "in the model's configuration"
+)
+
 
 class ConversionError(Exception):
     """A value cannot be converted. Callers turn this into a public error.
@@ -19,10 +24,11 @@ class ConversionError(Exception):
     The message never contains the value, which may be a password.
     """
 
-    def __init__(self, reason: str, path: str = "") -> None:
+    def __init__(self, reason: str, path: str = "", *, hint: str = "") -> None:
         super().__init__(reason)
         self.reason = reason
         self.path = path
+        self.hint = hint
 
     def __str__(self) -> str:
         return f"{self.reason} @ ${self.path}"
@@ -95,7 +101,13 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
             is_default = name not in value.model_fields_set
             if is_default and fields.get(name) == fields_back.get(name):
                 continue
-            call_at_step(f".{name}", check_same, fields.get(name), fields_back.get(name), exempt)
+            pair = fields.get(name), fields_back.get(name)
+            try:
+                call_at_step(f".{name}", check_same, *pair, exempt)
+            except ConversionError as error:
+                if is_default and name in cls.model_fields and not error.hint:
+                    error.hint = UNVALIDATED_DEFAULT
+                raise
     elif isinstance(value, list | tuple | deque) and len(value) == len(back):
         for index, pair in enumerate(zip(value, back, strict=True)):
             call_at_step(f"[{index}]", check_same, *pair, exempt)
@@ -111,7 +123,20 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
         if hasattr(value, "move_to_end") and list(value) != list(back):
             raise ConversionError("the order of the keys would be lost")
     elif not (repr(value) == repr(back) if isinstance(value, float | Decimal) else value == back):
-        raise ConversionError(f"this {cls.__name__} would be read back with a different value")
+        raise ConversionError(
+            f"this {cls.__name__} would be read back with a different value", hint=secret_hint(cls)
+        )
+
+
+def secret_hint(cls: type) -> str:
+    """Return the advice for a class such as Pydantic's ``SecretStr``, and "" for any other."""
+    if not hasattr(cls, "get_secret_value"):
+        return ""
+    return (
+        f"a {cls.__name__} hides its value; to store the value, which every reader of the object "
+        'then sees, use a str, or a Pydantic field_serializer with when_used="json" that returns '
+        "get_secret_value()"
+    )
 
 
 def _check_details(value: Any, back: Any) -> None:

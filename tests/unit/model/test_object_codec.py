@@ -7,6 +7,7 @@ import enum
 import json
 from collections import OrderedDict
 from datetime import UTC, date, datetime
+from ipaddress import IPv4Network
 from types import MappingProxyType
 from typing import Any, Self
 
@@ -152,6 +153,26 @@ def test_a_value_that_would_change_is_refused_with_its_path(hint, value, path) -
         ObjectCodec(type(spec)).encode(spec)
     assert refused.value.details["field"] == path
     assert "hunter2" not in str(refused.value)
+
+
+class Site(pydantic.BaseModel):
+    url: pydantic.HttpUrl = "https://example.com/"
+
+
+@pytest.mark.parametrize(
+    ("spec", "advice"),
+    [
+        (Site(), "validate_default"),
+        (Login(password="hunter2"), "field_serializer"),
+        (kind_with(pydantic.SecretStr, pydantic.SecretStr("hunter2")), "field_serializer"),
+        (kind_with(IPv4Network, IPv4Network("10.0.0.0/8")), "use a Pydantic model"),
+    ],
+    ids=range(4),
+)
+def test_the_hint_for_a_refused_value_names_its_remedy(spec, advice) -> None:
+    with pytest.raises(InvalidArgument) as refused:
+        ObjectCodec(type(spec)).encode(spec)
+    assert advice in refused.value.hint
 
 
 class Rank(enum.Enum):
