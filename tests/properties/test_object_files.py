@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from hypothesis import assume, given, settings, strategies as st
-from properties.typed_values import doubtful, records, scalars, shape, specs, supported
 
+from properties.typed_values import doubtful, records, scalars, shape, specs, supported
 from pyswarm import InvalidArgument, UndecodableObject
 from pyswarm.blocking import Cluster
 from pyswarm.cli.commands import pyswarm

@@ -261,13 +261,15 @@ async def _relay(execution: Execution, command: Command) -> int:
 @INSPECT_FORMAT
 @CONNECTING
 def inspect(reference: str) -> None:
-    """Print the details of a task on this node, as JSON."""
+    """Print the details of a task on this node, as JSON, without its secret variables."""
+    from pyswarm.model.env_secrets import remove_secret_variables
 
     async def read(client: EngineClient) -> Any:
         return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")
 
     with _naming_other_nodes(reference):
-        print_inspected([_with_engine(read)], lambda details: details, pretty=False)
+        remove_secret_variables(container := _with_engine(read))
+        print_inspected([container], lambda details: details, pretty=False)
 
 
 container: click.Group = click.Group(

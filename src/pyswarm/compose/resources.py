@@ -127,6 +127,8 @@ def resource_section(keys: Keys, kind: str) -> Key:
     """Return a reader for all objects of a kind, by their names in the file."""
 
     def read_one(entry: Entry) -> dict[str, Any]:
+        if kind == "secret" and entry.value.__class__ is ScalarNode and not entry.is_null:
+            raise entry.refuse("expected a mapping, not a string", "write file: or environment:")
         raw = {} if entry.is_null else entry.fields(keys)
         external = raw.get("external")
         if isinstance(external, str) and raw.get("name", "") not in ("", external):

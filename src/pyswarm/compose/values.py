@@ -107,6 +107,9 @@ def pairs(entry: Entry) -> dict[str, str | None]:
     """Read a mapping, or a list of ``KEY=VALUE``. The value is None if it is missing."""
     if entry.value.__class__ is MappingNode:
         return {key: go_string(value) for key, value in entry.named().items()}
+    # The usual error would show a variable's value, which may be a password.
+    if entry.value.__class__ is ScalarNode and "=" in entry.value:
+        raise entry.refuse("expected a list or a mapping, not a string")
     values: dict[str, str | None] = {}
     for item in entry.entries():
         key, sign, value = (go_string(item) or "").partition("=")

@@ -14,6 +14,7 @@ from pyswarm.executors.env_secrets import secret_variables
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, reference_parts, target_path
 from pyswarm.templating import TemplateError, expand_payload, task_context
+from pyswarm.templating.task import without_source
 
 
 def expand_file(source: FileSource, data: bytes, context: TaskContext) -> bytes:
@@ -36,7 +37,8 @@ def expand_file(source: FileSource, data: bytes, context: TaskContext) -> bytes:
         )
     except TemplateError as error:
         message = f"failed to expand templated {source.kind} {source.id}"
-        raise TaskRejected(f"{message}: {error.message}", hint=error.hint) from error
+        shown = without_source(error) if source.kind == "secret" else error
+        raise TaskRejected(f"{message}: {shown.message}", hint=shown.hint) from None
 
 
 def _payloads(context: TaskContext, root: str, targets: Iterable[str]) -> dict[str, bytes]:

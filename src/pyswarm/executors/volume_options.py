@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from pyswarm.model.strings import mask_passwords as mask_passwords
+
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SILENT = 1, 32, 4096, 16384, 32768
 PROPAGATIONS = 1 << 17 | 1 << 18 | 1 << 19 | 1 << 20
 """Unbindable, private, slave, shared: these flags need a call of their own."""
@@ -57,8 +59,6 @@ CLEARED: Mapping[str, str] = {
 }
 """Mount options that clear the flag of another option."""
 
-PASSWORDS = ("password", "pass", "password2", "pass2")  # the CIFS options in ``o`` that are secret
-
 
 def options_error(options: Mapping[str, str]) -> str:
     """Return the error in the options of a new volume; "" if there is none."""
@@ -102,12 +102,3 @@ def value_of(words: str, key: str) -> str:
         if name == key:
             return value
     return ""
-
-
-def mask_passwords(text: str, words: str) -> str:
-    """Return the text with passwords masked."""
-    for word in words.split(","):
-        key, _, secret = word.partition("=")
-        if key in PASSWORDS and secret:
-            text = text.replace(word, f"{key}=********")
-    return text

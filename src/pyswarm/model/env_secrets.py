@@ -8,6 +8,7 @@ contain these targets, which must keep their meaning in every later release.
 from __future__ import annotations
 
 import re
+from typing import Any
 
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.specs import ContainerSpec, SecretReference
@@ -31,6 +32,14 @@ def env_secrets_of(container: ContainerSpec | None) -> dict[str, SecretReference
     """Return the secrets that a task receives as variables, by variable."""
     secrets = container.secrets if container is not None else ()
     return {name: secret for secret in secrets if (name := variable_of(secret)) is not None}
+
+
+def remove_secret_variables(container: Any) -> None:
+    """Remove the secret variables from a container, as an engine's inspection returns it."""
+    config = container.get("Config") or {}
+    entries = [entry.partition("=") for entry in config.get("Env") or ()]
+    for names in [value.split(",") for name, _, value in entries if name == NAMES_VARIABLE]:
+        config["Env"] = [entry for entry in config["Env"] if entry.partition("=")[0] not in names]
 
 
 def check_env_secrets(container: ContainerSpec) -> None:

@@ -106,3 +106,15 @@ def with_slashes(path: str) -> str:
     """Return a path of this system with forward slashes. Nodes on Linux read what a client on
     Windows stores, and Windows accepts both separators."""
     return path.replace(_PATH_SEPARATOR, "/")
+
+
+PASSWORDS = ("password", "pass", "password2", "pass2")  # the CIFS options in ``o`` that are secret
+
+
+def mask_passwords(text: str, words: str) -> str:
+    """Return the text without the passwords in ``words``, which are the options of a mount."""
+    for word in words.split(","):
+        key, _, secret = word.partition("=")
+        if key in PASSWORDS and secret:
+            text = text.replace(word, f"{key}=********")
+    return text

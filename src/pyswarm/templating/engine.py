@@ -19,7 +19,7 @@ from pyswarm.errors import TemplateError, TemplateFailure
 from pyswarm.templating.formats import OUTPUT_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY, MANY, text_of
 from pyswarm.templating.lexer import Lexer, line_and_column
-from pyswarm.templating.values import field_of, show
+from pyswarm.templating.values import field_of, show, type_of
 
 if TYPE_CHECKING:
     from jinja2 import Environment, Template
@@ -33,6 +33,7 @@ CACHE_MAX = 512  # the most cached templates; services reuse the same few templa
 NAME = "expansion"  # the name of every template in Swarm's error messages
 Lookup = Callable[[str], str]
 """A custom function from string to string. It reports errors as :class:`TemplateFailure`."""
+ToText = Callable[[object], str]
 
 
 @attrs.frozen(eq=False)
@@ -61,15 +62,24 @@ def expand(
         TemplateError: the template is malformed, refers to a missing key or field, or exceeds a
         limit.
     """
+    extra = {name: _with_string_argument(function) for name, function in (functions or {}).items()}
+    return _expand(text, data, {**extra, **(converters or {})}, show)
+
+
+def expand_with_secrets(text: str, data: object, functions: Mapping[str, Lookup]) -> str:
+    """Like :func:`expand`, for functions that return secrets: errors show only a value's type."""
+    extra = {name: _with_string_argument(function) for name, function in functions.items()}
+    return _expand(text, data, extra, lambda value: f"a value of type {type_of(value)}")
+
+
+def _expand(text: str, data: object, extra: Mapping[str, ToText], in_errors: ToText) -> str:
     if "{{" not in text:
         return text
-    extra = {name: _with_string_argument(function) for name, function in (functions or {}).items()}
-    extra.update(converters or {})
     read = _compile_cached if len(text) <= CACHED_TEXT_MAX and not extra else _compile
-    return _Run(read(text, tuple(extra)), data, extra).output()
+    return _Run(read(text, tuple(extra)), data, extra, in_errors).output()
 
 
-def _with_string_argument(function: Lookup) -> Callable[[object], str]:
+def _with_string_argument(function: Lookup) -> ToText:
     return lambda value: function(text_of(value))
 
 
@@ -109,10 +119,10 @@ class _Run:
     """One expansion. The translated template can call nothing but the methods of this class."""
 
     def __init__(
-        self, program: Program, data: object, extra: Mapping[str, Callable[[object], str]]
+        self, program: Program, data: object, extra: Mapping[str, ToText], in_errors: ToText
     ) -> None:
         self._program = program
-        self._extra = extra
+        self._extra, self._in_errors = extra, in_errors
         self._cells: dict[int, object] = {0: data}
         self._steps = self._work = 0
 
@@ -203,7 +213,7 @@ class _Run:
             case Sequence() if not isinstance(value, str):
                 rounds = iter(enumerate(value))
             case _:
-                self.fail(site, f"range can't iterate over {show(value)}")
+                self.fail(site, f"range can't iterate over {self._in_errors(value)}")
         for key, item in rounds:
             self._spend()
             self._cells[dot] = item

@@ -12,6 +12,7 @@ task (without expanding it), and ``env "NAME"`` returns an environment variable.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 import attrs
@@ -20,13 +21,15 @@ from pyswarm.errors import TemplateError, TemplateFailure
 from pyswarm.model import ContainerSpec, Mount, Task, replace
 from pyswarm.model.labels import Labels
 from pyswarm.model.objects import NodeDescription
-from pyswarm.model.strings import go_quote
-from pyswarm.templating.engine import Lookup, check, expand
+from pyswarm.model.strings import go_quote, mask_passwords
+from pyswarm.templating.engine import NAME, Lookup, check, expand, expand_with_secrets
 from pyswarm.templating.values import Struct, octets, text_from
 
 DRIVER = "golang"
 """The name of the only template driver."""
 PAYLOAD_FUNCTIONS = ("secret", "config", "env")
+
+_MISSING_TARGET = re.compile(r"error calling \w+: (\w+ target .* not found)$")
 
 
 def context(
@@ -104,6 +107,8 @@ def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
     env = tuple(_env(entry, values) for entry in container.env)
     mounts = tuple(_mount(mount, values) for mount in container.mounts)
     hostname = _expand_string(container.hostname, values, "expanding hostname failed")
+    if "{{" in container.hostname:  # a line break would add an entry to /etc/hosts
+        hostname = hostname.replace("\n", "")
     if (env, mounts, hostname) == (container.env, container.mounts, container.hostname):
         return container
     return attrs.evolve(container, env=env, mounts=mounts, hostname=hostname)
@@ -132,8 +137,7 @@ def _mount(mount: Mount, values: Struct) -> Mount:
 
     def expand_each(what: str, texts: Labels) -> dict[str, str]:
         return {
-            key: _expand_string(text, values, problem, f"expanding {what}", _entry(key, text))
-            for key, text in texts.items()
+            key: _entry(key, texts[key], values, f"{problem}: expanding {what}") for key in texts
         }
 
     volume = mount.volume
@@ -147,8 +151,13 @@ def _mount(mount: Mount, values: Struct) -> Mount:
     return attrs.evolve(mount, source=source, target=target, volume=volume)
 
 
-def _entry(key: str, text: str) -> str:
-    return f"expanding map entry {go_quote(key)}={go_quote(text)}"
+def _entry(key: str, text: str, values: Struct, problem: str) -> str:
+    try:
+        return expand(text, values)
+    except TemplateError as error:
+        masked = mask_passwords(text, text)
+        what = f"{problem}: expanding map entry {go_quote(key)}={go_quote(masked)}"
+        raise (error if masked == text else without_source(error)).within(what) from None
 
 
 # -- payloads
@@ -183,10 +192,14 @@ def expand_payload(
             "unrecognized template type", hint="the template driver must be golang, or none"
         )
 
+    text = text_from(data)
+
     def payload(kind: str, known: Mapping[str, bytes]) -> Lookup:
         def find(target: str) -> str:
             if target not in known:
-                raise TemplateFailure(f"{kind} target {target} not found")
+                # A target that the template has computed may be the value of a secret.
+                is_literal = go_quote(target) in text or f"`{target}`" in text
+                raise TemplateFailure(f"{kind} target {target if is_literal else '…'} not found")
             return text_from(known[target])
 
         return find
@@ -196,4 +209,23 @@ def expand_payload(
         "config": payload("config", configs),
         "env": lambda name: env.get(name, ""),
     }
-    return octets(expand(text_from(data), values, functions=functions))
+    return octets(expand_with_secrets(text, values, functions))
+
+
+def without_source(error: TemplateError) -> TemplateError:
+    """Return an error for a template that is a secret itself, which Go's messages would quote."""
+    if not error.line:
+        return error
+    missing, line, column = _MISSING_TARGET.search(error.message), error.line, error.column
+    problem = (
+        missing[1] if missing else "invalid action, which is not quoted since it may be secret"
+    )
+    return TemplateError(f"template: {NAME}:{line}:{column}: {problem}", line=line, column=column)
+
+
+def check_payload_of(kind: str, data: bytes, driver: str) -> None:
+    """Like :func:`check_payload`, but without quoting a payload of the ``kind`` ``"secret"``."""
+    try:
+        check_payload(data, driver)
+    except TemplateError as error:
+        raise (without_source(error) if kind == "secret" else error) from None

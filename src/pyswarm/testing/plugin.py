@@ -22,6 +22,7 @@ from pyswarm._base.signatures import read_signature
 
 # pytest loads this module in every project, so an old version must fail only the tests that use it.
 if hasattr(pytest, "StashKey") and "wrapper" in read_signature(pytest.hookimpl).parameters:
+    from pyswarm.testing.failure_reports import pytest_runtest_makereport_without_secrets
     from pyswarm.testing.seeds import (
         FIXTURE_SWARMS,
         creating_swarms,
@@ -68,6 +69,7 @@ __all__ = [
     "pytest_pyfunc_call_in_chosen_loop",
     "pytest_runtest_call",
     "pytest_runtest_makereport",
+    "pytest_runtest_makereport_without_secrets",
     "pytest_fixture_setup",
     "pytest_make_collect_report",
     "pytest_runtest_makereport_if_unproved",

@@ -12,11 +12,13 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import attrs
+
 from pyswarm._core.docker_api.errors import failure
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._io.ioutil.net.httpserver import Respond, Streaming
-from pyswarm.model.env_secrets import NAMES_VARIABLE
+from pyswarm.model.env_secrets import remove_secret_variables
 
 REFUSAL = (
     "this socket is read-only: it serves only lists, inspection and events; use the daemon's other "
@@ -33,11 +35,16 @@ def _remove_contents(configs: Any) -> None:
         config["Spec"].pop("Data", None)
 
 
-def _remove_secret_variables(container: Any) -> None:
-    config = container.get("Config") or {}
-    entries = [entry.partition("=") for entry in config.get("Env") or ()]
-    for names in [value.split(",") for name, _, value in entries if name == NAMES_VARIABLE]:
-        config["Env"] = [entry for entry in config["Env"] if entry.partition("=")[0] not in names]
+_EXEC_ARGUMENTS = re.compile(rb'("exec_(?:create|start): [^ "\\]*)(?:[^"\\]|\\.)*"')
+
+
+def _without_exec_arguments(events: Streaming) -> Streaming:
+    """Reduce the commands in an engine's events to their programs, as the node's log does."""
+
+    def encode(item: Any) -> bytes:
+        return _EXEC_ARGUMENTS.sub(rb'\1"', events.head.encode(item))
+
+    return attrs.evolve(events, head=attrs.evolve(events.head, encode=encode))
 
 
 ALLOWED: Mapping[str, Callable[[Any], None] | None] = {
@@ -46,7 +53,7 @@ ALLOWED: Mapping[str, Callable[[Any], None] | None] = {
     **dict.fromkeys(("/tasks", "/tasks/{id}", "/secrets", "/secrets/{id}")),
     **dict.fromkeys(("/networks", "/networks/", "/networks/{id}", "/volumes", "/volumes/{id}")),
     **dict.fromkeys(("/containers/json", "/images/json", "/images/{name}/json")),
-    "/containers/{id}/json": _remove_secret_variables,
+    "/containers/{id}/json": remove_secret_variables,
     "/swarm": _remove_join_tokens,
     "/configs": _remove_contents,
     "/configs/{id}": _remove_contents,
@@ -75,9 +82,10 @@ def read_only(respond: Respond) -> Respond:
             return failure(403, REFUSAL)
         accept = {name: text for name, text in headers.items() if name == "accept"}
         response, redact = await respond(method, target, accept, b""), matches[0]
+        if isinstance(response, Streaming):
+            return _without_exec_arguments(response)
         if redact is None:
             return response
-        assert isinstance(response, Response)
         if response.status != 200:
             return response
         redact(document := json.loads(response.body))

@@ -168,7 +168,7 @@ if TYPE_CHECKING:
     from pyswarm.secretstore.credential_keys import new_credential_keys as new_credential_keys
     from pyswarm.secretstore.rules import DATA_BYTES_LIMIT as DATA_BYTES_LIMIT
     from pyswarm.storage import Storage as Storage
-    from pyswarm.templating import check_payload as check_payload
+    from pyswarm.templating.task import check_payload_of as check_payload_of
 else:
     __getattr__ = on_first_use(
         __name__,
@@ -250,6 +250,6 @@ else:
             "pyswarm.secretstore.rules": "DATA_BYTES_LIMIT",
             "pyswarm.storage": "Storage",
             "pyswarm._core.store": "Change Watch",
-            "pyswarm.templating": "check_payload",
+            "pyswarm.templating.task": "check_payload_of",
         },
     )

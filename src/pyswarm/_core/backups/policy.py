@@ -46,7 +46,8 @@ def _location(value: str | PathLike[str]) -> str:
         )
     if is_url and (scheme not in SCHEMES or not rest or (scheme != "file" and rest[0] == "/")):
         raise InvalidArgument(
-            f"invalid backup location {shown(text)}",
+            # What precedes an @ may be a key.
+            f"invalid backup location {shown(scheme + is_url + rest.rpartition('@')[2])}",
             hint="use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory",
         )
     if not is_url:

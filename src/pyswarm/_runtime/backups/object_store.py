@@ -6,7 +6,7 @@ import errno
 import heapq
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -171,7 +171,8 @@ def as_policy(value: object, secret: str | Sequence[str] | None = None) -> Backu
     if isinstance(value, str | os.PathLike):
         value = BackupPolicy(value)
     if not isinstance(value, BackupPolicy):
-        raise InvalidArgument(f"backup must be a URL, a path or a BackupPolicy, not {shown(value)}")
+        given = f"a {type(value).__name__}" if isinstance(value, Collection) else shown(value)
+        raise InvalidArgument(f"backup must be a URL, a path or a BackupPolicy, not {given}")
     if (secret := secret if value.secret is None else value.secret) is None:
         raise InvalidArgument(
             f"the backup at {value.location} needs a secret, which protects its key",

@@ -292,8 +292,8 @@ def _split_debug_dump(error: object) -> tuple[str, str]:
 
 
 def _plain_text(error: BaseException | str) -> str:
-    """Return a message without the debugging dump that obstore appends, and without the queries of
-    URLs, which can hold a signature."""
+    """Return a message without the debugging dump that obstore appends, and without the user
+    information and queries of URLs, which can hold a password or a signature."""
     message, _ = _split_debug_dump(error)
-    text = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", message)
+    text = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", re.sub(r"://\S*@", "://", message))
     return " ".join(text.split())[:ERROR_CHARACTERS_MAX] or type(error).__name__

@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm._api.docker_server.read_only import ALLOWED, REFUSAL
+from pyswarm._api.docker_server.read_only import ALLOWED, REFUSAL, read_only
 from pyswarm._api.docker_server.server import serve
 from pyswarm._core.docker_api.host_operations import InitSwarm
+from pyswarm._core.docker_api.messages import Streamed
 from pyswarm._core.docker_api.routes import TABLES
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
+from pyswarm._io.ioutil.net.httpserver import Streaming
 from support.engine_api_server import hosted
 
 DISGUISED = (
@@ -35,6 +37,19 @@ DISGUISED = (
     "/libpod/secrets/x/json?showsecret=true",
 )
 CONTENT = b64encode(b"tulip").decode()
+
+
+async def test_events_lack_the_arguments_of_a_command() -> None:
+    async def respond(*_):
+        return Streaming(Streamed(None, json_bytes), None)
+
+    def json_bytes(event):
+        return json.dumps(event).encode()
+
+    action = 'exec_start: login --password "tulip" \\'
+    events = await read_only(respond)("GET", "/events", {}, b"")
+    shown = json.loads(events.head.encode({"status": action, "Action": action, "id": "a"}))
+    assert shown == {"status": "exec_start: login", "Action": "exec_start: login", "id": "a"}
 
 
 async def test_only_the_allow_list_is_served(tmp_path: Path) -> None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -29,5 +32,13 @@ def test_only_the_full_socket_shows_a_secret_variable(name: str, tmp_path: Path)
         assert "TOKEN=tulip" in daemon(f"container inspect {container}")
         shown = daemon(f"-H {read_only} container inspect {container}")
         assert "PLAIN=rose" in shown and "tulip" not in shown
+        line = [sys.executable, "-m", "pyswarm", "--on", str(daemon.folder / "state")]
+        shown = subprocess.check_output([*line, "inspect", "web"], text=True)
+        assert "PLAIN=rose" in shown and "tulip" not in shown
+        daemon(f"exec {container} echo tulip")
+        events = f"events --since 1 --until {time.time() + 1}"
+        assert "tulip" in daemon(events) or name == "podman"
+        shown = daemon(f"-H {read_only} {events}")
+        assert "exec" in shown and "tulip" not in shown
         assert "tulip" not in daemon("service inspect web") + (daemon.folder / "log").read_text()
         daemon.end("web")

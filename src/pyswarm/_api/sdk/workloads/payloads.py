@@ -202,7 +202,7 @@ class _Payloads(Collection[H]):
         else:  # reading a file needs trio
             plaintext = await self._backend.loop.run(read_payload, kind, data)
         core.check_payload_size(kind, len(plaintext))
-        core.check_payload(plaintext, templating)
+        core.check_payload_of(kind, plaintext, templating)
         return await self._store_backend.seal(plaintext)
 
     @writes(prepare=_read_data)

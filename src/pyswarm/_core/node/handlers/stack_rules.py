@@ -5,19 +5,23 @@ The loader can then report all errors in a file before any request is sent.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
 import attrs
 
 from pyswarm.compose import Rules
-from pyswarm.errors import InvalidArgument
-from pyswarm.model import ServiceSpec
+from pyswarm.errors import InvalidArgument, TemplateError
+from pyswarm.model import ContainerSpec, ServiceSpec
 from pyswarm.model.references import reference_parts, with_id_and_name, with_references
 from pyswarm.model.validate import spec_errors
 from pyswarm.scheduler import Constraint
 from pyswarm.secretstore import check_name, check_payload_size
-from pyswarm.templating import check_container, check_payload
+from pyswarm.templating import check as check_template, check_container
+from pyswarm.templating.task import check_payload_of, without_source
+
+_QUOTED_VALUE = re.compile(r'expanding env "([^=]*)=(?:[^"\\]|\\.)*"')
 
 
 def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
@@ -29,7 +33,24 @@ def _service_errors(spec: ServiceSpec) -> Iterator[tuple[str, InvalidArgument]]:
             reference, reference_parts(reference).name, reference_parts(reference).name
         ),
     )
-    return spec_errors(attrs.evolve(spec, task=task), expand=check_container)
+    return spec_errors(attrs.evolve(spec, task=task), expand=_check_templates)
+
+
+def _check_templates(container: ContainerSpec) -> ContainerSpec:
+    """Like ``check_container``, but without quoting a variable's value. It often comes from an env
+    file, and a generated password can contain ``{{``."""
+    for name, _, value in (entry.partition("=") for entry in container.env):
+        try:
+            check_template(value)
+        except TemplateError as error:
+            hint = 'write {{"{{"}} for a literal {{'
+            problem = f"expanding env {name} failed: {without_source(error).message}"
+            raise InvalidArgument(problem, hint=hint) from None
+    try:
+        return check_container(container)
+    except TemplateError as error:
+        message = _QUOTED_VALUE.sub(r"expanding env \1", error.message)
+        raise InvalidArgument(message, hint=error.hint) from None
 
 
 def check_content(kind: Any, spec: Any, payload: bytes | None) -> None:
@@ -37,7 +58,7 @@ def check_content(kind: Any, spec: Any, payload: bytes | None) -> None:
     check_name(spec.name)
     if payload is not None:
         check_payload_size(kind, len(payload))
-        check_payload(payload, spec.templating)
+        check_payload_of(kind, payload, spec.templating)
     elif spec.driver is None:
         raise InvalidArgument(f"{kind} {spec.name} needs a payload, or a driver")
 

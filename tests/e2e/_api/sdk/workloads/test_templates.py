@@ -57,6 +57,18 @@ async def test_invalid_templates_are_rejected_on_submission() -> None:
             await cluster.configs.create("app", "{{", templating="golang")
 
 
+async def test_a_host_name_or_entry_cannot_corrupt_the_hosts_file() -> None:
+    seen: list[TaskContext] = []
+    async with one_node(executor=executor(seen)) as cluster:
+        for options in {"hostname": "web\n10.0.0.1 bank"}, {"hosts": ["notanip db"]}:
+            with pytest.raises(InvalidArgument, match="invalid host"):
+                await cluster.services.create("web", image="keep", **options)
+        options = {"hostname": "{{.Service.Name}}\n", "hosts": ["::1 a b", "c:host-gateway"]}
+        service = await cluster.services.create("web", image="keep", **options)
+        await service.wait_converged(timeout=WAIT_S)
+        assert seen[0].container.hostname == "web"
+
+
 async def test_template_that_fails_on_the_node_rejects_the_task() -> None:
     async with one_node() as cluster:
         config = await cluster.configs.create("app", '{{secret "x"}}', templating="golang")
