@@ -2198,7 +2198,8 @@ class ObjectCache(CachedSpecs[S__], Block[ObjectCache[S__]], Generic[S__]):
     slower, so that no reader can change what the others see.
 
     An object that does not fit the class is left out, and looking it up raises
-    ``UndecodableObject``. After its block, the cache keeps its last contents.
+    ``UndecodableObject``. After its block, the cache keeps its last contents. So it does if its
+    node stops or its credential is removed, which it logs as ``cache.stopped``.
     """
     @property
     def stale_since(self) -> float | None:
