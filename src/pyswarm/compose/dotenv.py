@@ -29,6 +29,7 @@ _entry = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 _comment = re.compile(r"[ \t]#.*")
+_malformed = re.compile(r"^\$\{\w+")
 _escape = re.compile(r"\\(0[0-9]{0,3}|.)", re.DOTALL)
 _octal = re.compile(r"[0-3][0-7]{2}")
 _escaped = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
@@ -68,7 +69,8 @@ def parse_dotenv(
             value = _value(entry, variables, dialect)
         except InvalidArgument as error:
             hint = "use single quotes for a literal $"
-            problem = f"{entry['name']}: {error.message}"
+            # What follows a malformed ${ is probably not a name, but the rest of a password.
+            problem = f"{entry['name']}: {_malformed.sub('${…', error.message)}"
             raise Place(None, file).refuse(problem, hint, line=number) from None
         if value is not None:
             found[entry["name"]] = value

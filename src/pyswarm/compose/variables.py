@@ -65,8 +65,7 @@ class Variables:
 
     def substitute(self, text: str, warn: Warn, depth: int = 0) -> str:
         """Return ``text`` with its variables replaced, but in a default (``depth`` > 0) only those
-        in braces. Errors contain only the names of well-formed variables, because any other
-        text may be part of a password."""
+        in braces. Errors contain names, never values."""
         parts, done = [], 0
         while (at := text.find("$", done)) >= 0:
             match = _dollar.match(text, at)
@@ -112,10 +111,10 @@ class Variables:
         name, operator = match["braced"], _operator.match(text, match.end())
         if operator is None:
             hint = "known: ${A}, ${A:-else}, ${A-else}, ${A:?why}, ${A?why}, ${A:+then}, ${A+then}"
-            raise InvalidArgument("the name after ${ is followed by an unknown operator", hint=hint)
+            raise InvalidArgument(f"${{{name} is followed by an unknown operator", hint=hint)
         if operator[0] == "}":
             return self._value(name, warn), operator.end()
-        end = self._closing_brace(text, operator.end())
+        end = self._closing_brace(text, name, operator.end())
         word, sign = text[operator.end() : end], operator[0][-1]
         has_value = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
         if sign == "+":
@@ -134,8 +133,8 @@ class Variables:
             warn("a $ without braces in a default is kept as it is", USE_COMPOSE)
         return self.substitute(word, warn, depth + 1)
 
-    def _closing_brace(self, text: str, start: int) -> int:
-        """Return the position of the brace that closes a ``${``. Compose also counts the braces
+    def _closing_brace(self, text: str, name: str, start: int) -> int:
+        """Return the position of the brace that closes ``${name``. Compose also counts the braces
         that belong to no variable, such as those of JSON, if they are balanced."""
         for braces in (_brace, _inner) if self._is_compose else (_inner,):
             depth = 1
@@ -143,7 +142,7 @@ class Variables:
                 depth += 1 if match[0] != "}" else -1
                 if not depth:
                     return match.start()
-        raise InvalidArgument("a ${ has no } at its end")
+        raise InvalidArgument(f"${{{name} has no }} at its end")
 
 
 def layered(*layers: Mapping[str, str]) -> Mapping[str, str]:

@@ -97,6 +97,7 @@ def test_compose_only_keys_are_translated():
         ("ports: [{target: 80, published: 1-65535}]", "too many published ports"),
         ("healthcheck: {test: a, disable: true}", "contradict"),
         ("enviroment: !reset null", "did you mean 'environment'"),
+        ("user: '${USER!}'", "${USER is followed by an unknown operator"),
         ("extends: app", "circular"),
         ("extends: apq", "did you mean 'app'"),
         ("extends: {file: gone.yml, service: a}", "/app/gone.yml: no such file"),
