@@ -62,7 +62,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self._viewed: Cluster | None = None
         self._closed = trio.Event()  # set at the end of the cluster's block
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
-        self._result_reads = WeakValueDictionary[str, trio.Semaphore]()  # of those, by node id
+        self._job_turns = WeakValueDictionary[str, trio.Semaphore]()  # which pace those calls
         self._candidates = CallsInProgress()  # the singletons and controllers
         self._lock_names: list[str] = []  # of the locks that it holds, and of its autoscalers
         # The running controllers, whose metrics the collector reports.

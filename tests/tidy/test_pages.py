@@ -96,7 +96,7 @@ def test_documented_benchmarks_exist() -> None:
 
 def test_the_readme_shows_each_of_the_three_uses_in_a_short_program() -> None:
     programs = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
-    assert [len(one.splitlines()) <= 20 for one in programs] == [True] * 4
+    assert [len(one.splitlines()) <= 20 for one in programs] == [True] * 5
 
 
 def test_the_guide_to_replicas_shows_the_example_that_the_tests_deploy() -> None:

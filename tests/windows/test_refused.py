@@ -78,7 +78,7 @@ def test_a_stack_is_refused(settings, tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    ("page", "index"), [("README.md", 0), ("README.md", 2), ("docs/how-to/controllers.md", 0)]
+    ("page", "index"), [("README.md", 0), ("README.md", 3), ("docs/how-to/controllers.md", 0)]
 )
 def test_an_example_with_processes_fails_instead_of_waiting(page, index):
     text = BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))[index]

@@ -230,7 +230,7 @@ class _Attempt:
 
     def _turns(self, node_id: str, at_once: int) -> trio.Semaphore:
         """Return the semaphore of the cluster's requests to a node, or with "" to the leader."""
-        return self.cluster._origin._result_reads.setdefault(node_id, trio.Semaphore(at_once))
+        return self.cluster._origin._job_turns.setdefault(node_id, trio.Semaphore(at_once))
 
     async def _upload_code(self, options: Mapping[str, Any]) -> Any:
         """Upload the job's code, if it has any, as soon as the swarm has a leader."""
