@@ -212,7 +212,9 @@ class Bounds:
         new.has_gaps = old.has_gaps or (displaced > 0 and not is_restarted(old))
         new.lost_addresses = old.lost_addresses
         is_drained = displaced > 0 and bool(self._drained)
-        is_late = is_pinned(stored) or not old.is_complete
+        # A task that has waited counts as planned work, as it does if a further loss takes the room
+        # that it has reserved.
+        is_late = is_pinned(stored) or not old.is_complete or len(self.lost) > 1
         new.is_moved = old.is_moved or old.is_disrupted or new.is_updated or is_drained or is_late
         is_shrunk = wanted < old.wanted and not is_pinned(stored)
         if new.is_updated or is_shrunk:
