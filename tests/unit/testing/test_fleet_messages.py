@@ -78,3 +78,10 @@ def test_a_drain_that_lacks_room_says_so_first():
     fleet = p.fleet(p.nodes(2, cpus=4), [p.service("web", replicas=4, reserve_cpu=2)])
     head = "node-1 cannot be emptied: web: the drain of node-1 waits for room on other nodes, "
     assert message_of(fleet.assert_drains)[0].startswith(head)
+
+
+def test_a_node_with_a_few_bytes_of_memory_is_logged(caplog):
+    p.node("large", memory="16g")
+    assert not caplog.records
+    p.node("small", memory=16)
+    assert "name=small" in caplog.text and "16g" in caplog.text

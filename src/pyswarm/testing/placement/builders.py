@@ -6,8 +6,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TypedDict, Unpack
 
 from pyswarm._base.arguments import as_tuple
+from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node, ServiceSpec
+from pyswarm.model.validate import MEMORY_MIN
 from pyswarm.scheduler import NodeKeys as NodeKeys, parse_plan, ready_node
 from pyswarm.scheduler.lookup import label_values, not_found
 from pyswarm.scheduler.planfile import LabelValue as LabelValue
@@ -46,8 +48,14 @@ class ServiceKeys(TypedDict, total=False):
 
 
 def node(name: str, **keys: Unpack[NodeKeys]) -> Node:
-    """Return a node from plan file keys: ``node("a", cpus=4, memory="8g", labels={"rack": 1})``."""
-    return ready_node(name, **keys)
+    """Return a node from plan file keys: ``node("a", cpus=4, memory="8g", labels={"rack": 1})``.
+    A ``memory`` without a unit is in bytes."""
+    built = ready_node(name, **keys)
+    memory = built.description.resources.memory_bytes if built.description else 0
+    if 0 < memory < MEMORY_MIN:
+        hint = f'a size without a unit is in bytes; for gigabytes, write memory="{memory}g"'
+        log_event("fleet", "fleet.small_memory", "warning", {"name": name, "hint": hint})
+    return built
 
 
 def nodes(count: int, name: str = "node", **keys: Unpack[NodeKeys]) -> tuple[Node, ...]:
