@@ -16,11 +16,7 @@ Other programs still affect CPU time through shared caches, but they affect both
 
 from __future__ import annotations
 
-import io
-import os
-import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -34,10 +30,10 @@ from harness import Row, row
 from harness.engine import running
 from harness.processes import Child, answer
 from harness.raft.members import Members
+from harness.releases import ROOT, imported_from, source_of
 from interfaces import api
 from replication import raft
 
-ROOT = Path(__file__).parents[2]
 RELEASED = "b048750f"
 TURNS = 20
 TURN_TIMEOUT_S = 600.0
@@ -62,38 +58,6 @@ class Figure(NamedTuple):
     def cost(self) -> float:
         """The cost, in any unit. Lower is better."""
         return 1 / self.value if self.unit == SPEED else self.value
-
-
-# -- the two packages
-
-
-@contextmanager
-def source_of(version: str) -> Iterator[Path]:
-    """Provide the ``src`` directory of another checkout or of a commit during the block."""
-    if (checkout := Path(version) / "src").is_dir():
-        yield checkout.resolve()
-        return
-    packed = subprocess.run(["git", "archive", version, "src"], cwd=ROOT, stdout=subprocess.PIPE)
-    if packed.returncode:
-        raise SystemExit(f"{version} is neither a checkout nor a commit here (a shallow clone?)")
-    with tempfile.TemporaryDirectory(prefix="pyswarm-other-") as directory:
-        with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
-            archive.extractall(directory)
-        yield Path(directory) / "src"
-
-
-@contextmanager
-def imported_from(source: Path) -> Iterator[None]:
-    """Make processes started in the block import this version instead of the installed one."""
-    before = os.environ.get("PYTHONPATH")
-    os.environ["PYTHONPATH"] = str(source)
-    try:
-        yield
-    finally:
-        del os.environ["PYTHONPATH"]
-        if before is not None:
-            os.environ["PYTHONPATH"] = before
 
 
 # -- the workloads: each starts its processes and yields a function that runs one turn

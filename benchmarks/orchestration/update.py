@@ -135,7 +135,7 @@ def update_rows(tasks: int) -> list[Row]:
     for parallelism in (10, 0):
         with Measured(swarm) as measured:
             swarm.update(env_add=f"P={parallelism}", parallelism=parallelism)
-            swarm.wait(lambda: _is_completed(swarm))
+            swarm.wait(lambda: is_completed(swarm))
         words = f"parallelism {parallelism}" if parallelism else "all at once"
         rows += measured.rows(f"update of {tasks} tasks, {words}, stop-first, monitor 5 s")
         rows.append(row("log per task", measured.bytes / tasks, "bytes", rows[-1]["workload"]))
@@ -146,7 +146,7 @@ def _settled(swarm: Swarm, tasks: int) -> bool:
     return swarm.store.count("task") >= tasks and swarm.running() == tasks
 
 
-def _is_completed(swarm: Swarm) -> bool:
+def is_completed(swarm: Swarm) -> bool:
     services = list(swarm.store.services())
     status = services[0].update_status if services else None
     return status is not None and status.state is UpdateState.COMPLETED

@@ -76,14 +76,19 @@ def policy_of(spec: ServiceSpec) -> Policy:
     return NO_POLICY
 
 
+def is_gang(spec: ServiceSpec) -> bool:
+    """Return ``policy_of(spec).is_gang``, without parsing the policies of other services."""
+    return GANG in spec.labels and policy_of(spec).is_gang
+
+
 def parse_policy(spec: ServiceSpec) -> Policy:
     """Return a service's policies. Raises ``InvalidArgument``."""
     labels, mode = spec.labels, spec.mode
-    is_gang = _flag(GANG, labels)
+    starts_together = _flag(GANG, labels)
     policy = Policy(
         priority=_number(PRIORITY, labels.get(PRIORITY, "0")),
-        is_gang=is_gang,
-        gang_size=mode.replicas if is_gang and isinstance(mode, Replicated) else 0,
+        is_gang=starts_together,
+        gang_size=mode.replicas if starts_together and isinstance(mode, Replicated) else 0,
         is_sticky=_flag(STICKY, labels),
         tolerations=tuple(sorted(map(taint_name, _parts(labels.get(TOLERATIONS, ""), ",")))),
         affinities=tuple(map(_affinity, _parts(labels.get(AFFINITIES, ""), ";"))),
@@ -95,7 +100,7 @@ def parse_policy(spec: ServiceSpec) -> Policy:
         budget=_budget(spec),
     )
     if isinstance(mode, Global | GlobalJob):
-        if is_gang or policy.is_sticky or policy.affinities or policy.max_replicas_per:
+        if policy.is_gang or policy.is_sticky or policy.affinities or policy.max_replicas_per:
             raise InvalidArgument(
                 "a global service has one task on each node, so it cannot be a gang, be sticky, "
                 "or have affinities or max_replicas_per",
@@ -103,7 +108,7 @@ def parse_policy(spec: ServiceSpec) -> Policy:
             )
     elif policy.is_sticky and not isinstance(mode, Replicated):
         raise InvalidArgument("a job cannot be sticky", hint="pin it to a node with a constraint")
-    elif is_gang and (policy.gang_size or getattr(mode, "max_concurrent", 0)) > GANG_MAX:
+    elif policy.is_gang and (policy.gang_size or getattr(mode, "max_concurrent", 0)) > GANG_MAX:
         raise InvalidArgument(f"a gang can have at most {GANG_MAX} tasks", hint="split it")
     return policy
 

@@ -16,7 +16,7 @@ from pyswarm.model.budgets import (
 )
 from pyswarm.model.draining import is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.policies import policy_of
+from pyswarm.model.policies import is_gang
 from pyswarm.model.specs import Replicated, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
 
@@ -61,8 +61,9 @@ class BudgetTracker:
             self._occupied.pop(slot or node_id, None)
             tasks += view.tasks_of_slot(service.id, slot, node_id)
         self._changed = {}
-        self._available |= available_slots(tasks, view.node)
-        self._occupied |= _occupied(tasks)
+        if tasks:
+            self._available |= available_slots(tasks, view.node)
+            self._occupied |= _occupied(tasks)
         return _budget(service, self._available, len(self._occupied), is_graceful)
 
 
@@ -76,7 +77,7 @@ def after_claims(
     budget and one member could not stop. ``only_with_room`` leaves out the members whose candidates
     have found no room.
     """
-    if budget is None or not policy_of(service.spec).is_gang:
+    if budget is None or not is_gang(service.spec):
         return budget
     claimed = {
         task.replaces

@@ -26,11 +26,12 @@ rollback, and if that refuses the spec, the update pauses with the reason.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import service_order
-from pyswarm._core.orchestrator.budget import BudgetTracker
+from pyswarm._core.orchestrator.candidates import Candidates
 from pyswarm._core.orchestrator.conditions import is_update_deferred
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import may_change_fit
@@ -63,7 +64,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.budgets import Budget
 from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Service, Task, UpdateStatus
-from pyswarm.model.policies import policy_of
+from pyswarm.model.policies import is_gang
 from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replace import replace
 from pyswarm.model.spec_history import (
@@ -102,8 +103,7 @@ class Updates:
         self._unread: dict[str, None] = {}  # services whose tasks must all be read again
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
         self._due: dict[str, None] = {}  # services to reconcile
-        # By service: the slots with a candidate, and whether their incumbent must stop first.
-        self._candidates: dict[str, dict[Key, bool]] = {}
+        self._candidates: dict[str, Candidates] = {}  # by service, while it has any
         self._deadlines: Deadlines[str] = Deadlines()
         self._deferred: dict[str, dict[str, None]] = {}  # by service: the updates that wait for it
         for service in view.services():
@@ -145,7 +145,9 @@ class Updates:
         if new is None or is_job(new):
             self._forget(change.id)
             return
-        if new.id in self._candidates or new.ordered_after:
+        if candidates := self._candidates.get(new.id):
+            candidates.on_service_change()
+        if candidates or new.ordered_after:
             self._due[new.id] = None
         rollout = self._rollouts.get(new.id)
         if rollout is not None and _is_same_update(rollout.service, new):
@@ -178,8 +180,10 @@ class Updates:
                 self._unread[service.id] = self._due[service.id] = None
 
     def _touch(self, task: Task) -> None:
-        self._touched.setdefault(task.service_id, {})[slot_key(task)] = None
+        self._touched.setdefault(task.service_id, {})[key := slot_key(task)] = None
         self._due[task.service_id] = None
+        if (candidates := self._candidates.get(task.service_id)) is not None:
+            candidates.on_slot_change(key)
 
     def _forget(self, service_id: str) -> None:
         self._rollouts.pop(service_id, None)
@@ -192,7 +196,7 @@ class Updates:
     # -- one service
 
     def _reconcile_service(self, tx: Transaction, service_id: str, now: float, rng: Rng) -> bool:
-        """Reconcile one service. Return False if the turn is full."""
+        """Reconcile one service. Return False if the turn is full, or must pause."""
         service = tx.service(service_id)
         if service is None or is_job(service):
             self._forget(service_id)
@@ -206,17 +210,20 @@ class Updates:
                 self._forget(service_id)
                 return True
             touched = {slot_key(task): None for task in tasks}
-        # An incumbent that stops first may wait for the budget, which depends on all slots.
-        candidates = self._candidates.get(service_id, {})
-        touched.update((key, None) for key, stops_first in candidates.items() if stops_first)
-        slots = (Slot(tx.tasks_of_slot(service_id, *key)) for key in touched)
-        if is_updating(service) and any(_may_make_room(tx, service, slot) for slot in slots):
+        candidates = self._candidates.get(service_id) or Candidates()
+        touched = candidates.with_due(tx, service, touched)
+        keys = chain(candidates.stopping_first(), touched)
+        slots = (Slot(tx.tasks_of_slot(service_id, *key)) for key in keys)
+        may_make_room = is_updating(service) and any(_may_make_room(tx, service, s) for s in slots)
+        if may_make_room:
             # A failure in the same turn may roll the update back, and so spare the old task.
             if (rollout := self._current_rollout(tx, service, touched, now)) is None:
                 self._rollouts.pop(service_id, None)
             elif not _count_failures(tx, rollout, touched, self._admit):
                 return True
-        self._settle_candidates(tx, service, touched)
+        written = self._settle_candidates(tx, service, touched, candidates)
+        if may_make_room:
+            touched = written  # the others have just been read
         rollout = self._current_rollout(tx, service, touched, now)
         if rollout is None:
             self._rollouts.pop(service_id, None)
@@ -226,10 +233,11 @@ class Updates:
             return True  # paused or rolling back: the service changed, so it is due again
         taken: dict[Key, None] = {}
         while (key := rollout.next_slot(now, tx)) is not None and key not in taken:
-            if tx.writes_left <= 0:
+            if tx.writes_left <= 0 or (taken and tx.must_pause()):
                 return False
             taken[key] = None
             _update_slot(tx, rollout, key, now, rng, self.pulls_first)
+            candidates.on_slot_change(key)  # after a pause, this turn goes on without the changes
             rollout.refresh(key, tx)
         for key in rollout.unplaced_slots():
             if tx.writes_left <= 0:
@@ -249,20 +257,27 @@ class Updates:
         return tx.update(advance(service, Event.BEGIN, tx.now), because("first-start"))
 
     def _settle_candidates(
-        self, tx: Transaction, service: Service, touched: dict[Key, None]
-    ) -> None:
-        """Promote or withdraw the candidates of these slots, and remember those that remain."""
-        remaining, outdated = self._candidates.pop(service.id, {}), Outdated(service)
-        tracker = BudgetTracker()
+        self, tx: Transaction, service: Service, touched: dict[Key, None], remaining: Candidates
+    ) -> dict[Key, None]:
+        """Promote or withdraw the candidates of these slots, and remember those that remain.
+        Return the slots that this has changed."""
+        outdated, written = Outdated(service), dict[Key, None]()
         for key in sorted(touched):
-            tasks = tx.tasks_of_slot(service.id, *key)
-            if len(tasks) > 1 and not _settle(tx, service, slot := Slot(tasks), outdated, tracker):
-                remaining[key] = slot.reserves_first
-            else:
-                remaining.pop(key, None)
-            tracker.touch(key)
+            remaining.discard(key)
+            live = list(filter(is_wanted, tasks := tx.tasks_of_slot(service.id, *key)))
+            if len(live) < 2:
+                continue
+            mark = tx.mark()
+            if not _settle(tx, service, slot := Slot(tasks), outdated, remaining):
+                remaining.add(key, stops_first=slot.reserves_first)
+            if tx.mark() != mark:
+                remaining.on_slot_change(key)
+                written[key] = None
         if remaining:
             self._candidates[service.id] = remaining
+        else:
+            self._candidates.pop(service.id, None)
+        return written
 
     def _current_rollout(
         self, tx: Transaction, service: Service, touched: dict[Key, None], now: float
@@ -392,7 +407,7 @@ def _may_make_room(view: Reader, service: Service, slot: Slot) -> bool:
 
 
 def _settle(
-    tx: Transaction, service: Service, slot: Slot, outdated: Outdated, tracker: BudgetTracker
+    tx: Transaction, service: Service, slot: Slot, outdated: Outdated, candidates: Candidates
 ) -> bool:
     """Promote or withdraw the candidate of an update. Return False if it must keep waiting."""
     old, new = slot.incumbent, slot.candidate
@@ -409,14 +424,14 @@ def _settle(
     if is_needless:
         return change_slot(tx, because("update-needless", old.id), stop=[new])
     if is_new_current and not _would_skip_pull(tx, service, old, new):
-        return _make_room(tx, service, slot, old, new, tracker)
+        return _make_room(tx, service, slot, old, new, candidates)
     if is_old_current and old.desired_state is TaskState.READY:
         return False  # when the update reaches the slot, it also ends the incumbent's delay
     return change_slot(tx, because("superseded"), stop=[new])
 
 
 def _make_room(
-    tx: Transaction, service: Service, slot: Slot, old: Task, new: Task, tracker: BudgetTracker
+    tx: Transaction, service: Service, slot: Slot, old: Task, new: Task, candidates: Candidates
 ) -> bool:
     """Stop an incumbent before its candidate runs, if that is due. Return whether it was.
 
@@ -441,8 +456,10 @@ def _make_room(
         return False
     if (is_start_first or _stops_only_with_room(tx, service)) and not has_room(new, tx):
         return False
-    budget = tracker.budget(tx, service)
+    budget = candidates.budget(tx, service)
     if not change_slot(tx, because("update-old-task", new.id), stop=[old], budget=budget):
+        assert budget is not None
+        candidates.hold(slot_key(old), budget)
         return False
     if not is_start_first:  # the time limit for the stop begins now
         slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
@@ -515,7 +532,7 @@ def _update_slot(
         new = replace(new, pull_node=pull_node)
     if not wanted:  # an ended task that is not restarted holds the slot
         new = replace(new, incumbent=live[0].id)
-    _replace(tx, replaced, new, rollout.budget(tx))
+    _replace(tx, replaced, new, rollout.budget(tx) if replaced else None)
 
 
 def _replace(tx: Transaction, old: list[Task], new: Task, budget: Budget | None = None) -> None:
@@ -526,8 +543,7 @@ def _replace(tx: Transaction, old: list[Task], new: Task, budget: Budget | None 
 
 def _stops_only_with_room(view: Reader, service: Service) -> bool:
     """Return whether an old task keeps running until its successor has a node or a reservation."""
-    is_gang = policy_of(service.spec).is_gang
-    return is_gang and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
+    return is_gang(service.spec) and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:

@@ -5,6 +5,7 @@ import pytest
 from pyswarm._base.env import Rng
 from pyswarm._core.node.handlers.nodes import record_pull
 from pyswarm._core.orchestrator import budget
+from pyswarm._core.orchestrator.candidates import Candidates
 from pyswarm._core.orchestrator.slot import Slot, change_slot
 from pyswarm._core.orchestrator.task import new_task
 from pyswarm.model import (
@@ -153,6 +154,21 @@ def test_slots_that_wait_for_the_budget_do_not_each_read_all_tasks(monkeypatch):
         return sum(size >= replicas for size in sizes)
 
     assert 0 < reads_of_all_tasks(12) == reads_of_all_tasks(6)
+
+
+def test_a_turn_reads_only_the_waiting_slots_for_which_the_budget_has_a_place(monkeypatch):
+    world, before, new = pulling_in_every_slot(8, labels={MAX_UNAVAILABLE: "2"})
+    holders, hold = [], Candidates.hold
+    monkeypatch.setattr(
+        Candidates, "hold", lambda self, *args: holders.append(self) or hold(self, *args)
+    )
+    world.turn(lambda tx: [tx.update(reported(t, TaskState.READY, tx.now), WHY) for t in new])
+    earlier, holders[:] = holders[:], []
+    world.report(before[0], TaskState.SHUTDOWN)
+    world.report(new[0], TaskState.RUNNING)
+    assert [task in world.live(WEB) for task in before] == [False] * 3 + [True] * 5
+    # Only the new leaders, with which the harness compares each turn, have read the others.
+    assert earlier and not set(earlier) & set(holders)
 
 
 def drain_gracefully(world, node_id):
