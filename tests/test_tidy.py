@@ -215,6 +215,21 @@ def test_pure_code_depends_on_no_order_that_differs_between_processes() -> None:
 # -- docstrings and public names -------------------------------------------------------------------
 
 
+def test_only_the_module_of_slots_changes_the_links_between_tasks() -> None:
+    links = {"replaces", "takes_over", "incumbent", "pull_node"}
+    report(
+        [
+            f"{module.name}:{node.lineno} sets {keyword.arg}; add an event to orchestrator/slot.py"
+            for module in modules().values()
+            if module.name != "pyswarm._core.orchestrator.slot"
+            for node in walk(module.tree)
+            if isinstance(node, ast.Call) and called(node)[1] in ("replace", "evolve", "change")
+            for keyword in node.keywords
+            if keyword.arg in links
+        ]
+    )
+
+
 def test_every_module_has_a_docstring() -> None:
     report([name for name, module in modules().items() if not ast.get_docstring(module.tree)])
 

@@ -95,7 +95,6 @@ if TYPE_CHECKING:
         describe_problem as describe_problem,
         short_task_name as short_task_name,
     )
-    from pyswarm._core.orchestrator.moves import successors as successors
     from pyswarm._core.orchestrator.own_changes import (
         OwnChange as OwnChange,
         replacement_warnings as replacement_warnings,
@@ -103,7 +102,7 @@ if TYPE_CHECKING:
     from pyswarm._core.orchestrator.owners import owner_exists as owner_exists
     from pyswarm._core.orchestrator.reasons import sentence as sentence
     from pyswarm._core.orchestrator.rollout import Rollout as Rollout
-    from pyswarm._core.orchestrator.slot import Slot as Slot
+    from pyswarm._core.orchestrator.slot import Slot as Slot, successors as successors
     from pyswarm._core.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm._core.store import Change as Change, Watch as Watch
     from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE as ROUTER_ZONE
@@ -221,12 +220,11 @@ else:
             ),
             "pyswarm._core.orchestrator.depends_on": "awaited_services",
             "pyswarm._core.orchestrator.event_messages": "describe_problem short_task_name",
-            "pyswarm._core.orchestrator.moves": "successors",
             "pyswarm._core.orchestrator.own_changes": "OwnChange replacement_warnings",
             "pyswarm._core.orchestrator.owners": "owner_exists",
             "pyswarm._core.orchestrator.reasons": "sentence",
             "pyswarm._core.orchestrator.rollout": "Rollout",
-            "pyswarm._core.orchestrator.slot": "Slot",
+            "pyswarm._core.orchestrator.slot": "Slot successors",
             "pyswarm._core.orchestrator.work_queue": "WorkQueue",
             "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "values",

@@ -40,9 +40,18 @@ from pyswarm._core.orchestrator.leaving import (
 )
 from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
-from pyswarm._core.orchestrator.restart import continuing_wait, restart, why_stopped
+from pyswarm._core.orchestrator.restart import restart, why_stopped
 from pyswarm._core.orchestrator.rollout import settings
-from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
+from pyswarm._core.orchestrator.slot import (
+    Handover,
+    HandoverEvent,
+    Slot,
+    advance_handover,
+    begin_handover,
+    change_slot,
+    has_room,
+    successors,
+)
 from pyswarm._core.orchestrator.task import (
     Outdated,
     has_ended,
@@ -251,11 +260,6 @@ def _has_budget_and_new_constraints(change: Change) -> bool:
     return bool(change.old.spec.task.placement != change.new.spec.task.placement)
 
 
-def successors(view: Reader, task: Task) -> list[Task]:
-    """Return the tasks that a move has created to take over from ``task``, oldest first."""
-    return [other for other in Slot.of(view, task).tasks if other.takes_over == task.id]
-
-
 def _is_taking_over(task: Task) -> bool:
     return bool(task.takes_over) and task.state < TaskState.RUNNING
 
@@ -321,7 +325,7 @@ def _drain_step(view: Reader, service: Service, slot: Slot, node: Node) -> _Step
     """Return the next step of a slot whose incumbent must leave ``node``."""
     old, new = slot.incumbent, slot.candidate
     assert old is not None
-    if new is not None and slot.is_moving and slot.reserves_first:
+    if new is not None and slot.handover is Handover.GANG_MOVE:
         return _Step.RELEASE if has_room(new, view) else None
     if waits_for_successor(view, service, old, node) and not _is_forced_out(slot, node):
         return _Step.START if new is None else None
@@ -367,7 +371,8 @@ def _take_step(
             return False
         _rebalance(tx, service, old, rng)
     else:
-        _drain(tx, service, old, rng, reserves_first=step is _Step.RESERVE)
+        handover = Handover.GANG_MOVE if step is _Step.RESERVE else Handover.MOVE
+        _drain(tx, service, old, rng, handover)
     return True
 
 
@@ -377,16 +382,11 @@ def _release(tx: Transaction, slot: Slot, budget: Budget | None) -> bool:
     assert old is not None and new is not None
     if not change_slot(tx, why_stopped(tx, old), stop=[old], budget=budget):
         return False
-    new = replace(new, start_after=max(tx.now, new.start_after))
-    if old.desired_state is TaskState.READY:
-        new = continuing_wait(tx, new, old)
-    tx.update(new, because("restart", old.id))
+    tx.update(advance_handover(tx, slot, new, HandoverEvent.RELEASE), because("restart", old.id))
     return True
 
 
-def _drain(
-    tx: Transaction, service: Service, task: Task, rng: Rng, *, reserves_first: bool
-) -> None:
+def _drain(tx: Transaction, service: Service, task: Task, rng: Rng, handover: Handover) -> None:
     """Give a task that must leave its node a candidate."""
     candidate = new_task(
         tx,
@@ -396,10 +396,9 @@ def _drain(
         desired=TaskState.READY,
         origin=TaskOrigin.CREATED if task.running_at else successor_origin(task, service),
         start_after=tx.now,
-        replaces=task.id if reserves_first else "",
-        takes_over=task.id,
         succeeds=[task],
     )
+    candidate = begin_handover(candidate, task, handover)
     is_drained = is_draining(tx.node(task.node_id))
     change_slot(tx, because("drained" if is_drained else "unfit", task.node_id), create=candidate)
 
@@ -407,7 +406,6 @@ def _drain(
 def _rebalance(tx: Transaction, service: Service, task: Task, rng: Rng) -> None:
     """Give a marked task its candidate."""
     service = service_for_successor(service, task, tx)
-    candidate = new_task(
-        tx, service, rng, slot=task.slot, node_id=task.move_to, takes_over=task.id, succeeds=[task]
-    )
+    candidate = new_task(tx, service, rng, slot=task.slot, node_id=task.move_to, succeeds=[task])
+    candidate = begin_handover(candidate, task, Handover.MOVE)
     change_slot(tx, because("rebalanced", task.node_id), create=candidate)

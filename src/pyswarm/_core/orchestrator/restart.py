@@ -50,7 +50,16 @@ from pyswarm._core.orchestrator.leaving import must_leave, serves_drain, stays_f
 from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.schedules import may_overlap
-from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
+from pyswarm._core.orchestrator.slot import (
+    Handover,
+    HandoverEvent,
+    Slot,
+    advance_handover,
+    begin_handover,
+    change_slot,
+    continuing_wait,
+    has_room,
+)
 from pyswarm._core.orchestrator.task import (
     has_ended,
     has_stopped,
@@ -274,7 +283,7 @@ def restart(
         return True
     template = prepare_successor(tx, service, task)
     if new is not None and tx.task(new.id) is not None:  # a gang may just have deleted it
-        _hand_over(tx, task, new)
+        tx.update(advance_handover(tx, slot, new, HandoverEvent.LOSE), why_stopped(tx, task))
     elif _wants_successor(tx, service, task, slot):
         successor, reason = _successor(tx, service, template, task, slot, rng)
         change_slot(tx, reason, create=successor, is_vacant=new is None)
@@ -283,28 +292,17 @@ def restart(
     return True
 
 
-def _hand_over(tx: Transaction, old: Task, new: Task) -> None:
-    """Let a candidate that does not run yet take the place of its incumbent."""
-    if is_unplaced(new) and new.kept_room is None:
-        new = replace(new, kept_room=resources_to_keep(tx, [old]))
-    is_stop_first_update = new.desired_state is TaskState.READY and not new.takes_over
-    if new.replaces == old.id and has_stopped(old, tx) and not is_stop_first_update:
-        # The incumbent was lost, and not stopped for this task, so a gang must not run without it.
-        new = replace(new, replaces="")
-    tx.update(replace(new, pull_node=""), why_stopped(tx, old))
-
-
 def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) -> None:
     """Give a candidate that was just shut down a successor in the same role, if it needs one."""
     old, task = slot.incumbent, slot.candidate
     assert old is not None and task is not None
-    if (slot.is_moving or slot.reserves_first) and not ended_by_itself(task):
+    if (slot.is_moving or slot.stops_early) and not ended_by_itself(task):
         return  # the move or the update begins the slot again
     is_drain = slot.is_moving and must_leave(old, service, tx.node(old.node_id))
     if not is_drain:  # a drain tries again whatever the restart policy says
         if slot.is_moving and task.origin is not TaskOrigin.UPDATED:
             return  # a rebalance gives up
-        if slot.reserves_first and not is_updating(service):
+        if slot.stops_early and not is_updating(service):
             return  # a paused update must not stop the incumbent for a spec that has failed
         if not _wants_successor(tx, service, task, slot):
             return
@@ -313,14 +311,13 @@ def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) 
     else:
         template = service_for_successor(service, task, tx)
     successor, reason = _successor(tx, service, template, task, slot, rng)
+    handover = Handover.STOP_FIRST if slot.stops_early else Handover.DELAYED
     if is_drain:
-        successor = replace(successor, origin=TaskOrigin.CREATED, takes_over=old.id)
-    if slot.reserves_first:
-        successor = replace(successor, replaces=old.id)
-        if task.pull_node and (pull_node := pulling_node(tx, old, successor.spec)):
-            room = resources_to_keep(tx, [old])
-            successor = replace(successor, pull_node=pull_node, kept_room=room)
-    change_slot(tx, reason, create=successor)
+        handover, successor = slot.handover, replace(successor, origin=TaskOrigin.CREATED)
+    elif slot.handover is Handover.PULL_FIRST and pulling_node(tx, old, successor.spec):
+        handover = Handover.PULL_FIRST
+        successor = replace(successor, kept_room=resources_to_keep(tx, [old]))
+    change_slot(tx, reason, create=begin_handover(successor, old, handover))
 
 
 def _wants_successor(view: Reader, service: Service, task: Task, slot: Slot) -> bool:
@@ -392,22 +389,6 @@ def _needs_probation(view: Reader, service: Service, task: Task) -> bool:
         return False
     is_suspect = task.is_on_probation or bool(crash_counts_until(task))
     return is_suspect and view.swarm.format >= PROBATION_FORMAT
-
-
-def continuing_wait(view: Reader, successor: Task, task: Task) -> Task:
-    """Return a successor that waits for whatever ``task``, which has not started, still waits for:
-    its restart delay, and the end of its predecessor."""
-    has_predecessor = not has_stopped(view.task(task.replaces), view)
-    successor = replace(successor, replaces=task.replaces if has_predecessor else task.id)
-    if successor.spec_version != task.spec_version:
-        return successor  # failures of another spec do not count
-    return replace(
-        successor,
-        start_after=max(successor.start_after, task.start_after),
-        failed_before=task.failed_before,
-        crash_counts_until=task.crash_counts_until,
-        is_on_probation=task.is_on_probation,
-    )
 
 
 def why_stopped(view: Reader, task: Task) -> Reason:

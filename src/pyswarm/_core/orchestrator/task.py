@@ -125,13 +125,13 @@ def new_task(
     origin: TaskOrigin = TaskOrigin.CREATED,
     start_after: float = 0.0,
     replaces: str = "",
-    takes_over: str = "",
     succeeds: Sequence[Task] = (),
     kept_room: KeptRoom | None = None,
 ) -> Task:
     """Build a NEW task from the service's current spec, for :func:`~.slot.change_slot`. The task
     starts later if the service waits for other services. It inherits the queue position of the
-    tasks that it ``succeeds``, the first of which is its incumbent."""
+    tasks that it ``succeeds``, the first of which is its incumbent. ``replaces`` names a stopping
+    task; only :func:`~.slot.begin_handover` links it to one that keeps running."""
     if service.after:
         desired = TaskState.READY
     spec = service.spec.task
@@ -159,7 +159,6 @@ def new_task(
         endpoint=_wanted_endpoint(service),
         log_driver=log_driver,
         job_iteration=service.job_status.iteration if service.job_status else None,
-        takes_over=takes_over,
         queued_at=min(map(queued_at, succeeds)) if succeeds else 0.0,
         kept_room=kept_room,
         is_in_replicated_job=is_job(service) and not is_pinned(service),

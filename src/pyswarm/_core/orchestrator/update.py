@@ -39,7 +39,15 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.retired import restore_versions
 from pyswarm._core.orchestrator.rollbacks import rollback_record
 from pyswarm._core.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks, settings
-from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
+from pyswarm._core.orchestrator.slot import (
+    Handover,
+    HandoverEvent,
+    Slot,
+    advance_handover,
+    begin_handover,
+    change_slot,
+    has_room,
+)
 from pyswarm._core.orchestrator.spec_history import inherit_history, with_failure
 from pyswarm._core.orchestrator.task import (
     Outdated,
@@ -269,7 +277,7 @@ class Updates:
                 continue
             mark = tx.mark()
             if not _settle(tx, service, slot := Slot(tasks), outdated, remaining):
-                remaining.add(key, stops_first=slot.reserves_first)
+                remaining.add(key, stops_first=slot.stops_early)
             if tx.mark() != mark:
                 remaining.on_slot_change(key)
                 written[key] = None
@@ -401,7 +409,7 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
 
 def _may_make_room(view: Reader, service: Service, slot: Slot) -> bool:
     """Return whether the update may stop this slot's incumbent before its candidate runs."""
-    if slot.candidate is None or not slot.reserves_first or slot.is_moving:
+    if slot.candidate is None or not slot.stops_early or slot.is_moving:
         return False
     return not Outdated(service)(slot.candidate, view)
 
@@ -424,52 +432,60 @@ def _settle(
     if is_needless:
         return change_slot(tx, because("update-needless", old.id), stop=[new])
     if is_new_current and not _would_skip_pull(tx, service, old, new):
-        return _make_room(tx, service, slot, old, new, candidates)
+        new = _follow_order(tx, service, slot, old, new)
+        may_stop = _may_stop_early(tx, service, slot.handover_to(new), old, new)
+        return may_stop and _release(tx, service, slot, old, new, candidates)
     if is_old_current and old.desired_state is TaskState.READY:
         return False  # when the update reaches the slot, it also ends the incumbent's delay
     return change_slot(tx, because("superseded"), stop=[new])
 
 
-def _make_room(
+def _follow_order(tx: Transaction, service: Service, slot: Slot, old: Task, new: Task) -> Task:
+    """Bring a candidate into the state that the update's present order calls for, and return it.
+
+    The scheduler lets a candidate reserve the room of the task that it ``replaces``. A start-first
+    candidate without room may do so while its incumbent does not run either, or a broken service
+    could be corrected only with spare room. So may one whose update has been changed to stop-first.
+    """
+    reason = because("update-slot", new.slot or new.node_id)
+    if slot.handover is Handover.PULL_FIRST and _starts_first(service):  # changed during the pull
+        new = tx.update(advance_handover(tx, slot, new, HandoverEvent.START), reason)
+    lacks_room = is_unplaced(new) and bool(new.err) and old.state < TaskState.RUNNING
+    claims_room = lacks_room or _has_become_stop_first(service, new)
+    event = HandoverEvent.CLAIM_ROOM if claims_room else HandoverEvent.DROP_CLAIM
+    return tx.update(advance_handover(tx, slot, new, event), reason)
+
+
+def _may_stop_early(
+    view: Reader, service: Service, handover: Handover, old: Task, new: Task
+) -> bool:
+    """Return whether only the budget can still keep an incumbent from making way."""
+    match handover:
+        case Handover.TAKE_ROOM:
+            return has_room(new, view)
+        case Handover.PULL_FIRST if has_ended(new) or (awaits_image(new) and is_running(old, view)):
+            return False
+        case Handover.PULL_FIRST | Handover.STOP_FIRST:
+            return has_room(new, view) or not _stops_only_with_room(view, service)
+    return False
+
+
+def _release(
     tx: Transaction, service: Service, slot: Slot, old: Task, new: Task, candidates: Candidates
 ) -> bool:
-    """Stop an incumbent before its candidate runs, if that is due. Return whether it was.
-
-    The scheduler lets a candidate reserve the room of the task that it ``replaces``. A stop-first
-    gang relies on that. A start-first candidate without room may do the same while its incumbent
-    does not run either, or a broken service could be corrected only with spare room. So may one
-    whose update has been changed to stop-first.
-    """
-    if new.pull_node and settings(service).order is UpdateOrder.START_FIRST and not service.after:
-        # The order was changed during the pull, so the incumbent will not give up its room.
-        new = replace(new, desired_state=TaskState.RUNNING, pull_node="", replaces="")
-        new = replace(new, kept_room=None, reserved_on="")
-        new = tx.update(new, because("update-slot", new.slot or new.node_id))
-    if is_start_first := new.desired_state is TaskState.RUNNING:
-        may_take_room = is_unplaced(new) and bool(new.err) and old.state < TaskState.RUNNING
-        may_take_room |= _has_become_stop_first(service, new)
-        if (replaces := old.id if may_take_room else "") != new.replaces:
-            new = tx.change(new, because("update-slot", new.slot or new.node_id), replaces=replaces)
-    if new.replaces != old.id:
-        return False
-    if new.pull_node and (has_ended(new) or (awaits_image(new) and is_running(old, tx))):
-        return False
-    if (is_start_first or _stops_only_with_room(tx, service)) and not has_room(new, tx):
-        return False
+    """Stop an incumbent before its candidate runs. Return False if the budget forbids that."""
     budget = candidates.budget(tx, service)
     if not change_slot(tx, because("update-old-task", new.id), stop=[old], budget=budget):
         assert budget is not None
         candidates.hold(slot_key(old), budget)
         return False
-    if not is_start_first:  # the time limit for the stop begins now
-        slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
-        new = replace(new, start_after=max(tx.now, new.start_after), replaces=slowest or old.id)
-        tx.update(replace(new, pull_node=""), because("update-slot", new.slot))
-    elif new.kept_room is None and is_unplaced(new):
-        # A reservation alone would not keep out older waiting tasks.
-        kept_room = resources_to_keep(tx, [old])
-        tx.change(new, because("update-slot", new.slot or new.node_id), kept_room=kept_room)
+    reason = because("update-slot", new.slot or new.node_id)
+    tx.update(advance_handover(tx, slot, new, HandoverEvent.RELEASE), reason)
     return True
+
+
+def _starts_first(service: Service) -> bool:
+    return settings(service).order is UpdateOrder.START_FIRST and not service.after
 
 
 def _has_become_stop_first(service: Service, candidate: Task) -> bool:
@@ -500,21 +516,16 @@ def _update_slot(
     if up_to_date := [t for t in wanted if not has_ended(t) and not rollout.outdated(t, tx)]:
         _keep_task(tx, rollout, key, wanted, up_to_date, now)
         return
-    start_first = rollout.settings.order is UpdateOrder.START_FIRST and not service.after
-    pull_node = ""
-    if start_first:
+    old, handover = tx.task(predecessor(wanted, tx)), Handover.NONE
+    if start_first := _starts_first(service):
         # Tasks that are unplaced or have ended would only compete with the new task for resources.
-        replaced, waits_for = [t for t in wanted if is_unplaced(t) or has_ended(t)], ""
-        kept_room = resources_to_keep(tx, replaced)
+        replaced = [task for task in wanted if is_unplaced(task) or has_ended(task)]
     else:
-        replaced, waits_for = wanted, predecessor(tasks, tx)
-        kept_room = resources_to_keep(tx, wanted)
-        if pulls_first:
-            pull_node = pulling_node(tx, tx.task(predecessor(wanted, tx)), service.spec.task)
-        if pull_node or _stops_only_with_room(tx, service):
-            # The slot's live task may not have started yet, because an older one is still stopping.
-            waits_for = predecessor(wanted, tx) or waits_for
-            replaced = [task for task in wanted if task.id != waits_for]
+        if pulls_first and pulling_node(tx, old, service.spec.task):
+            handover = Handover.PULL_FIRST
+        elif old is not None and _stops_only_with_room(tx, service):
+            handover = Handover.STOP_FIRST
+        replaced = [task for task in wanted if task is not old or handover is Handover.NONE]
     new = new_task(
         tx,
         service,
@@ -524,14 +535,14 @@ def _update_slot(
         desired=TaskState.RUNNING if start_first else TaskState.READY,
         origin=TaskOrigin.UPDATED,
         start_after=now,
-        replaces=waits_for,
+        replaces="" if start_first else predecessor(tasks, tx),
         succeeds=wanted,
-        kept_room=kept_room,
+        kept_room=resources_to_keep(tx, replaced if start_first else wanted),
     )
-    if pull_node:
-        new = replace(new, pull_node=pull_node)
-    if not wanted:  # an ended task that is not restarted holds the slot
-        new = replace(new, incumbent=live[0].id)
+    if old is not None and handover is not Handover.NONE:
+        new = begin_handover(new, old, handover)
+    elif not wanted:  # an ended task that is not restarted holds the slot
+        new = begin_handover(new, live[0], Handover.NONE)
     _replace(tx, replaced, new, rollout.budget(tx) if replaced else None)
 
 
@@ -586,16 +597,10 @@ def _keep_task(
     needs_room = is_unplaced(keep) and _stops_only_with_room(tx, rollout.service)
     needs_room |= awaits_image(keep)
     follows = (waits or needs_room) and not start_first
-    kept = replace(
-        keep,
-        origin=TaskOrigin.UPDATED,
-        start_after=now,
-        replaces=predecessor(others, tx) if follows else keep.replaces,
-    )
-    if start_first and waits:
-        kept = replace(kept, desired_state=TaskState.RUNNING, replaces="")
-        if kept.kept_room is not None and any(t.id == kept.kept_room.task_id for t in others):
-            kept = replace(kept, kept_room=None)  # start-first would never free that room
+    kept = replace(keep, origin=TaskOrigin.UPDATED, start_after=now)
+    if follows or waits:
+        event = HandoverEvent.FOLLOW if follows else HandoverEvent.START
+        kept = advance_handover(tx, Slot(live), kept, event)
     if start_first and not is_running(kept, tx):
         others = [task for task in others if task.state is not TaskState.RUNNING]
     if needs_room and follows:

@@ -17,6 +17,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import check_version
 from pyswarm._core.orchestrator.orphan import orphan_tasks
+from pyswarm._core.orchestrator.slot import HandoverEvent, Slot, advance_handover
 from pyswarm._core.orchestrator.spec_history import judge_earlier_spec
 from pyswarm._core.orchestrator.task import is_pinned, may_hold_node
 from pyswarm._core.orchestrator.time_limits import begins_time_limit, timed_out_status
@@ -278,7 +279,8 @@ def record_statuses(tx: Transaction, request: RecordStatuses, context: Context) 
 def record_pull(tx: Transaction, task: Task, status: TaskStatus) -> None:
     """Write the outcome of a pull task to the task that waits for it."""
     if status.state is TaskState.READY:
-        tx.update(replace(task, pull_node=""), Reason("image-pulled"))
+        pulled = advance_handover(tx, Slot.of(tx, task), task, HandoverEvent.PULLED)
+        tx.update(pulled, Reason("image-pulled"))
     elif status.state is TaskState.REJECTED:
         rejected = replace(task, state=status.state, err=status.err, status_at=tx.now)
         rejected = replace(rejected, node_id=task.pull_node, kept_room=None, reserved_on="")

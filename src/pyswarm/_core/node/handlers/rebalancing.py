@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import find
-from pyswarm._core.orchestrator.moves import is_updating, successors
+from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.slot import forget_moves
 from pyswarm._core.orchestrator.task import is_replicated
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
@@ -98,6 +99,5 @@ def move_tasks(tx: Transaction, request: MoveTasks, context: Context) -> None:
         if service is None or not is_replicated(service):
             continue
         because = Reason("rebalance", (node.hostname,))
-        for failed in successors(tx, task):  # successors left over from an earlier request
-            tx.update(replace(failed, takes_over=""), because)
+        forget_moves(tx, task, because)
         tx.update(replace(task, move_to=node_id), because)
