@@ -172,6 +172,22 @@ def test_a_flow_lasts_while_either_side_sends(port):
     assert port.proxy.balancer.connections("a") == 0
 
 
+def test_a_tasks_address_is_remembered_for_a_moment_or_until_it_refuses(port):
+    table, address = port.proxy.callbacks.udp_flows, port.task.getsockname()
+    port.loop.post(table.remember, "lookup", address)
+    port.use("a")
+    assert table.places
+    port.advance(udp_flows.PLACE_S)
+    assert not table.places
+    port.send(b"first")
+    port.answer_lookup()
+    port.loop.post(table.remember, "lookup", address)
+    port.task.close()
+    port.send(b"refused")
+    port.settle()
+    assert not table.places
+
+
 def test_proxy_header_is_sent_once_to_the_task_that_accepts(port):
     port.use("a", "b", proxy_protocol=True)
     port.send(b"question")

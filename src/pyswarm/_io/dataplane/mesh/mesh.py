@@ -544,6 +544,8 @@ class Mesh:
         poll()
 
     def _finish_lookup(self, key: tuple[str, StreamRequest], address: SocketAddress | None) -> None:
+        if address is not None and key[1].protocol == "udp":
+            self.udp_flows.remember(key, address)
         for callback in self._pending_lookups.pop(key):
             callback(address)
 
@@ -563,6 +565,9 @@ class Mesh:
 
     def locate(self, wanted: StreamRequest, found: Found, *, peer: str = "") -> None:
         """Ask the executor where a task of this node listens, once for all callers that wait."""
+        if wanted.protocol == "udp" and (address := self.udp_flows.places.get((peer, wanted))):
+            found(address)
+            return
         waiting = self._pending_lookups.setdefault((peer, wanted), [])
         waiting.append(found)
         if len(waiting) == 1:

@@ -37,6 +37,10 @@ FLOW_IDLE_S = 60.0
 
 DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
 
+PLACE_S = 1.0
+"""How long a task's address is used for new flows, unless a datagram is refused. A lookup makes the
+kernel walk all UDP sockets, so it must not happen for each client."""
+
 PORT_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 DEFAULT_PORT_COUNT = 16_384  # the range of RFC 6335, which macOS uses
 
@@ -74,6 +78,7 @@ class FlowTable:
         self._by_port: dict[Hashable, OrderedDict[TableFlow, float]] = {}
         """Each port's flows with the time of their last use, the oldest first."""
         self._count = 0
+        self.places: dict[Hashable, SocketAddress] = {}  # the results of recent lookups
         loop.call_later(SWEEP_S, self._sweep)
 
     def add(self, flow: TableFlow) -> None:
@@ -96,6 +101,15 @@ class FlowTable:
         if not self._by_port[flow.port]:
             del self._by_port[flow.port]
 
+    def remember(self, lookup: Hashable, address: SocketAddress) -> None:
+        """Keep the result of a lookup for a moment."""
+
+        def forget() -> None:
+            self.places.pop(lookup, None)
+
+        self.places[lookup] = address
+        self.loop.call_later(PLACE_S, forget)
+
     def connect(
         self, address: SocketAddress, answer: Send, source: socket.socket | None = None
     ) -> tuple[Send, Close] | None:
@@ -116,6 +130,9 @@ class FlowTable:
             for _ in range(DATAGRAMS_PER_EVENT):
                 try:
                     data = sock.recv(65_535)
+                except ConnectionRefusedError:
+                    self.places.clear()
+                    return
                 except OSError:
                     return
                 answer(data)
