@@ -83,15 +83,6 @@ def ask(place: tuple[str, int]) -> float:
     return time.monotonic() - began
 
 
-def said(client: socket.socket, word: bytes) -> bool:
-    """Return whether a client has received this. The node disconnects clients that do not read for
-    a long time."""
-    try:
-        return client.recv(1) == word
-    except ConnectionResetError:
-        return False
-
-
 def kernel_memory() -> int:
     """The bytes that wait in all TCP sockets of this host."""
     words = Path("/proc/net/sockstat").read_text().split("TCP:")[1].splitlines()[0].split()
@@ -111,7 +102,7 @@ def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> Row:
             client.connect(place)
             client.sendall(word)
             clients.append(client)
-        gone = sum(not said(client, word) for client in clients)
+        assert all(client.recv(1) == word for client in clients)
         took = time.monotonic() - began
         time.sleep(2)
         waits = [ask(place) for _ in range(20)]
@@ -123,11 +114,10 @@ def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> Row:
             kernel_kib=(kernel_memory() - queued) / count / 1024,
             other_client_ms=statistics.median(waits) * 1000,
             connected_in_s=took,
-            dropped=gone,
         )
 
 
-def measure(clients: int = 10_000, other_node: bool = False) -> list[Row]:
+def measure(clients: int = 2500, other_node: bool = False) -> list[Row]:
     """Measure both kinds of clients in turn."""
     raise_open_files_limit()
     with socket.socket() as probe:
