@@ -24,17 +24,18 @@ from prometheus_client.registry import Collector
 from pyswarm._api.sdk.admin.health_checks import (
     Contents,
     assess,
+    contents_of,
     listed_contents,
     listed_objects,
-    stored_contents,
 )
 from pyswarm._api.sdk.admin.raft_status import LogStatus
 from pyswarm._api.sdk.admin.status import Status
-from pyswarm._api.sdk.backends.protocols import has_node, require, with_timeout
+from pyswarm._api.sdk.backends.protocols import NodeBackend, has_node, require, with_timeout
 from pyswarm._api.sdk.data.controllers import Controller, ControllerMetrics
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._core.orchestrator.task import may_hold_node
+from pyswarm._core.store.view import View
 from pyswarm._io.ioutil.host.disk_space import FIGURES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
@@ -113,8 +114,7 @@ def collector(cluster: Cluster) -> StatusCollector:
     require(backend, "collector")
     if has_node(backend):
         get_status = partial(backend.loop.ask, backend.current_status)
-        read = partial(backend.loop.ask, partial(stored_contents, backend))
-        return StatusCollector(get_status, read, controllers)
+        return StatusCollector(get_status, partial(_read_contents, backend), controllers)
 
     async def fetch() -> Contents | None:
         return await fetch_contents(cluster, await cluster.status())
@@ -124,6 +124,18 @@ def collector(cluster: Cluster) -> StatusCollector:
         lambda: backend.loop.call(with_timeout, fetch, ASK_TIMEOUT_S),
         controllers,
     )
+
+
+def _read_contents(backend: NodeBackend) -> Contents | None:
+    """Read a node's store in the scraping thread; return None on a worker."""
+
+    def open_view() -> tuple[View, float] | None:
+        return (View(backend.store), backend.cluster_time()) if backend.is_manager else None
+
+    if (opened := backend.loop.ask(open_view)) is None:
+        return None
+    with opened[0]:
+        return contents_of(*opened)
 
 
 async def fetch_contents(cluster: Cluster, status: Status) -> Contents | None:

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from copy import copy
 from itertools import count
-from typing import Any
+from typing import Any, Self
 
 from pyswarm.model import EndpointSpec
 from pyswarm.model.deferred_updates import in_force
@@ -41,6 +42,13 @@ class Index:
     def __init__(self, keys: Keys) -> None:
         self.keys: Callable[[Any], tuple[Hashable, ...]] = keys
         self.buckets: dict[Hashable, Bucket] = {}
+
+    def copy(self) -> Self:
+        index = copy(self)
+        index.buckets = self.buckets | {
+            key: bucket.copy() for key, bucket in self.buckets.items() if isinstance(bucket, dict)
+        }
+        return index
 
     def ids(self, key: Hashable) -> Collection[str]:
         """Return the ids under ``key``, in order of insertion."""
@@ -132,6 +140,11 @@ class SortedNameIndex(FixedIndex):
         super().__init__(_name)
         self.names: list[str] = sorted(names)
 
+    def copy(self) -> Self:
+        index = super().copy()
+        index.names = self.names.copy()
+        return index
+
     def add(self, obj: Any) -> None:
         insort(self.names, obj.spec.name.lower())
 
@@ -154,6 +167,11 @@ class RankIndex(FixedIndex):
         self._numbers = count()
         self.ranks: dict[str, int] = dict(zip(ids, self._numbers, strict=False))
 
+    def copy(self) -> Self:
+        index = super().copy()
+        index.ranks = self.ranks.copy()
+        return index
+
     def add(self, obj: Any) -> None:
         self.ranks[obj.id] = next(self._numbers)
 
@@ -170,6 +188,11 @@ class LabelIndex(Index):
     def __init__(self, ids: Iterable[str]) -> None:
         super().__init__(_labels)
         self._unread = list(ids)
+
+    def copy(self) -> Self:
+        index = super().copy()
+        index._unread = self._unread.copy()
+        return index
 
     def move(self, old: Any, new: Any) -> None:
         """Update the keys if the labels have changed."""
@@ -195,6 +218,11 @@ class PrefixIndex:
     def __init__(self, ids: Iterable[str]) -> None:
         self._ids = sorted(ids)
         self._fresh: list[str] = []
+
+    def copy(self) -> PrefixIndex:
+        index = PrefixIndex(())
+        index._ids, index._fresh = self._ids.copy(), self._fresh.copy()
+        return index
 
     def add(self, id: str) -> None:
         self._fresh.append(id)

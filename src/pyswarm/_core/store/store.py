@@ -101,7 +101,8 @@ class Store(Reader):
         for kind, overlay in overlays.items():
             if not overlay:
                 continue
-            table = self._tables[kind]
+            if (table := self._tables[kind]).readers:
+                table = self._tables[kind] = table.copy()
             tasks = len(table.rows) if kind == "task" else 0
             table.install(overlay, changes)
             if kind in STATE_SIZES:
@@ -123,7 +124,9 @@ class Store(Reader):
     def _step_clock(self, seconds: float) -> None:
         """Move the stamp and the objects' times with a correction of cluster time."""
         if seconds:
-            for table in self._tables.values():
+            for kind, table in self._tables.items():
+                if table.readers:
+                    table = self._tables[kind] = table.copy()
                 step_times(table.rows, self.stamp, seconds, self.swarm.format)
             self.stamp += seconds
             self._find_swarm()

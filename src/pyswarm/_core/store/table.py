@@ -26,7 +26,7 @@ X = TypeVar("X", bound=Index)
 class Table:
     """The rows and indexes of one kind."""
 
-    __slots__ = ("_indexes", "_prefixes", "kind", "rows")
+    __slots__ = ("_indexes", "_prefixes", "kind", "readers", "rows")
 
     def __init__(self, kind: str) -> None:
         self.kind: str = kind
@@ -35,6 +35,17 @@ class Table:
         self.rows: dict[str, Any] = OrderedDict() if kind == "request" else {}
         self._indexes = eager_indexes(kind)
         self._prefixes: PrefixIndex | None = None
+        self.readers: set[int] = set()
+        """Identifies the open views of this table, which must not change while it has any."""
+
+    def copy(self) -> Table:
+        """Return an equal table. For 100,000 tasks, that takes about as long as a large turn."""
+        table = Table(self.kind)
+        table.rows = self.rows.copy()
+        # A view's reader may add an index from another thread.
+        table._indexes = {name: index.copy() for name, index in self._indexes.copy().items()}
+        table._prefixes = self._prefixes and self._prefixes.copy()
+        return table
 
     def index(self, name: str) -> Index:
         """Return the index with this name, built on first use."""

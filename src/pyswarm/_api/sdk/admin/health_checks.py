@@ -12,18 +12,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 
 from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._api.sdk.admin.status import Status
-from pyswarm._api.sdk.backends.protocols import StoreBackend, has_node, supports
+from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, has_node, supports
 from pyswarm._api.sdk.leases.locks import Locks
 from pyswarm._api.sdk.object_requests import object_problems, stuck_objects
+from pyswarm._base.steps import Steps, compute
 from pyswarm._core.node.coordination.work_report import work_problems
 from pyswarm._core.node.members.voters import wanted_voters
-from pyswarm._core.node.queries.suspects import Suspects
 from pyswarm._core.node.turns import quota
 from pyswarm._core.orchestrator.diagnosis import (
     UNHEALTHY_STATES,
@@ -37,7 +38,9 @@ from pyswarm._core.orchestrator.diagnosis import (
 )
 from pyswarm._core.orchestrator.event_messages import EXIT, short_task_name
 from pyswarm._core.orchestrator.schedules import blocks_schedule
-from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
+from pyswarm._core.store import Store
+from pyswarm._core.store.view import View
+from pyswarm.model import Lock, Node, NodeState, Resource, Role, Service, Task, TaskState
 from pyswarm.model.faults import (
     CLONE_ADVICE,
     LINK,
@@ -50,7 +53,7 @@ from pyswarm.model.faults import (
 from pyswarm.model.label_settings import affects_health
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
-from pyswarm.model.work import WORK_FORMAT
+from pyswarm.model.work import WORK_FORMAT, WORK_KIND
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -99,6 +102,8 @@ REPLACEMENT_ADVICE = "check that the platform starts another replica, which then
 QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
 """The shares of the state's quota from which it is a problem. Callers are refused before the last
 byte is used. The manager stays ready, because its callers need it to remove objects."""
+
+SERVICE_COST = 10  # examining a service takes as long as this many of its tasks
 
 NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
 """The faults with which a manager cannot answer requests, even if the swarm has a leader."""
@@ -154,46 +159,98 @@ def examine_service(
     return ServiceReport(service, tasks, summary, service_state(service, summary))
 
 
+class ExaminedService(NamedTuple):
+    """A suspect service with its problems."""
+
+    report: ServiceReport
+    problems: tuple[Problem, ...]
+
+
 async def stored_health(backend: StoreBackend) -> Health:
     """Return the health according to this process's store. On a node, this is the readiness probe,
     so it reads only the suspects (:mod:`pyswarm._core.node.queries.suspects`)."""
     if not has_node(backend):
         status = await backend.status()
         return assess(status, await backend.loop.evaluate(partial(stored_contents, backend)))
-    status, suspects, contents = await backend.loop.evaluate(
-        lambda: (
-            backend.current_status(counts_tasks=False),
-            backend.suspects,
-            stored_contents(backend, backend.suspects),
+    return await backend.loop.run(backend.pacer.run, _node_health(backend))
+
+
+def _node_health(backend: NodeBackend) -> Steps[Health]:
+    status, contents, services = yield from examine_suspects(backend)
+    services.sort(key=attrgetter("report.service.created_at", "report.service.spec.name"))
+    problems = [problem for service in services for problem in service.problems]
+    return (yield from assess_in_steps(status, contents, problems))
+
+
+def examine_suspects(
+    backend: NodeBackend,
+) -> Steps[tuple[Status, Contents | None, list[ExaminedService]]]:
+    """Return a node's status, its contents without services, and the services that have a problem
+    or may get one. Run it in the node's loop."""
+    if (suspects := backend.suspects) is not None:
+        yield from suspects.clear_first_objects()
+    status, suspects = backend.current_status(counts_tasks=False), backend.suspects
+    if suspects is None:
+        return status, None, []
+    now, ids = backend.cluster_time(), suspects.service_ids()
+    objects, locks, nodes = suspects.objects(), suspects.locks(), suspects.nodes()
+    # Other checks may clear or replace these while this one pauses.
+    known: dict[str, ExaminedService | None] = suspects.reports()
+    with View(backend.store) as view:
+        if ids or any(map(node_problem, nodes)):
+            nodes = list(view.nodes())  # for the tasks' nodes, and for host names that occur twice
+        size = len(objects) + len(locks) + view.count_selected("resource", "kind", WORK_KIND)
+        contents = yield from compute(
+            size, _with_work, Contents(nodes, now=now), view, locks, objects
         )
+        by_id = {node.id: node for node in nodes}
+        services: list[ExaminedService] = []
+        settled: list[str] = []
+        for id in ids:
+            examined = known.get(id)
+            if examined is None or 0.0 < examined.report.summary.until <= now:
+                service, tasks = view.need("service", id), view.tasks_of_service(id)
+                size = SERVICE_COST + len(tasks) + (0 if tasks else len(nodes))
+                examined = yield from compute(size, _examine, service, tasks, now, by_id)
+                if examined.report.is_settled:
+                    settled.append(id)
+                    continue
+                suspects.keep_report(id, view.version, examined)
+            services.append(examined)
+    if settled:
+        suspects.clear_services(settled, status.version)
+    return status, contents, services
+
+
+def _examine(
+    service: Service, tasks: Sequence[Task], now: float, nodes: Mapping[str, Node]
+) -> ExaminedService:
+    report = examine_service(service, tasks, now, nodes)
+    return ExaminedService(report, tuple(problems_of_service(report, nodes)))
+
+
+def _with_work(
+    contents: Contents, view: Store, locks: Sequence[Lock], objects: Sequence[Resource]
+) -> Contents:
+    return attrs.evolve(
+        contents,
+        stuck_objects=stuck_objects(objects, contents.now),
+        work_problems=work_problems(view, contents.now, locks, objects),
     )
-    if suspects is not None and contents is not None:
-        healthy = [report.service.id for report in contents.service_reports if report.is_settled]
-        if healthy:
-            backend.loop.soon(partial(suspects.clear_services, healthy, status.version))
-    return assess(status, contents)
 
 
-def stored_contents(
-    backend: StoreBackend, suspects: Suspects | None = None, *, suspect_services: bool = True
-) -> Contents | None:
-    """Return the contents of this process's store, or only the ``suspects``; None on a worker. Call
-    it in the backend's loop."""
+def stored_contents(backend: StoreBackend) -> Contents | None:
+    """Return the contents of this process's store; None on a worker. Call it in the backend's
+    loop."""
     if not backend.is_manager:
         return None
-    store, now = backend.store, backend.cluster_time()
-    if suspects is None:
-        services, tasks = list(store.services()), list(store.tasks())
-        objects, locks = list(store.all("resource")), list(store.all("lock"))
-    else:
-        services = suspects.services() if suspect_services else []
-        objects, locks = suspects.objects(), suspects.locks()
-        tasks = [task for one in services for task in store.select("task", "service", one.id)]
-    work = work_problems(store, now, locks, objects)
-    nodes = suspects.nodes() if suspects is not None else []
-    if suspects is None or services or any(map(node_problem, nodes)):
-        nodes = list(store.nodes())  # for the tasks' nodes, and for host names that occur twice
-    return Contents(nodes, services, tasks, now, stuck_objects(objects, now), work)
+    return contents_of(backend.store, backend.cluster_time())
+
+
+def contents_of(view: Store, now: float) -> Contents:
+    """Return the whole contents of a store. That reads every object."""
+    contents = Contents(list(view.nodes()), list(view.services()), list(view.tasks()), now)
+    return _with_work(contents, view, list(view.all("lock")), list(view.all("resource")))
 
 
 async def listed_contents(cluster: Cluster, status: Status) -> Contents | None:
@@ -217,8 +274,21 @@ async def listed_objects(cluster: Cluster) -> Contents:
     return Contents(nodes, services, tasks, cluster._backend.cluster_time())
 
 
-def assess(status: Status, contents: Contents | None) -> Health:
-    """Return the health of a swarm as the node with this status sees it."""
+def assess_in_steps(
+    status: Status, contents: Contents | None, service_problems: Sequence[Problem] = ()
+) -> Steps[Health]:
+    """Like :func:`assess`, for the contents that :func:`examine_suspects` returns."""
+    size = len(service_problems)
+    if contents is not None:
+        size += len(contents.nodes) + len(contents.stuck_objects) + len(contents.work_problems)
+    return compute(size, assess, status, contents, service_problems)
+
+
+def assess(
+    status: Status, contents: Contents | None, service_problems: Sequence[Problem] = ()
+) -> Health:
+    """Return the health of a swarm as the node with this status sees it. ``service_problems`` are
+    those of services that ``contents`` lacks."""
     # An earlier release reports its own fault without a code.
     faults = status.faults or ({"node": status.problem} if status.problem else {})
     if REJOINING in faults:
@@ -236,6 +306,7 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *problems,
         *_node_problems(status, contents.nodes),
         *_service_problems(contents),
+        *service_problems,
         *(_problem("object-stuck", text) for text in contents.stuck_objects),
         *(_work_problem(code, text) for code, text in contents.work_problems),
         *_quota_problems(status),

@@ -36,8 +36,10 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.support import Feature, Unsupported
 from pyswarm._base.env import system_entropy
+from pyswarm._base.steps import Steps, finish
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.loops import TrioLoop
+from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S, TimeLimit
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
@@ -196,7 +198,7 @@ class Backend(Protocol):
     def scoped(self, scope: RequestScope | None) -> Self:
         """Return a view of this backend whose requests carry ``scope``."""
         view = copy.copy(self)
-        view.scope, view.cleanups = scope, self.cleanups
+        view.scope, view.cleanups, view.pacer = scope, self.cleanups, self.pacer
         view.unregistered_finalizers = self.unregistered_finalizers
         return view
 
@@ -210,6 +212,16 @@ class Backend(Protocol):
     def cleanups(self) -> set[trio.Event]:
         """The events that signal the end of background clean-ups; see :meth:`clean_up_later`."""
         return set()
+
+    @cached_property
+    def pacer(self) -> Pacer:
+        """Runs the long computations in the backend's loop."""
+        return Pacer()
+
+    async def run_steps(self, steps: Steps[T]) -> T:
+        """Return the result of a long computation, in any loop. Only the backend's loop has work
+        for which it must pause."""
+        return await self.pacer.run(steps) if self.loop.is_current else finish(steps)
 
     def clean_up_later(self, function: Callable[[], Awaitable[object]]) -> None:
         """Run ``function`` in the background. Later API calls and the end of the cluster's block
@@ -296,6 +308,13 @@ class StoreBackend(Backend, Protocol):
 
     async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
         """Run ``question`` on the store. The read is linearizable unless it is ``stale``."""
+
+    async def read_in_steps(
+        self, question: Callable[[Store], Steps[T]], *, stale: bool = False
+    ) -> T:
+        """Like :meth:`read`, for a query whose cost grows with the swarm. A node pauses it, and it
+        still sees one version of the store."""
+        return await self.read(lambda store: finish(question(store)), stale=stale)
 
     async def read_first(self, question: Callable[[Store], T]) -> T:
         """Run ``question`` at the beginning of a wait, which may tolerate a lost leader for longer

@@ -3,20 +3,22 @@ read the others.
 
 At first everything is a suspect. A check clears whatever is healthy and cannot become unhealthy by
 the passing of time alone, and a commit makes a suspect of whatever it changes. The cost of a check
-therefore follows the problems and the changes since the previous check.
+therefore follows the problems and the changes since the previous check. A service that stays a
+suspect keeps its report, until it or a node changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
+from pyswarm._base.steps import Steps
 from pyswarm._core.orchestrator.diagnosis import node_problem
 from pyswarm.model.replicas import replica_policy
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Commit, Store
-    from pyswarm.model import Lock, Node, Resource, Service
+    from pyswarm.model import Lock, Node, Resource
 
 
 class Suspects:
@@ -33,16 +35,21 @@ class Suspects:
         self._nodes: list[Node] | None = None  # until a node changes
         self._controlled: dict[str, bool] = {}  # the kinds of which a controller has seen an object
         self._has_read_objects = False
+        self._reports: dict[str, tuple[int, Any]] = {}  # by service, with the version they are of
+        self._reports_since = 0  # older reports are outdated
 
     def on_commit(self, commit: Commit) -> None:
         """Follow a commit that the store has applied."""
         for kind, old, new, _ in commit.changes:
             if kind == "task":
                 self._suspect_service((new or old).service_id)
+            elif kind == "swarm":  # a correction of the clock moves the times of all objects
+                self._reports_since = commit.version
             elif kind in self._ids:
                 if kind == "node":
-                    self._nodes = None
+                    self._nodes, self._reports_since = None, commit.version
                 if new is None:
+                    self._reports.pop(old.id, None)
                     self._ids[kind].pop(old.id, None)
                 else:
                     self._ids[kind][new.id] = commit.version
@@ -61,19 +68,29 @@ class Suspects:
             ]
         return self._nodes
 
-    def services(self) -> list[Service]:
-        """Return the suspect services, oldest first. Examining their tasks takes long, so the
-        caller does that outside the node's loop, and then calls :meth:`clear_services`."""
-        services = [self._store.get("service", id) for id in self.service_ids()]
-        return sorted(services, key=lambda service: (service.created_at, service.spec.name))
-
     def service_ids(self) -> list[str]:
-        """Return the ids of the suspect services, for a caller that reads them in steps."""
-        for node_id in self._ids["node"]:
-            for task in self._store.select("task", "node", node_id):
-                self._suspect_service(task.service_id)
+        """Return the ids of the suspect services. The caller examines them in steps, and then calls
+        :meth:`clear_services`."""
+        store, suspects = self._store, self._ids["service"]
+        tasks = [task for id in self._ids["node"] for task in store.select("task", "node", id)]
+        for id in {task.service_id: None for task in tasks}:
+            self._suspect_service(id)
         self._ids["node"] = {}
-        return list(self._ids["service"])
+        return list(suspects)
+
+    def reports(self) -> dict[str, Any]:
+        """Return what :meth:`keep_report` was given for each service, unless it is outdated."""
+        changed_at, since = self._ids["service"], self._reports_since
+        return {
+            id: report
+            for id, (version, report) in self._reports.items()
+            if version >= since and version >= changed_at[id]
+        }
+
+    def keep_report(self, id: str, version: int, report: Any) -> None:
+        """Remember the result of examining a suspect service at ``version``."""
+        if id in self._ids["service"]:
+            self._reports[id] = version, report
 
     def clear_services(self, ids: Iterable[str], version: int) -> None:
         """Clear services that were healthy at ``version``, unless they have changed since."""
@@ -81,6 +98,7 @@ class Suspects:
         cleared = {id: None for id in ids if suspects.get(id, 0) <= version}
         # Iterating over a dict takes time for its deleted keys too, so a new one is built.
         self._ids["service"] = {id: at for id, at in suspects.items() if id not in cleared}
+        self._reports = {id: kept for id, kept in self._reports.items() if id not in cleared}
 
     def locks(self) -> list[Lock]:
         """Return the locks whose functions ignore their cancellation."""
@@ -88,13 +106,13 @@ class Suspects:
         self._ids["lock"] = {lock.id: lock.version for lock in locks}
         return locks
 
-    def clear_first_objects(self) -> Iterator[None]:
+    def clear_first_objects(self) -> Steps[None]:
         """Spare the first call of :meth:`objects` from reading every object. This yields before
         each object, and the store may change meanwhile."""
         suspects, needed = self._ids["resource"], dict[str, bool]()
         for is_clearing in False, True:  # the first pass finds the kinds that have a controller
             for id in list(suspects):
-                yield
+                yield None
                 if self._has_read_objects:
                     return
                 if suspects.get(id) != 0:  # it has changed since

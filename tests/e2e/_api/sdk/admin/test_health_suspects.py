@@ -78,7 +78,7 @@ async def test_health_finds_what_a_full_scan_finds(seed):
     assert {"service", "node-down"} <= codes
 
 
-async def test_health_does_not_read_again_what_was_healthy(monkeypatch):
+async def test_health_does_not_read_again_what_has_not_changed(monkeypatch):
     async with LocalSwarm(1, 0, images=IMAGES, virtual_time=True) as swarm:
         cluster, read = await swarm.leader(), []
         for name in "abc":
@@ -101,3 +101,9 @@ async def test_health_does_not_read_again_what_was_healthy(monkeypatch):
             assert (await cluster.health()).is_healthy
             await trio.sleep(1)
         assert read == ["c"]
+        blocked = await cluster.services.create("d", image="sleeper", constraints=["node.id==x"])
+        await blocked.wait_converged()
+        for _ in range(3):
+            assert not (await cluster.health()).is_healthy
+            await trio.sleep(1)
+        assert read == ["c", "d"]

@@ -128,7 +128,7 @@ async def test_checking_a_quiet_swarm_takes_the_same_work_at_any_size(caplog):
 
             def trace(frame, event, argument):
                 # Only managers run these. Each worker also checks itself.
-                names = ("managers_of", "stored_contents", "node_problem", "examine_service")
+                names = ("managers_of", "service_ids", "node_problem", "examine_service")
                 if frame.f_code.co_name in names:
                     lines.append(event)
                     return trace

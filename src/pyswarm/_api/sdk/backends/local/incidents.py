@@ -8,38 +8,26 @@ also across elections and without a quorum. A check reads only the suspects
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import attrs
 import trio
 
 from pyswarm._api.sdk.admin.health import Problem
-from pyswarm._api.sdk.admin.health_checks import (
-    ServiceReport,
-    assess,
-    examine_service,
-    problems_of_service,
-    stored_contents,
-)
+from pyswarm._api.sdk.admin.health_checks import ServiceReport, assess_in_steps, examine_suspects
+from pyswarm._base.steps import Steps, compute
 from pyswarm._core.node.coordination import work_records
 from pyswarm._core.orchestrator.conditions import is_job
-from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.thread import in_thread
 from pyswarm.errors import exception_text
 from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm._api.sdk.backends.local.member import Member
-    from pyswarm.model import Node, Service, Task
 
 CHECK_EVERY_S = 2.0
 TASKS_PER_SECOND = 2000  # checks that examine more tasks are spaced out accordingly
-TASKS_PER_STEP = 50  # the node's other work continues after the service that reaches this number
-OBJECTS_PER_STEP = 2000
-THREAD_TASKS_MIN = 2000  # a service of this size is examined in a thread, beside the node's loop
 
 STEADY_S = 4.0
 """How long a problem must be present to begin, and absent to end. An election or a restart causes
@@ -136,70 +124,40 @@ async def log_incidents(member: Member) -> None:
     while node.halted is None:
         tasks = 0
         try:
-            problems, starting, tasks = await _examine(member)
+            if member.suspects is not None:  # this happens once, so it need not delay later checks
+                await member.pacer.run(member.suspects.clear_first_objects())
+            events, tasks = await member.pacer.run_counted(_check(member, incidents))
         except Exception as error:  # a bug in a check must not stop the node
             if (text := exception_text(error)) != last_error:
                 last_error = text
                 node.observe("health.failed", "error", {"error": text, "exc": error})
         else:
-            for event in incidents.update(trio.current_time(), problems, starting):
+            for event in events:
                 node.observe(*event)
         await trio.sleep(max(CHECK_EVERY_S, tasks / TASKS_PER_SECOND))
 
 
-async def _examine(member: Member) -> tuple[list[Problem], list[Problem], int]:
-    """Return the arguments of :meth:`Incidents.update`, and the number of examined tasks."""
-    if member.suspects is not None:
-        for count, _ in enumerate(member.suspects.clear_first_objects(), 1):
-            if not count % OBJECTS_PER_STEP:
-                await trio.lowlevel.checkpoint()
-    status, suspects = member.current_status(counts_tasks=False), member.suspects
-    if suspects is None:
-        return list(assess(status, None).problems), [], 0
-    contents = stored_contents(member, suspects, suspect_services=False)
-    problems = list(assess(status, contents).problems)
-    if contents is not None and work_records.is_full(member.store):
+def _check(member: Member, incidents: Incidents) -> Steps[list[LogEvent]]:
+    """Examine the node's suspects, and return the events to log."""
+    status, contents, services = yield from examine_suspects(member)
+    problems = list((yield from assess_in_steps(status, contents)).problems)
+    if member.is_manager and work_records.is_full(member.store):
         work_records.RECORDS.reached(member.node.observe)
-    if contents is None or not (ids := suspects.service_ids()):
-        return problems, [], 0
-    store = member.store
-    nodes = {node.id: node for node in store.nodes()}
     starting: list[Problem] = []
-    queued: list[Problem] = []
-    settled: list[str] = []
-    examined, pause_at = 0, TASKS_PER_STEP
-    for id in ids:
-        if (service := store.get("service", id)) is None:
-            continue
-        tasks = store.select("task", "service", id)
-        examine = partial(_report_and_problems, service, tasks, contents.now, nodes)
-        is_long = len(tasks) >= THREAD_TASKS_MIN and simulated_clock() is None
-        report, found = await in_thread(examine) if is_long else examine()
-        if report.is_settled:
-            settled.append(id)
-        elif report.state == "incomplete":
+    queued: Sequence[Problem] = ()
+    for report, found in services:
+        if report.state == "incomplete":
             starting += found
         elif _is_queued(report):
             queued = queued or found
         else:
             problems += found
-        examined += len(report.tasks) or 1
-        if examined >= pause_at:
-            pause_at = examined + TASKS_PER_STEP
-            await trio.lowlevel.checkpoint()
-    if settled:
-        suspects.clear_services(settled, status.version)
+        yield None
     for first in queued:
         message = f"the job queue has jobs that wait for a node, such as {first.message}"
         problems.append(attrs.evolve(first, message=message))
-    return problems, starting, examined
-
-
-def _report_and_problems(
-    service: Service, tasks: Sequence[Task], now: float, nodes: Mapping[str, Node]
-) -> tuple[ServiceReport, list[Problem]]:
-    report = examine_service(service, tasks, now, nodes)
-    return report, list(problems_of_service(report, nodes))
+    size, now = len(problems) + len(starting), trio.current_time()
+    return (yield from compute(size, incidents.update, now, problems, starting))
 
 
 def _is_queued(report: ServiceReport) -> bool:

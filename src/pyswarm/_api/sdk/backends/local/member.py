@@ -18,6 +18,7 @@ from pyswarm._api.sdk.backends.local.rescue import Rescuer
 from pyswarm._api.sdk.backends.local.status import status_of
 from pyswarm._api.sdk.backends.protocols import NodeBackend, with_timeout
 from pyswarm._api.sdk.core import ImageResolver
+from pyswarm._base.steps import Steps
 from pyswarm._core.agent import Executor
 from pyswarm._core.network import Names
 from pyswarm._core.node.base.admission import Admission
@@ -33,6 +34,7 @@ from pyswarm._core.node.handlers.unmet_limits import unmet_limits
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.queries.suspects import Suspects
 from pyswarm._core.store import Store
+from pyswarm._core.store.view import View
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.fork import check_not_forked
@@ -334,6 +336,15 @@ class Member(NodeBackend):
             return question(self.node.store)
 
         return await self.loop.evaluate(read_copy)
+
+    async def read_in_steps(
+        self, question: Callable[[Store], Steps[T]], *, stale: bool = False
+    ) -> T:
+        async def read() -> T:
+            with await self.read(View, stale=stale) as view:
+                return await self.pacer.run(question(view))
+
+        return await self.loop.run(read)
 
     async def wait_changed(self, interest: Interest | None = None) -> int:
         if self.replaced is not None and self.is_rejoining:

@@ -1,0 +1,55 @@
+"""Long computations as generators, so that their driver can do other work in between.
+
+A manager sends no heartbeat while it computes. A query whose cost grows with the swarm therefore
+yields after each piece of work: the number of objects that it has handled, or None for one. It can
+also yield a function, which the driver may call in a thread; see :func:`compute`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from itertools import islice
+from typing import TypeAlias, TypeVar, TypeVarTuple
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+Steps: TypeAlias = Generator[int | Callable[[], None] | None, None, T]
+
+STEP_OBJECTS = 500
+"""The driver pauses after this many objects, which take 1 to 10 ms."""
+
+
+def finish(steps: Steps[T]) -> T:
+    """Run all steps without a pause, and return their result."""
+    while True:
+        try:
+            step = next(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        if callable(step):
+            step()
+
+
+def compute(objects: int, function: Callable[[*Ts], T], *args: *Ts) -> Steps[T]:
+    """Return ``function(*args)``, which handles this many objects and cannot pause. If that is more
+    than one step, it may run in another thread. It must therefore read only immutable values and
+    views of a store, and must call no function of the application."""
+    results: list[T] = []
+    if objects > STEP_OBJECTS:
+        yield lambda: results.append(function(*args))
+    else:
+        results.append(function(*args))
+    yield objects
+    return results.pop()
+
+
+def collect(items: Iterable[T]) -> Steps[list[T]]:
+    """Return the items of a lazy iterable, each of which costs about as much as an object."""
+    collected: list[T] = []
+    remaining = iter(items)
+    while batch := list(islice(remaining, STEP_OBJECTS)):
+        collected += batch
+        yield len(batch)
+    return collected
