@@ -11,6 +11,7 @@ import asyncio
 import statistics
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 
@@ -26,12 +27,13 @@ async def speed(
     faults: bool,
     managers: int = 3,
     workers: int = 2,
+    replicas: int = 5,
 ) -> float:
     """Return virtual time divided by CPU time."""
     images = {"work": lambda task: sleep(60)}
     async with LocalSwarm(managers, workers, images=images, virtual_time=True, seed=seed) as swarm:
         cluster = swarm.managers[0]
-        await cluster.services.create("work", image="work", replicas=5)
+        await cluster.services.create("work", image="work", replicas=replicas)
         virtual, cpu = cluster.now(), time.process_time()
         await swarm.advance(seconds, faults=faults)
         return (swarm.managers[0].now() - virtual) / (time.process_time() - cpu)
@@ -56,9 +58,10 @@ def measure(seconds: float = 600, seeds: int = 5) -> list[Row]:
             row("speed", run(seconds, 0, False), "x real time", f"{loop}, no faults"),
             row("speed", median, "x real time", f"{loop}, faults", slowest=min(faulty)),
         ]
-    for workers in (0, 2):
-        one, three = (trio.run(speed, trio.sleep, seconds, 0, False, n, workers) for n in (1, 3))
-        workload = f"trio, no faults, {workers} workers"
+    for workers, replicas in (0, 0), (2, 0), (2, 5):
+        run_with = partial(speed, trio.sleep, seconds, 0, False, workers=workers, replicas=replicas)
+        one, three = (trio.run(partial(run_with, managers=count)) for count in (1, 3))
+        workload = f"trio, no faults, {workers} workers, {replicas} tasks"
         rows.append(row("one manager against three", one / three, "x", workload, one=one))
     return rows
 
