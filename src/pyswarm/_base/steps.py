@@ -7,17 +7,20 @@ also yield a function, which the driver may call in a thread; see :func:`compute
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import TypeAlias, TypeVar, TypeVarTuple
 
 T = TypeVar("T")
+R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
 
 Steps: TypeAlias = Generator[int | Callable[[], None] | None, None, T]
 
 STEP_OBJECTS = 500
 """The driver pauses after this many objects, which take 1 to 10 ms."""
+
+SERVICE_COST = 10  # examining a service takes as long as this many of its tasks
 
 
 def finish(steps: Steps[T]) -> T:
@@ -45,11 +48,25 @@ def compute(objects: int, function: Callable[[*Ts], T], *args: *Ts) -> Steps[T]:
     return results.pop()
 
 
-def collect(items: Iterable[T]) -> Steps[list[T]]:
-    """Return the items of a lazy iterable, each of which costs about as much as an object."""
-    collected: list[T] = []
+def select(accepts: Callable[[T], object], items: Iterable[T]) -> Steps[list[T]]:
+    """Return ``list(filter(accepts, items))``."""
+    selected: list[T] = []
+    for batch in _batches(items):
+        selected += filter(accepts, batch)
+        yield len(batch)
+    return selected
+
+
+def convert(function: Callable[[T], R], items: Iterable[T]) -> Steps[list[R]]:
+    """Return ``list(map(function, items))``."""
+    converted: list[R] = []
+    for batch in _batches(items):
+        converted += map(function, batch)
+        yield len(batch)
+    return converted
+
+
+def _batches(items: Iterable[T]) -> Iterator[list[T]]:
     remaining = iter(items)
     while batch := list(islice(remaining, STEP_OBJECTS)):
-        collected += batch
-        yield len(batch)
-    return collected
+        yield batch

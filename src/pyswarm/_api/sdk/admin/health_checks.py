@@ -22,7 +22,7 @@ from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, has_node, supports
 from pyswarm._api.sdk.leases.locks import Locks
 from pyswarm._api.sdk.object_requests import object_problems, stuck_objects
-from pyswarm._base.steps import Steps, compute
+from pyswarm._base.steps import SERVICE_COST, Steps, compute
 from pyswarm._core.node.coordination.work_report import work_problems
 from pyswarm._core.node.members.voters import wanted_voters
 from pyswarm._core.node.turns import quota
@@ -102,8 +102,6 @@ REPLACEMENT_ADVICE = "check that the platform starts another replica, which then
 QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
 """The shares of the state's quota from which it is a problem. Callers are refused before the last
 byte is used. The manager stays ready, because its callers need it to remove objects."""
-
-SERVICE_COST = 10  # examining a service takes as long as this many of its tasks
 
 NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
 """The faults with which a manager cannot answer requests, even if the swarm has a leader."""
