@@ -392,12 +392,33 @@ async def test_good_names_resolve_beside_a_stream_and_a_burst_of_unanswered_quer
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("count", "delay"), [(64, 0.9), (32, 4.0)])
+@pytest.mark.parametrize(("count", "delay"), [(64, 0.9), (32, 4.0), (50, 1.2), (64, 1.2)])
 async def test_a_burst_of_good_queries_succeeds(node, count: int, delay: float) -> None:
     async with trio.open_nursery() as nursery:
         task = Task(node, nursery, delay)
         task.ask("good.example", count)
     assert len(task.answered_after) == count
+
+
+@pytest.mark.virtual_time
+async def test_displaced_queries_end_soon_after_their_clients_have_given_up(node) -> None:
+    began = trio.current_time()
+    async with trio.open_nursery() as nursery:
+        task = Task(node, nursery)
+        for _ in range(10):
+            task.ask("a.silent.example", 30)
+            await trio.sleep(1)
+    assert trio.current_time() - began < 10 + places.SECOND_TRY_S + 10
+
+
+@pytest.mark.virtual_time
+async def test_the_report_names_the_limit_that_few_files_have_lowered(monkeypatch) -> None:
+    monkeypatch.setattr(places.open_files, "reserve", lambda: 100)
+    maxima = set()
+    node = NameServer(names(), Upstream(), lambda _, __, fields: maxima.add(fields["maximum"]))
+    async with trio.open_nursery() as nursery:
+        Task(node, nursery).ask("good.example", 101)
+    assert maxima == {100}
 
 
 @pytest.mark.virtual_time

@@ -5,7 +5,8 @@ A client that finds no place waits for its own work, and never for that of anoth
 
 Unanswered queries must not keep good ones out. So while some of a client's work waits, its oldest
 holder loses its place after a second. The newest waiter comes first, because resolvers give up
-after a few seconds.
+after a few seconds. The displaced work may only have been slow, so it can try once more, in a place
+that nothing else waits for.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from pyswarm._io.ioutil.host import open_files
 from pyswarm.model.limits import Limit, Observe
 
 TURN_S = 1.0  # how long a holder keeps its place while others wait
+SECOND_TRY_S = 5.0  # how long displaced work waits for a free place: a resolver's usual timeout
 SHARES = 16  # a client's own share is one of so many parts of the limit
 
 
@@ -32,6 +34,11 @@ class Pool:
     limit: Limit
     observe: Observe
     taken: int = 0
+
+    @property
+    def size(self) -> int:
+        """The number of places, which is lower in a process with few files."""
+        return min(self.limit.maximum, open_files.reserve())
 
 
 @attrs.define(eq=False)
@@ -49,22 +56,26 @@ class Places:
         self._pool = pool
         self._holders: OrderedDict[Place, float] = OrderedDict()  # since when; the oldest first
         self._waiters: OrderedDict[Place, None] = OrderedDict()
+        self._second_tries: OrderedDict[Place, None] = OrderedDict()  # they displace no holder
 
     @contextmanager
-    def claim(self) -> Iterator[Place]:
+    def claim(self, *, is_second_try: bool = False) -> Iterator[Place]:
         """Claim a place for the block, which must first wait until it is granted."""
         pool, place = self._pool, Place()
-        self._waiters[place] = None
+        queue = self._second_tries if is_second_try else self._waiters
+        queue[place] = None
+        if is_second_try:
+            place.scope.deadline = trio.current_time() + SECOND_TRY_S
         try:
             self._hand_out()
-            if self._waiters:
-                pool.limit.reached(pool.observe)
-            if len(self._waiters) > pool.limit.maximum:
-                self._waiters.popitem(last=False)[0].scope.cancel()
+            if queue:
+                attrs.evolve(pool.limit, maximum=pool.size).reached(pool.observe)
+            if len(queue) > pool.limit.maximum:
+                queue.popitem(last=False)[0].scope.cancel()
             with place.scope:
                 yield place
         finally:
-            self._waiters.pop(place, None)
+            queue.pop(place, None)
             if self._holders.pop(place, None) is not None:
                 pool.taken -= 1
             self._hand_out()
@@ -77,8 +88,9 @@ class Places:
         self._hand_out()
 
     def _hand_out(self) -> None:
-        while self._waiters and self._has_room():
-            place, _ = self._waiters.popitem()
+        while (queue := self._waiters or self._second_tries) and self._has_room():
+            place, _ = queue.popitem()
+            place.scope.deadline = inf
             self._holders[place] = trio.current_time()
             self._pool.taken += 1
             place.granted.set()
@@ -87,6 +99,5 @@ class Places:
             oldest.scope.deadline = since + TURN_S if self._waiters else inf
 
     def _has_room(self) -> bool:
-        maximum = self._pool.limit.maximum
-        is_within_share = len(self._holders) < max(maximum // SHARES, 1)
-        return is_within_share or self._pool.taken < min(maximum, open_files.reserve())
+        is_within_share = len(self._holders) < max(self._pool.limit.maximum // SHARES, 1)
+        return is_within_share or self._pool.taken < self._pool.size

@@ -11,6 +11,7 @@ import random
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -156,10 +157,13 @@ class NameServer:
     async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
         state.is_internal = state.is_internal or self._is_internal(state.client)
         reply = messages.encode_error(data, "SERVFAIL")
-        with state.forwarded.claim() as place:
-            await place.granted.wait()
-            # Forwarding from the host would let a task leak data out of an internal network.
-            reply = await state.forwarder.ask(data, by_tcp=by_tcp, is_internal=state.is_internal)
+        # Forwarding from the host would let a task leak data out of an internal network.
+        ask = partial(state.forwarder.ask, data, by_tcp=by_tcp, is_internal=state.is_internal)
+        for is_second_try in (False, True):
+            with state.forwarded.claim(is_second_try=is_second_try) as place:
+                await place.granted.wait()
+                reply = await ask()
+                break
         if reply[3] & 15:
             # After NXDOMAIN for one type, such as MX, clients do not ask for the name's addresses.
             question = messages.parse_question(data)
