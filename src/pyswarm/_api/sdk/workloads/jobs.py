@@ -38,6 +38,7 @@ from pyswarm._base.arguments import check_count
 from pyswarm._base.backoff import backoffs
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.outcomes import with_unknown_outcome
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import (
@@ -95,9 +96,10 @@ RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
 """Upper bounds for a JSON log file: the overhead of one line, and the size of one escaped byte of
 output."""
 
-STARTS_MAX = 32
-"""How many jobs a cluster asks the swarm to create at once. A manager handles all that arrive
-together in one step, and thousands would delay its heartbeats."""
+STARTS_MAX, START_TURN_S = 32, 1.0
+"""How many jobs of one image a cluster asks the swarm to create at once. A manager handles all that
+arrive together in one step, and thousands would delay its heartbeats. A request that takes longer
+than a turn, as with a silent registry, no longer counts."""
 
 RESULT_READS_MAX = 16
 """How many results a cluster reads from one node at once. Runs that end together thus leave streams
@@ -217,20 +219,16 @@ class _Attempt:
         spec = spec_from_arguments(name, "", options)
         if backend.peer_format >= POLICIES_FORMAT:
             spec = _avoiding(spec, self.avoided)
-        started = None
-        if backend.peer_format >= ONE_COMMIT_FORMAT:
-            async with self._turns("", STARTS_MAX):
-                started = await self._start(spec)
-        if started is None:
+        if backend.peer_format < ONE_COMMIT_FORMAT or not (started := await self._start(spec)):
             return await self._run_stepwise(spec)
         lease, version = started
         with _may_have_run():
             async with hold_lease(lease, releases_later=True):
                 return await self._wait(name, version)
 
-    def _turns(self, node_id: str, at_once: int) -> trio.Semaphore:
-        """Return the semaphore of the cluster's requests to a node, or with "" to the leader."""
-        return self.cluster._origin._job_turns.setdefault(node_id, trio.Semaphore(at_once))
+    def _turns(self, subject: str, at_once: int) -> trio.Semaphore:
+        """Return the semaphore of the cluster's requests that concern a node or an image."""
+        return self.cluster._origin._job_turns.setdefault(subject, trio.Semaphore(at_once))
 
     async def _upload_code(self, options: Mapping[str, Any]) -> Any:
         """Upload the job's code, if it has any, as soon as the swarm has a leader."""
@@ -248,10 +246,23 @@ class _Attempt:
         """Acquire the lock and create the job, as soon as the swarm has a leader. Return the lease
         and the version of that commit, or None if some manager is too old for this."""
         cluster, jobs = self.cluster, JobRequests(self.cluster._backend)
-        while not cluster._closed.is_set():
-            lease = Lease(cluster, spec.name, LEASE_S)
+        turns = self._turns(f"image {self.job.options.get('image')}", STARTS_MAX)
+
+        async def end_turn() -> None:
             try:
-                lock = await jobs._start(lease._id, lease.ttl, os.getpid(), spec, self.job.files)
+                await trio.sleep(START_TURN_S)
+            finally:
+                turns.release()
+
+        while True:
+            await turns.acquire()
+            if cluster._closed.is_set():
+                turns.release()
+                raise _not_started_error()
+            lease, files = Lease(cluster, spec.name, LEASE_S), self.job.files
+            try:
+                async with run_alongside(end_turn):
+                    lock = await jobs._start(lease._id, lease.ttl, os.getpid(), spec, files)
             except SwarmError as error:
                 if error.details.get("outcome") == "unknown":  # the job may be running
                     await release(lease)
@@ -270,7 +281,6 @@ class _Attempt:
                     return None
                 lease._token = lock.token
                 return lease, lock.version
-        raise _not_started_error()
 
     async def _run_stepwise(self, spec: ServiceSpec) -> CompletedRun:
         """Run the job with the requests that daemons and managers of earlier releases know."""

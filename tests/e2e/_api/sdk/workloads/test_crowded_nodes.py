@@ -202,3 +202,23 @@ async def test_a_burst_of_runs_reaches_the_leader_in_small_groups(monkeypatch):
         by_commit = Counter(lock.version for lock in await cluster.locks.list())
         assert by_commit.total() == len(worker.started) == 10 and max(by_commit.values()) <= 3
         worker.may_end.set()
+
+
+async def test_runs_that_wait_for_a_registry_hold_up_neither_others_nor_each_other(monkeypatch):
+    class SilentRegistry:
+        async def resolve(self, image, auth=""):
+            if "idle" in str(image):
+                await trio.sleep(10)
+            raise Unavailable("the registry does not answer")
+
+    monkeypatch.setattr(jobs, "STARTS_MAX", 2)
+    async with manager_and_worker() as (swarm, cluster, worker), trio.open_nursery() as nursery:
+        cluster.services.resolve_images(SilentRegistry())
+        for _ in range(8):
+            nursery.start_soon(partial(cluster.run, ["x"], image="idle", **ON_WORKER))
+        await swarm.advance(0.1)
+        worker.may_end.set()
+        await cluster.run(["x"], image="work", timeout=2, **ON_WORKER)
+        await swarm.advance(15)
+        assert len(await cluster.services.list()) == 8
+        nursery.cancel_scope.cancel()
