@@ -34,7 +34,8 @@ from harness.swarmkit_placement import as_placement, outcomes
 from pyswarm import AddService, Cluster, Unavailable
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.queries.whatif import Prediction
+from pyswarm._base.steps import finish
+from pyswarm._core.node.queries.whatif import predict
 from pyswarm._core.store import Change, Store
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.model import Replicated, ServiceSpec, Task, TaskState
@@ -161,7 +162,9 @@ def counted(tasks: list[Task]) -> Counter[str]:
 
 
 def foreseen(store: Store, spec: ServiceSpec, now: float) -> Counter[str]:
-    plan = Prediction(store, AddService(spec), now, Rng(1), is_own=False).immediate_result()
+    plan = finish(
+        finish(predict(store, AddService(spec), now, Rng(1), is_own=False)).immediate_result()
+    )
     made = [change.new for change in plan.changes if change.kind == "task" and change.old is None]
     return counted(made)
 

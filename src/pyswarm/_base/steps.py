@@ -51,7 +51,7 @@ def compute(objects: int, function: Callable[[*Ts], T], *args: *Ts) -> Steps[T]:
 def select(accepts: Callable[[T], object], items: Iterable[T]) -> Steps[list[T]]:
     """Return ``list(filter(accepts, items))``."""
     selected: list[T] = []
-    for batch in _batches(items):
+    for batch in batches(items):
         selected += filter(accepts, batch)
         yield len(batch)
     return selected
@@ -60,13 +60,14 @@ def select(accepts: Callable[[T], object], items: Iterable[T]) -> Steps[list[T]]
 def convert(function: Callable[[T], R], items: Iterable[T]) -> Steps[list[R]]:
     """Return ``list(map(function, items))``."""
     converted: list[R] = []
-    for batch in _batches(items):
+    for batch in batches(items):
         converted += map(function, batch)
         yield len(batch)
     return converted
 
 
-def _batches(items: Iterable[T]) -> Iterator[list[T]]:
+def batches(items: Iterable[T]) -> Iterator[list[T]]:
+    """Split the items into lists of one step each."""
     remaining = iter(items)
     while batch := list(islice(remaining, STEP_OBJECTS)):
         yield batch

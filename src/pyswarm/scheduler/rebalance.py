@@ -18,11 +18,13 @@ on a node that keeps its tasks but takes no new ones, such as a paused or tainte
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Mapping
 from itertools import groupby
+from typing import Any
 
 import attrs
 
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, finish, select
 from pyswarm.model.local_volumes import is_local_volume
 from pyswarm.model.objects import Task
 from pyswarm.model.policies import untolerated
@@ -68,22 +70,33 @@ def rebalance(
     ``scheduler``, which must have no waiting tasks. The scheduler is left as if all moves were
     made.
     """
+    return finish(rebalance_in_steps(scheduler, tasks, now, max_moves))
+
+
+def rebalance_in_steps(
+    scheduler: Scheduler, tasks: Iterable[Task], now: float, max_moves: int | None = None
+) -> Steps[tuple[Move, ...]]:
     scheduler.may_evict = False
-    staying = {task.id: task for task in tasks if task.node_id in scheduler.by_id}
-    staying = {id: task for id, task in staying.items() if not has_local_data(task)}
-    depth = max((len(task.spec.placement.preferences) for task in staying.values()), default=0)
+    movable = yield from select(
+        lambda task: task.node_id in scheduler.by_id and not has_local_data(task), tasks
+    )
+    staying = {task.id: task for task in movable}
+    depth = max([len(task.spec.placement.preferences) for task in movable], default=0)
     by_service: dict[str, list[Move]] = {}
     for _ in range(ROUNDS_MAX):
         before = len(staying)
         for criterion in (*range(depth), BY_SERVICE, BY_LOAD):
-            for task in _candidates(scheduler, list(staying.values()), criterion):
-                if (move := _find_move(scheduler, task, now, criterion)) is not None:
-                    by_service.setdefault(task.service_id, []).append(move)
-                    del staying[task.id]
+            for group in (yield from compute(len(staying), _groups, staying.values(), criterion)):
+                order = _by_load if criterion == BY_LOAD else _by_crowding
+                for task in (yield from order(scheduler, group)):
+                    if (move := _find_move(scheduler, task, now, criterion)) is not None:
+                        by_service.setdefault(task.service_id, []).append(move)
+                        del staying[task.id]
+                    yield SERVICE_COST
         if len(staying) == before:
             break
     ordered = sorted(by_service.values(), key=lambda moves: (len(moves), moves[0].service))
-    return tuple(move for moves in ordered for move in moves)[:max_moves]
+    return tuple([move for moves in ordered for move in moves])[:max_moves]
 
 
 def has_local_data(task: Task) -> bool:
@@ -94,32 +107,37 @@ def has_local_data(task: Task) -> bool:
     )
 
 
-def _candidates(scheduler: Scheduler, tasks: list[Task], criterion: int) -> Iterator[Task]:
-    """Yield the tasks in the order in which they may move for a criterion: a level of placement
-    preferences, the tasks of the service on a node, or the node's load."""
-    tasks.sort(key=lambda task: (task.service_name, -task.slot, task.id))
+def _groups(tasks: Iterable[Task], criterion: int) -> list[list[Task]]:
+    """Return the tasks that are ordered together for a criterion: all of them for the node's load,
+    and those of each service for a level of placement preferences or its tasks on a node."""
+    ordered = sorted(tasks, key=lambda task: (task.service_name, -task.slot, task.id))
     if criterion == BY_LOAD:
-        yield from _by_load(scheduler, tasks)
-        return
-    for _, of_service in groupby(tasks, lambda task: task.service_name):
-        yield from _by_crowding(scheduler, list(of_service))
+        return [ordered]
+    return [list(of_service) for _, of_service in groupby(ordered, lambda task: task.service_name)]
 
 
-def _by_load(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
+def _highest_first(tasks: list[Task], keys: Mapping[str, Any]) -> list[Task]:
+    ranks = [keys[task.id] for task in tasks]
+    return [tasks[i] for i in sorted(range(len(tasks)), key=ranks.__getitem__, reverse=True)]
+
+
+def _by_load(scheduler: Scheduler, tasks: list[Task]) -> Steps[list[Task]]:
     """Sort the tasks so that the tasks on the worst-ranked nodes come first."""
     if not scheduler.spreads:
-        infos = scheduler.by_id
-        scores = {t.id: scheduler.score(infos[t.node_id], scheduler.group_of(t)) for t in tasks}
-        return sorted(tasks, key=lambda task: scores[task.id], reverse=True)
+        infos, scores = scheduler.by_id, {}
+        for task in tasks:
+            scores[task.id] = scheduler.score(infos[task.node_id], scheduler.group_of(task))
+            yield None
+        return _highest_first(tasks, scores)
     loads = {info.id: info.active_tasks for info in scheduler.by_id.values()}
     heights = {}
     for task in tasks:
         heights[task.id] = loads[task.node_id]
         loads[task.node_id] -= 1
-    return sorted(tasks, key=lambda task: -heights[task.id])
+    return _highest_first(tasks, heights)
 
 
-def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
+def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> Steps[list[Task]]:
     """Sort one service's tasks in removal order: each next task comes from the branch and node that
     then have the most tasks."""
     view = GroupView(scheduler, scheduler.group_of(tasks[0]))
@@ -130,12 +148,14 @@ def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
         info, earlier = scheduler.by_id[task.node_id], taken[task.node_id]
         keys[task.id] = (group.count_on(info) - earlier, info.active_tasks - earlier)
         taken[task.node_id] += 1
+        yield None
     for level in reversed(range(len(group.levels))):
-        for task in sorted(tasks, key=lambda task: keys[task.id], reverse=True):
+        for task in _highest_first(tasks, keys):
             path = paths_of(group, scheduler.by_id[task.node_id])[level]
             keys[task.id] = (levels[path], *keys[task.id])
             levels[path] -= 1
-    return sorted(tasks, key=lambda task: keys[task.id], reverse=True)
+            yield None
+    return _highest_first(tasks, keys)
 
 
 def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move | None:

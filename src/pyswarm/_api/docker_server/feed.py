@@ -15,6 +15,7 @@ import trio
 from pyswarm._api.sdk import Member
 from pyswarm._base.env import Clock
 from pyswarm._core.docker_api.operations import FollowCommits
+from pyswarm._core.node.coordination.listeners import interest_in_kinds
 from pyswarm._core.store import Commit
 from pyswarm.errors import Compacted, HostRefusal
 
@@ -54,7 +55,8 @@ async def follow_commits(
                     await trio.lowlevel.checkpoint()  # skipping a long history must not block
                 elif (left := until - clock.realtime()) > 0:
                     with trio.move_on_after(left):
-                        await manager.node.wait_changed()
+                        interest = interest_in_kinds(operation.kinds, watch.version)
+                        watch.skip_to(await manager.node.wait_changed(interest) - 1)
                 else:
                     return
 

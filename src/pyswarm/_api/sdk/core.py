@@ -35,6 +35,10 @@ if TYPE_CHECKING:
         work_report as work_report,
     )
     from pyswarm._core.node.coordination.access import Access as Access, find_access as find_access
+    from pyswarm._core.node.coordination.listeners import (
+        interest_in as interest_in,
+        interest_in_kinds as interest_in_kinds,
+    )
     from pyswarm._core.node.coordination.object_search import ObjectSearch as ObjectSearch
     from pyswarm._core.node.coordination.object_watch import (
         Bookmark as Bookmark,
@@ -71,11 +75,12 @@ if TYPE_CHECKING:
         StackDiff as StackDiff,
         changes_of as changes_of,
     )
-    from pyswarm._core.node.queries.waiting import lasting_obstacles as lasting_obstacles
+    from pyswarm._core.node.queries.waiting import Obstacles as Obstacles
     from pyswarm._core.node.queries.whatif import (
         Hypothesis as Hypothesis,
         Prediction as Prediction,
         WhatIf as WhatIf,
+        predict as predict,
     )
     from pyswarm._core.orchestrator import task as task
     from pyswarm._core.orchestrator.address_usage import awaits_subnets as awaits_subnets
@@ -105,6 +110,7 @@ if TYPE_CHECKING:
     from pyswarm._core.orchestrator.slot import Slot as Slot, successors as successors
     from pyswarm._core.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm._core.store import Change as Change, Watch as Watch
+    from pyswarm._core.store.view import View as View, workload_size as workload_size
     from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE as ROUTER_ZONE
     from pyswarm._io.ioutil.observe import Observer as Observer
     from pyswarm._io.registry.resolver import (
@@ -202,6 +208,8 @@ else:
             "pyswarm._core.node.coordination.access": "Access find_access",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
             "pyswarm._core.node.coordination.work_report": "LockRow",
+            "pyswarm._core.node.coordination.listeners": "interest_in interest_in_kinds",
+            "pyswarm._core.store.view": "View workload_size",
             "pyswarm._core.node.coordination.object_search": "ObjectSearch",
             "pyswarm._core.node.coordination.object_watch": """
                 Bookmark ObjectCursor ObjectMirror Update
@@ -210,10 +218,10 @@ else:
             "pyswarm._core.node.base.plugins": "without_plugin",
             "pyswarm._core.node.queries.stack_diff": "StackDiff changes_of",
             "pyswarm._core.node.handlers.stacks": "DeployedStack Payload",
-            "pyswarm._core.node.queries.waiting": "lasting_obstacles",
+            "pyswarm._core.node.queries.waiting": "Obstacles",
             "pyswarm._core.orchestrator": "task",
             "pyswarm._core.orchestrator.budget": "budget_waits",
-            "pyswarm._core.node.queries.whatif": "Hypothesis Prediction WhatIf",
+            "pyswarm._core.node.queries.whatif": "Hypothesis Prediction WhatIf predict",
             "pyswarm._core.orchestrator.address_usage": "awaits_subnets",
             "pyswarm._core.orchestrator.autoscale": (
                 "AUTOSCALE_LOCK_PREFIX CpuRule Load Rule ScalingLimits ScalingPolicy by_cpu load_of"

@@ -349,7 +349,8 @@ class _EventSource:
                 raise Compacted(
                     "a snapshot replaced the store", hint="list the objects and start a new watch"
                 )
-            await backend.wait_changed()
+            interest = core.interest_in_kinds(self._kinds, watch.version)
+            watch.skip_to(await backend.wait_changed(interest) - 1)
         return [event for commit in commits for event in events_of(commit, self._epoch)]
 
     def _take_new(self, watch: core.Watch) -> list[Commit]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from pyswarm._base.steps import finish
 from pyswarm._core.invariants.state import Violation, is_unplaceable, wanted_tasks
 from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.store import Reader
@@ -33,7 +34,8 @@ def check_waits(view: Reader) -> Iterator[Violation]:
             continue  # a schedule may have started another run
         watcher = ConvergenceWatcher(service)
         if watcher.check(view) is None:
-            yield Violation("silent wait", f"{service.spec.name} is at {watcher.progress}")
+            progress = finish(watcher.progress(view))
+            yield Violation("silent wait", f"{service.spec.name} is at {progress}")
         if _is_stalled(view, service):
             yield Violation("stuck update", f"{service.spec.name} waits for an empty slot")
 

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator
 from math import inf
 
 from pyswarm._base.env import Rng
+from pyswarm._base.steps import Steps, finish
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.gangs import prepare_successor
 from pyswarm._core.orchestrator.loading import LoadsInSteps
@@ -42,11 +43,17 @@ SWEEP_S = 30.0  # the delay of a sweep; even with long queues, sweeps then take 
 
 def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
     """Give ``scheduler`` the networks, nodes and services of ``view``, and ``tasks``; return it."""
-    for _ in _load_all_but_tasks(scheduler, view):
-        pass
+    finish(load_scheduler_in_steps(scheduler, view, tasks))
+    return scheduler
+
+
+def load_scheduler_in_steps(
+    scheduler: Scheduler, view: Reader, tasks: Iterable[Task]
+) -> Steps[None]:
+    yield from _load_all_but_tasks(scheduler, view)
     for task in tasks:
         scheduler.upsert_task(task)
-    return scheduler
+        yield None
 
 
 def _load_all_but_tasks(scheduler: Scheduler, view: Reader) -> Iterator[None]:

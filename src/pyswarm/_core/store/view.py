@@ -12,7 +12,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Literal, Self
 
+from pyswarm._base.steps import SERVICE_COST
 from pyswarm._core.store.change import Change
+from pyswarm._core.store.reader import Reader
 from pyswarm._core.store.store import Store
 from pyswarm._core.store.table import Table
 
@@ -32,6 +34,11 @@ def view_topics_of(change: Change) -> list[ViewTopic]:
         topics += ("service", obj.service_id), ("service", obj.service_name.lower())
         topics += ("node", obj.node_id), ("node", (old or new).node_id)
     return topics
+
+
+def workload_size(view: Reader) -> int:
+    """Return the cost in objects of a query that reads all nodes, services and tasks."""
+    return SERVICE_COST * (view.count("node") + view.count("service")) + view.count("task")
 
 
 class _NotedTables(dict[str, Table]):
@@ -73,8 +80,11 @@ class View(Store):
         # A reader that has kept the view now sees the live store, and keeps no old table in memory.
         self._tables = self._shared = self._source._tables
 
-    def is_outdated(self) -> bool:
-        """Return whether a later commit may have changed the result of a query so far."""
+    def is_outdated(self, store: Store | None = None) -> bool:
+        """Return whether a later commit may have changed the result of a query so far, or whether
+        ``store`` has replaced the view's own."""
+        if store is not None and store is not self._source:
+            return True
         if self._source.version == self.version:
             return False
         return self.version < self.recent or any(

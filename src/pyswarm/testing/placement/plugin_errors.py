@@ -6,7 +6,8 @@ reason.
 
 from __future__ import annotations
 
-from pyswarm._core.node.queries.preview import Action, Preview
+from pyswarm._base.steps import Steps
+from pyswarm._core.node.queries.preview import Preview, SteppedAction
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import exception_text
 from pyswarm.model import Task
@@ -17,8 +18,8 @@ from pyswarm.scheduler.ranking.plugins import MisleadingResult
 class CheckedPreview(Preview):
     """A preview that calls :func:`raise_plugin_errors` after each turn."""
 
-    def turn(self, action: Action | None = None) -> None:
-        super().turn(action)
+    def turn_in_steps(self, action: SteppedAction | None = None) -> Steps[None]:
+        yield from super().turn_in_steps(action)
         raise_plugin_errors(self.scheduler)
 
 

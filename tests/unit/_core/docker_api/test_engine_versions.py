@@ -13,9 +13,10 @@ import attrs
 import pytest
 
 from pyswarm._base.env import Rng
+from pyswarm._base.steps import finish
 from pyswarm._core.docker_api.client import Mirror, SwarmPart, adapt_to_version, call_for
 from pyswarm._core.docker_api.convert.payloads import unsealed
-from pyswarm._core.node.queries.whatif import Prediction, Scale
+from pyswarm._core.node.queries.whatif import Scale, predict
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.model import ConfigSpec, MountType, Replicated, SecretSpec
 from pyswarm.model.requests import (
@@ -74,7 +75,11 @@ def test_a_newer_engine_is_read_whole_and_written_back_whole() -> None:
     types = [mount.type for mount in service.spec.task.container.mounts]
     assert types == [MountType.CLUSTER, MountType.BIND, MountType.VOLUME, MountType.TMPFS]
     assert (
-        Prediction(mirror.store, Scale("maxrep", 5), 2.0, Rng(1), is_own=False).immediate_result()
+        finish(
+            finish(
+                predict(mirror.store, Scale("maxrep", 5), 2.0, Rng(1), is_own=False)
+            ).immediate_result()
+        )
         is not None
     )
     spec = attrs.evolve(service.spec, mode=Replicated(9))

@@ -8,6 +8,7 @@ import attrs
 import pytest
 
 from pyswarm._base.env import Rng
+from pyswarm._base.steps import finish
 from pyswarm._core.docker_api.client import (
     DIGEST_LABEL,
     Mirror,
@@ -23,7 +24,7 @@ from pyswarm._core.docker_api.client import (
 from pyswarm._core.docker_api.client.patch import merge_change
 from pyswarm._core.docker_api.client.task_variables import with_variables
 from pyswarm._core.invariants.state import check_view
-from pyswarm._core.node.queries.whatif import Prediction, Scale
+from pyswarm._core.node.queries.whatif import Scale, predict
 from pyswarm.errors import (
     FailedPrecondition,
     Locked,
@@ -75,12 +76,19 @@ def test_secret_digest_label_is_keyed_by_the_manager_token(mirror: Mirror) -> No
 
 def test_planning_tells_the_consequences_of_the_change_alone(mirror: Mirror) -> None:
     now = max(task.updated_at for task in mirror.store.tasks())
-    assert Prediction(mirror.store, [], now, Rng(1), is_own=False).immediate_result().changes == ()
+    assert (
+        finish(
+            finish(predict(mirror.store, [], now, Rng(1), is_own=False)).immediate_result()
+        ).changes
+        == ()
+    )
     service = mirror.store.by_name("service", "maxrep")
     wanted = service.spec.mode.replicas + 1
-    plan = Prediction(
-        mirror.store, Scale("maxrep", wanted), now, Rng(1), is_own=False
-    ).immediate_result()
+    plan = finish(
+        finish(
+            predict(mirror.store, Scale("maxrep", wanted), now, Rng(1), is_own=False)
+        ).immediate_result()
+    )
     assert [change.kind for change in plan.changes] == ["service", "task"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pyswarm._base.machine import Reason
+from pyswarm._base.steps import finish
 from pyswarm._core.docker_api.convert.tasks import show_task
 from pyswarm._core.node.queries.explain import explain_task
 from pyswarm._core.orchestrator.event_messages import describe_change
@@ -81,7 +82,7 @@ def test_back_off_is_shown_in_notes_and_explanations() -> None:
     assert show_task(task)["Status"]["Err"] == note  # `docker service ps`
     assert describe_change(None, task, Reason("retry", (7, 40)), {}) == f"web.1 {note}"
     later = task.created_at + 30
-    explained = explain_task(world.store, task, now=later)
+    explained = finish(explain_task(world.store, task, now=later))
     why = "the program ended with exit code 1"
     assert explained.note == f"failed 7 times, next try in 10 s: {why}"
     assert explained.note in str(explained)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pyswarm._base.steps import finish
 from pyswarm._core.node.queries.explain import explain_service, explain_task
 from pyswarm._core.store import Change, Store
 from pyswarm.model import Node, TaskState, replace
@@ -19,10 +20,10 @@ def test_explanation_names_missing_network_support() -> None:
         world.run(5)
         [task] = world.live(id)
         told = "its node has no overlay networking: it needs root"
-        found = explain_task(world.store, task)
+        found = finish(explain_task(world.store, task))
         assert found.lacks == (told if networks else "")
         assert (told in str(found)) is bool(networks)
-        assert explain_service(world.store, world.service(id)) == (found,)
+        assert finish(explain_service(world.store, world.service(id))) == (found,)
 
 
 def running_on_a_network():
@@ -36,7 +37,10 @@ def running_on_a_network():
 def test_the_error_of_a_task_is_shown_in_any_state() -> None:
     world, task = running_on_a_network()
     for state in (TaskState.ASSIGNED, TaskState.PREPARING, TaskState.READY, TaskState.STARTING):
-        assert explain_task(world.store, replace(task, state=state, err="no way")).note == "no way"
+        assert (
+            finish(explain_task(world.store, replace(task, state=state, err="no way"))).note
+            == "no way"
+        )
 
 
 def as_reported(thing):
@@ -51,4 +55,4 @@ def test_a_docker_swarm_is_not_blamed_for_addresses_that_it_does_not_report() ->
         for kind in ("swarm", "node", "network", "service", "task")
     }
     mirror.mirror(world.store.version, world.now, changes)
-    assert explain_task(mirror, task).lacks == ""
+    assert finish(explain_task(mirror, task)).lacks == ""

@@ -8,6 +8,7 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
+from pyswarm._base.steps import finish
 from pyswarm._core.node.queries.explain import explain_task
 from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.store import Store
@@ -358,7 +359,7 @@ def test_a_task_of_an_encrypted_network_needs_a_kernel_that_encrypts() -> None:
     attached = task("t", networks=(NetworkAttachment("net"),))
     swarm.turn(network, carrying("a", kernel), attached)
     assert swarm.task("t").err == "no suitable node (missing plugin on 1 node)"
-    told = explain_task(swarm.store, swarm.task("t"))
+    told = finish(explain_task(swarm.store, swarm.task("t")))
     assert "host-a lacks WireGuard in its kernel, for encrypted networks" in str(told)
     swarm.turn(carrying("b", kernel | {TUNNEL_LABEL: "its key"}))
     assert swarm.places()["t"] == "b"

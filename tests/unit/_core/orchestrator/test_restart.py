@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._base.steps import finish
 from pyswarm._core.node.queries.explain import explain_task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
@@ -26,9 +27,9 @@ def test_a_node_is_avoided_after_five_failures_whatever_the_history_keeps(histor
     world.programs["app:1"] = Program()
     world.run(10)
     [task] = world.live(service_id)
-    seen = explain_task(world.store, task, now=world.now)
+    seen = finish(explain_task(world.store, task, now=world.now))
     assert [one.failures >= 5 for one in seen.ranking] == [True, True]
-    seen = explain_task(world.store, task, now=world.now + 300)
+    seen = finish(explain_task(world.store, task, now=world.now + 300))
     assert [one.failures for one in seen.ranking] == [0, 0]
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 Pem = bytes | str  # PEM text
 
 SEALING_KEY_BYTES = 32
+
+NODES: Final = ("table", "node")  # the topic of a rotation; a change of the swarm wakes everybody
 
 
 @exported_by("pyswarm")
@@ -98,7 +100,9 @@ class Rotation(ApiObject, target="rotation"):
             return progress if progress.is_done else None
 
         await self.progress()  # a follower's store may not show the rotation yet
-        return await self._store_backend.wait_until(done, timeout=timeout, late=timeout_error)
+        return await self._store_backend.wait_until(
+            done, timeout=timeout, late=timeout_error, topic=NODES
+        )
 
     def __aiter__(self) -> AsyncIterator[RotationProgress]:
         return self.steps()
@@ -120,7 +124,7 @@ class Rotation(ApiObject, target="rotation"):
             progress = self._read_progress(store)
             return progress if progress != known else None
 
-        return await self._store_backend.wait_until(changed)
+        return await self._store_backend.wait_until(changed, topic=NODES)
 
     def _read_progress(self, store: Store) -> RotationProgress:
         progress = progress_of(store)

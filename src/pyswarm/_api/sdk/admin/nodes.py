@@ -20,6 +20,7 @@ from pyswarm._api.sdk.operations import reads, writes
 from pyswarm._api.sdk.options import NodeChanges, NodeFilters, TaskFilters
 from pyswarm._api.sdk.workloads.tasks import TaskHandle, Tasks
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import Steps, compute, select
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import (
@@ -156,8 +157,10 @@ class NodeHandle(Handle[Node], target="node"):
     @reads
     async def _wait_empty(self, timeout: float | None) -> None:
         watcher = DrainWatcher(self.value, self._store_backend.make_scheduler)
-        await self._store_backend.wait_until(
-            watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
+        await self._store_backend.wait_in_steps(
+            watcher.check,
+            timeout=timeout,
+            late=lambda view: watcher.timeout_error(timeout or 0.0, view),
         )
 
     def maintenance(
@@ -344,9 +347,9 @@ class DrainWatcher:
         self._id = node.id
         self._version = node.version
         self._name = node.hostname or node.id
-        self._view: Reader | None = None  # that of the last check, for the reasons of a timeout
+        self._has_seen_drain = False
 
-    def check(self, view: Reader) -> bool | None:
+    def check(self, view: Reader) -> Steps[bool | None]:
         """Return True if the node is empty, or None if it may still become empty.
 
         Raises ``FailedPrecondition`` if none of the remaining tasks can leave, or if the node
@@ -359,12 +362,14 @@ class DrainWatcher:
             return None  # this manager has not applied the drain yet
         if node.spec.availability is not Availability.DRAIN:
             raise FailedPrecondition(f"node {self._name} is {node.spec.availability}, not drained")
-        self._view = view
-        if (first := next(self._remaining(view), None)) is None:
+        self._has_seen_drain = True
+        size = len(view.tasks_of_node(self._id))
+        if (first := (yield from compute(size, lambda: next(self._remaining(view), None)))) is None:
             return True
-        if first.slot and not _may_be_stuck(view, first):
+        size = len(view.tasks_of_service(first.service_id))
+        if first.slot and not (yield from compute(size, _may_be_stuck, view, first)):
             return None  # the usual case, which needs no reasons
-        reasons, are_all_stuck = self._reasons(view)
+        reasons, are_all_stuck = yield from self._reasons(view)
         if are_all_stuck:
             raise FailedPrecondition(
                 f"node {self._name} is not empty: {_summary(reasons)}",
@@ -373,9 +378,9 @@ class DrainWatcher:
             )
         return None
 
-    def timeout_error(self, timeout: float) -> DeadlineExceeded:
+    def timeout_error(self, timeout: float, view: Reader) -> Steps[DeadlineExceeded]:
         """Return the error for a timeout."""
-        reasons = {} if self._view is None else self._reasons(self._view)[0]
+        reasons = (yield from self._reasons(view))[0] if self._has_seen_drain else {}
         return DeadlineExceeded(
             f"node {self._name} is not empty after {timeout:g} s: {_summary(reasons)}",
             hint="wait longer, make room for them, or force the drain with the order stop-first",
@@ -399,10 +404,19 @@ class DrainWatcher:
             if not (has_replicated and core.task.is_wanted(task)):
                 yield task
 
-    def _reasons(self, view: Reader) -> tuple[dict[str, str], bool]:
+    def _reasons(self, view: Reader) -> Steps[tuple[dict[str, str], bool]]:
         """Return why each task stays, by its name, and whether none of them can leave."""
-        tasks = list(self._remaining(view))
-        stuck = _obstacles(view, tasks, self._make_scheduler)
+        size = len(view.tasks_of_node(self._id))
+        tasks: list[Task] = yield from compute(size, lambda: list(self._remaining(view)))
+        stuck = yield from _obstacles(view, tasks, self._make_scheduler)
+        for service_id in {task.service_id: None for task in tasks}:
+            size += len(view.tasks_of_service(service_id))
+            yield None
+        return (yield from compute(size, self._with_other_reasons, view, tasks, stuck))
+
+    def _with_other_reasons(
+        self, view: Reader, tasks: list[Task], stuck: dict[str, str]
+    ) -> tuple[dict[str, str], bool]:
         names, waits = {self._id: self._name}, dict[str, str]()
         for service in filter(None, map(view.service, {t.service_id: None for t in tasks})):
             of_service = core.budget_waits(service, view.tasks_of_service(service.id), view.node)
@@ -439,7 +453,7 @@ def _may_be_stuck(view: Reader, task: Task) -> bool:
 
 def _obstacles(
     view: Reader, tasks: list[Task], make_scheduler: core.MakeScheduler
-) -> dict[str, str]:
+) -> Steps[dict[str, str]]:
     """Return, by task id, why tasks cannot leave a drained node without intervention."""
     waiting: dict[str, list[Task]] = {}  # unscheduled successors, by service id
     queued: dict[str, list[str]] = {}  # tasks that get a successor only after those, by service id
@@ -449,18 +463,19 @@ def _obstacles(
             queued.setdefault(task.service_id, []).append(task.id)
         elif core.task.is_unplaced(candidate):
             waiting.setdefault(task.service_id, []).append(candidate)
+        yield None
     obstacles: dict[str, str] = {}
+    finder = core.Obstacles(view, make_scheduler)
     for unplaced in waiting.values():
-        if reasons := [
-            obstacle.reason for obstacle in core.lasting_obstacles(view, unplaced, make_scheduler)
-        ]:
+        lasting = yield from finder.lasting(unplaced)
+        if reasons := [obstacle.reason for obstacle in lasting]:
             text = f"stays, as its replacement cannot be placed: {'; '.join(reasons)}"
             service_id, slots = unplaced[0].service_id, {task.slot for task in unplaced}
             obstacles |= {
                 t.id: text for t in tasks if t.service_id == service_id and t.slot in slots
             }
             others = view.tasks_of_service(service_id)
-            if not any(map(core.task.is_starting, others)):
+            if not (yield from select(core.task.is_starting, others)):
                 obstacles.update(dict.fromkeys(queued.get(service_id, ()), text))
     return obstacles
 

@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import attrs
-import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.admin.authority import rotated_token, with_root
@@ -30,6 +29,7 @@ from pyswarm._api.sdk.handles import Handle
 from pyswarm._api.sdk.workloads.last_lines import all_with_last_lines, with_last_lines
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
+from pyswarm._base.steps import Steps, compute
 from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm.errors import InvalidArgument, OutOfSequence, shown
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
@@ -189,9 +189,9 @@ async def plan(
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))
 
-    def predict(store: Store) -> core.Prediction:
+    def predict(store: Store) -> Steps[core.Prediction]:
         now, make_scheduler = member.cluster_time(), member.make_scheduler
-        return core.Prediction(
+        return core.predict(
             store,
             changes,
             now,
@@ -201,11 +201,8 @@ async def plan(
             admission=member.admission,
         )
 
-    prediction = await member.read(predict)
-    # A long update takes many turns, during which the node must keep running.
-    for _ in prediction.settle_in_steps():
-        await trio.lowlevel.checkpoint()
-    return prediction.result()
+    prediction = await member.read_in_steps(predict)
+    return await member.run_steps(prediction.settled_result())
 
 
 async def explain(
@@ -216,14 +213,14 @@ async def explain(
     check_type("what", id, str, "a task, a service, or the name or id of one")
     make_scheduler, now = member.make_scheduler, member.cluster_time()
 
-    def read_explanation(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
+    def read_explanation(store: Store) -> Steps[core.Explanation | tuple[core.Explanation, ...]]:
         if (task := store.task(id) or core.lookup.task_named(store, id)) is not None:
             return core.explain_task(store, task, make_scheduler, now)
         return core.explain_service(
             store, core.lookup.find(store, "service", id), make_scheduler, now
         )
 
-    result = await member.read(read_explanation)
+    result = await member.read_in_steps(read_explanation)
     if isinstance(result, core.Explanation):
         return await with_last_lines(member, result)
     return await all_with_last_lines(member, result)
@@ -231,7 +228,9 @@ async def explain(
 
 async def check(member: StoreBackend) -> list[Any]:
     """Return the violated invariants of the whole state; none if all is well."""
-    return await member.read(lambda store: list(core.check_view(store)))
+    return await member.read_in_steps(
+        lambda store: compute(core.workload_size(store), core.check_view, store)
+    )
 
 
 async def replace_settings(

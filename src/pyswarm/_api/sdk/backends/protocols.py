@@ -18,6 +18,7 @@ import copy
 import os
 from collections.abc import Awaitable, Callable
 from functools import cached_property
+from math import inf
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from pyswarm._core.node.coordination.listeners import Interest, Topic
     from pyswarm._core.node.queries.suspects import Suspects
     from pyswarm._core.store import Store
+    from pyswarm._core.store.view import View
     from pyswarm._io.dataplane.mesh import Mesh
     from pyswarm._io.ioutil.startable import StartedBlocks
     from pyswarm._runtime.backups.backup import Image
@@ -352,6 +354,14 @@ class StoreBackend(Backend, Protocol):
         """Wait for the next commit, or for the backend's end. With ``interest``, other commits may
         be skipped. Return a version below which no commit of this wait was of interest."""
 
+    async def wait_outdated(self, view: View) -> None:
+        """Wait for a commit that may change what was read from ``view``, or for the backend's end.
+        Such a commit may have arrived already."""
+        if view.is_outdated(self.store):
+            await trio.lowlevel.checkpoint()
+        else:
+            await self.wait_changed(core.interest_in(view.topics))
+
     def is_watch_idle(self, interest: Interest, store: Store) -> bool:
         """Return True if ``store`` is known to have no unreported change of ``interest``."""
         return False
@@ -370,6 +380,20 @@ class StoreBackend(Backend, Protocol):
         After ``timeout`` seconds, the error that the function ``late`` returns is raised, by
         default ``DeadlineExceeded``.
         """
+
+    async def wait_in_steps(
+        self,
+        look: Callable[[Store], Steps[T | None]],
+        *,
+        timeout: float | None = None,
+        late: Callable[[Store], Steps[SwarmError]] | None = None,
+        due_in: Callable[[], float] = lambda: inf,
+    ) -> T:
+        """Like :meth:`wait_until`, for a query whose cost grows with the swarm. A node repeats it
+        only after a change of something that it has read. If its result also depends on the time,
+        ``due_in`` returns the seconds after which it must be repeated anyway."""
+        error = None if late is None else lambda: finish(late(self.store))
+        return await self.wait_until(lambda store: finish(look(store)), timeout=timeout, late=error)
 
     def convergence_watcher(self, seen: Service, *, monitored: bool) -> core.ConvergenceWatcher:
         """Return the watcher that decides when a wait for a service ends."""

@@ -27,6 +27,7 @@ from pyswarm._api.sdk.deadlines import run_limited
 from pyswarm._api.sdk.workloads.mistakes import log_mistakes
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import Steps, compute
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import NotConverged, SwarmError
 from pyswarm.model import FailureAction, Service, Task, TaskState
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
 
 Outcomes = tuple["core.Outcome", ...]
+Check = Callable[["Store"], Steps[Outcomes | None]]
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 CHECK_FORMATS = {"service": 9, "stack": 10}
@@ -50,6 +52,8 @@ making progress. They may be waiting for a database that runs, but is not ready 
 PLAIN_CRASH_PATIENCE_S = 900.0
 """The same for a stack's wait without ``check``, whose caller has not asked to fail early."""
 
+CLOCK_GRAIN_S = 0.001  # a shorter sleep may be lost in the rounding of cluster time
+
 MIN_UPTIME_S = 1.0
 """Seconds that a task must have run before a deployment or a rotation trusts it. Misconfigured
 programs usually exit right after they start."""
@@ -61,7 +65,7 @@ has cleaned up, which takes a second or more on a busy host."""
 
 def min_uptime(outcome: core.Converged) -> float:
     """Return how long the tasks must run. Only a container has an ID of 64 digits."""
-    has_containers = any(len(task.container_id) == 64 for task in outcome.tasks)
+    has_containers = 64 in [len(task.container_id) for task in outcome.tasks]
     return CONTAINER_UPTIME_S if has_containers else MIN_UPTIME_S
 
 
@@ -145,42 +149,52 @@ def with_skipped_nodes(
     return (*(text for text in warnings if Mistake.SKIPPED_NODES not in text), *found)
 
 
+def time_until(backend: StoreBackend, at: float) -> float:
+    """Return the seconds to sleep until a cluster time."""
+    return max(at - backend.cluster_time(), CLOCK_GRAIN_S)
+
+
 async def wait_stable(
     backend: StoreBackend,
-    check: Callable[[Store], Outcomes | None],
-    monitor_time_left: Callable[[Outcomes], float],
+    check: Check,
+    monitor_time_left: Callable[[Outcomes], Steps[float]],
     *,
     timeout: float | None,
-    timeout_error: Callable[[], SwarmError],
+    timeout_error: Callable[[Store], Steps[SwarmError]],
+    due_in: Callable[[], float],
 ) -> Outcomes:
     """Wait until ``check`` returns outcomes whose tasks have run long enough.
 
     ``monitor_time_left`` returns how many more seconds they must run; the ``timeout`` cuts this
     period short. If a task ends meanwhile, the wait begins again. Raises ``timeout_error()`` if
-    there is no outcome in time.
+    there is no outcome in time. ``due_in`` is as in ``wait_in_steps``.
     """
+
+    def latest_outcomes(view: Store) -> Steps[Outcomes]:
+        return (yield from check(view)) or ()
+
     deadline = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
     while True:
-        outcomes = await backend.wait_until(check, timeout=timeout, late=timeout_error)
-        if (remaining := monitor_time_left(outcomes)) <= 0:
+        outcomes = await backend.wait_in_steps(
+            check, timeout=timeout, late=timeout_error, due_in=due_in
+        )
+        if (remaining := await backend.run_steps(monitor_time_left(outcomes))) <= 0:
             return outcomes
         running = _running(outcomes)
         with trio.move_on_at(min(trio.current_time() + remaining, deadline)) as period:
-            await backend.wait_until(functools.partial(_has_changed, check, running))
+            await backend.wait_in_steps(functools.partial(_has_changed, check, running))
         if period.cancelled_caught:
-            latest = await backend.wait_until(lambda view: check(view) or ())
+            latest = await backend.wait_in_steps(latest_outcomes)
             if latest and _running(latest) <= running:
                 return latest
         if trio.current_time() >= deadline:
-            raise timeout_error()
+            raise await backend.read_in_steps(timeout_error, stale=True)
         timeout = None if timeout is None else max(deadline - trio.current_time(), 0.0)
 
 
-def _has_changed(
-    check: Callable[[Store], Outcomes | None], running: set[str], view: Store
-) -> bool | None:
+def _has_changed(check: Check, running: set[str], view: Store) -> Steps[bool | None]:
     """Return True if the ids of the running tasks differ from ``running``, and otherwise None."""
-    return _running(check(view) or ()) != running or None
+    return _running((yield from check(view)) or ()) != running or None
 
 
 def _running(outcomes: Outcomes) -> set[str]:
@@ -200,11 +214,17 @@ async def wait_tasks_gone(
 ) -> None:
     """Wait until the tasks of removed services are gone, except those on nodes that are down."""
 
-    def are_gone(view: Store) -> bool | None:
-        tasks = (task for id in service_ids for task in view.tasks_of_service(id))
-        return all(_is_gone(view, task) for task in tasks) or None
+    def are_gone(view: Store) -> Steps[bool | None]:
+        for id in service_ids:
+            for task in view.tasks_of_service(id):
+                if not _is_gone(view, task):
+                    return None
+                yield None
+        return True
 
-    await backend.wait_until(are_gone, timeout=timeout, late=timeout_error)
+    await backend.wait_in_steps(
+        are_gone, timeout=timeout, late=lambda view: compute(0, timeout_error)
+    )
 
 
 def _is_gone(view: Store, task: Task) -> bool:

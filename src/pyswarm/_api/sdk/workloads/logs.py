@@ -122,6 +122,7 @@ INCOMPLETE = (
 )
 
 BATCHES_AHEAD = 4  # batches fetched before the reader asks for them
+READERS_PER_STEP = 20  # the logs that are opened before the node does other work
 READS_PER_NODE = 8  # the logs that one stream reads from a node at once, besides those it follows
 RETRY_S = 2.0  # the pause before a follower asks a node again
 
@@ -219,12 +220,13 @@ class _LogStreamSource:
         while True:
             pending = False
             try:
-                tasks = self._select_tasks(backend.store)
+                with core.View(backend.store) as view:
+                    tasks = [one for one in self._select_tasks(view) if one.id not in self._seen]
             except NotFound:
                 return  # the service or task was removed, so its open streams end too
-            for task in tasks:
-                if task.id in self._seen:
-                    continue
+            for count, task in enumerate(tasks, 1):
+                if count % READERS_PER_STEP == 0:
+                    await trio.lowlevel.checkpoint()
                 unplaced_reason = f"task {task.id} has not been scheduled"
                 if not task.node_id or task.state < TaskState.STARTING:
                     pending = True
@@ -238,7 +240,7 @@ class _LogStreamSource:
                 return
             query = attrs.evolve(query, tail=None)  # all lines of a later task are new
             backend.check_alive()
-            await backend.wait_changed()
+            await backend.wait_outdated(view)
 
     def _start_reading(self, nursery: trio.Nursery, task: Task, query: core.LogQuery) -> None:
         """Follow a task at once. A log that has an end waits for its turn."""

@@ -129,7 +129,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         try:
             await self._store_backend.barrier()
             return await self._store_backend.wait_until(
-                has_driver_answered, timeout=seconds, late=timeout_error
+                has_driver_answered, timeout=seconds, late=timeout_error, topic=("id", network_id)
             )
         except (FailedPrecondition, DeadlineExceeded) as error:
             try:

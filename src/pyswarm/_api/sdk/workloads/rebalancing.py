@@ -12,6 +12,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._base.arguments import as_strings, check_type
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import Steps, compute, select
 from pyswarm.errors import DeadlineExceeded
 from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
@@ -56,22 +57,19 @@ class Rebalanced(Serializable):
 class RebalanceWatcher:
     """Watches the moves. Call :meth:`check` after each commit until it returns the result."""
 
-    def __init__(self, moves: tuple[core.Move, ...], version: int) -> None:
+    def __init__(self, moves: tuple[core.Move, ...]) -> None:
         self._moves = moves
-        self._version = version
         self._made: dict[core.Move, None] = {}
         self._failure = ""
 
-    def check(self, view: Store) -> Rebalanced | None:
+    def check(self, view: Store) -> Steps[Rebalanced | None]:
         """Return the result once nothing moves any more."""
-        if view.version < self._version:
-            return None
-        moving = [move for move in self._moves if self._is_moving(view, move)]
-        if moving and not self._lacks_addresses(view, moving):
+        moving = yield from select(lambda move: self._is_moving(view, move), self._moves)
+        if moving and not (yield from self._lacks_addresses(view, moving)):
             return None
         return Rebalanced(self._moves, tuple(self._made), self._failure)
 
-    def _lacks_addresses(self, view: Reader, moving: list[core.Move]) -> bool:
+    def _lacks_addresses(self, view: Reader, moving: list[core.Move]) -> Steps[bool]:
         """Return whether all successors in progress wait for addresses that no task will
         release."""
         old_tasks = filter(None, (view.task(move.task_id) for move in moving))
@@ -83,11 +81,14 @@ class RebalanceWatcher:
         ]
         if not successors or any(task.state is not TaskState.NEW for task in successors):
             return False
-        obstacles = [core.lasting_obstacles(view, [task], core.Scheduler) for task in successors]
-        if all(obstacles):
-            name = f"{successors[0].service_name}.{successors[0].slot}"
-            self._failure = f"{name} moves once an address is free: {obstacles[0][0].reason}"
-        return all(obstacles)
+        obstacles, reasons = core.Obstacles(view, core.Scheduler), []
+        for task in successors:
+            if not (lasting := (yield from obstacles.lasting([task]))):
+                return False
+            reasons.append(lasting[0].reason)
+        name = f"{successors[0].service_name}.{successors[0].slot}"
+        self._failure = f"{name} moves once an address is free: {reasons[0]}"
+        return True
 
     def _is_moving(self, view: Reader, move: core.Move) -> bool:
         old = view.task(move.task_id)
@@ -125,18 +126,23 @@ async def rebalance(
     names = () if services is None else as_strings("services", services)
     check_type("max_moves", max_moves or 0, Integral, "an integer or None")
     now, make_scheduler = backend.cluster_time(), backend.make_scheduler
-    moves, skipped = await backend.read(
-        lambda store: (
-            core.rebalancing.plan_moves(store, names, max_moves, now, make_scheduler),
-            core.rebalancing.skipped_services(store, names),
+
+    def read_moves(store: Store) -> Steps[tuple[tuple[core.Move, ...], tuple[str, ...]]]:
+        moves = yield from core.rebalancing.plan_moves_in_steps(
+            store, names, max_moves, now, make_scheduler
         )
-    )
+        count = len(names) or store.count("service")
+        return moves, (yield from compute(count, core.rebalancing.skipped_services, store, names))
+
+    moves, skipped = await backend.read_in_steps(read_moves)
     if dry_run or not moves:
         return Rebalanced(moves, skipped=skipped)
     await backend.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
-    version = (await backend.barrier()).version
-    watcher = RebalanceWatcher(moves, version)
-    result = await backend.wait_until(
-        watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
+    await backend.barrier()
+    watcher = RebalanceWatcher(moves)
+    result = await backend.wait_in_steps(
+        watcher.check,
+        timeout=timeout,
+        late=lambda view: compute(0, watcher.timeout_error, timeout or 0.0),
     )
     return attrs.evolve(result, skipped=skipped)

@@ -29,6 +29,7 @@ from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.workloads.convergence import min_uptime
 from pyswarm._api.sdk.workloads.last_lines import last_lines
 from pyswarm._api.sdk.workloads.mistakes import log_mistakes
+from pyswarm._base.steps import Steps, select
 from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.ioutil.time_limit import time_left
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
@@ -348,19 +349,20 @@ async def _migrate_service(
     )
     watcher = backend.convergence_watcher(service, monitored=is_monitored)
 
-    def failure(view: Reader) -> core.Failed | None:
-        return outcome if isinstance(outcome := watcher.check(view), core.Failed) else None
+    def failure(view: Reader) -> Steps[core.Failed | None]:
+        outcome = yield from watcher.check_in_steps(view)
+        return outcome if isinstance(outcome, core.Failed) else None
 
     try:
         # A read barrier, so that this member's store contains the update.
         await backend.read(lambda view: None)
-        outcome: Any = await backend.wait_until(watcher.check)
+        outcome: Any = await backend.wait_in_steps(watcher.check_in_steps)
         if isinstance(outcome, core.Converged) and not is_monitored:
             now = backend.cluster_time()
             trial_s = core.convergence.monitor_time_left(outcome, now, min_uptime(outcome))
             limit_s = min(time_left(), trio.current_effective_deadline() - trio.current_time())
             with trio.move_on_after(max(min(trial_s, limit_s / 4), 0)):  # it must cause no timeout
-                outcome = await backend.wait_until(failure)
+                outcome = await backend.wait_in_steps(failure)
     except NotFound:
         return None  # the service was removed meanwhile, so it no longer uses the old version
     if isinstance(outcome, core.Converged):
@@ -376,15 +378,17 @@ async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> 
     job's task that has it may wait for long. Return a warning in the second case."""
     stuck: list[str] = []
 
-    def is_free(view: Reader) -> bool | None:
+    def is_free(view: Reader) -> Steps[bool | None]:
         if view.services_using(kind, old.id):
             return False
-        tasks = [task for task in view.tasks() if _needs_files(task) and _refers_to(task.spec, old)]
+        tasks = yield from select(
+            lambda one: _needs_files(one) and _refers_to(one.spec, old), view.tasks()
+        )
         waiting = (task for task in tasks if task.err or task.desired_state is TaskState.READY)
         stuck[:] = [task.service_name for task in waiting if task.job_iteration is not None]
         return None if tasks and not stuck else not tasks
 
-    if await backend.wait_until(is_free):
+    if await backend.wait_in_steps(is_free):
         with suppress(InvalidArgument, NotFound):  # it is in use again, or was removed concurrently
             remove = RemoveSecret if kind == "secret" else RemoveConfig
             await backend.request(remove(old.id, has_format(backend, RETIRING_FORMAT)))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from datetime import timedelta
 from functools import partial
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, overload
 
 import attrs
@@ -25,6 +26,7 @@ from pyswarm._api.sdk.workloads.convergence import (
     CRASH_PATIENCE_S,
     chained,
     takes_check,
+    time_until,
     wait_stable,
     wait_tasks_gone,
     with_replacement_warnings,
@@ -42,6 +44,7 @@ from pyswarm._api.sdk.workloads.tasks import TaskHandle, Tasks
 from pyswarm._api.sdk.workloads.update_status import UpdateSource, UpdateStep
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import Steps
 from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import (
@@ -408,29 +411,34 @@ class ServiceHandle(Handle[Service], target="service"):
         if own := (core.OwnChange(*self._written) if check and self._written else None):
             watcher.follow(own, self.value)
         await self._refresh_first(timeout)
+        gives_up = check and timeout is None
         patient_until = backend.cluster_time() + CRASH_PATIENCE_S
+        is_patient = gives_up
 
-        def decide(view: Reader) -> tuple[core.Outcome] | None:
-            outcome = watcher.check(view)
-            if outcome is None and check and timeout is None:
-                service, is_early = (
-                    view.need("service", self.id),
-                    backend.cluster_time() < patient_until,
+        def decide(view: Reader) -> Steps[tuple[core.Outcome] | None]:
+            nonlocal is_patient
+            outcome = yield from watcher.check_in_steps(view)
+            if outcome is None and gives_up:
+                is_patient = backend.cluster_time() < patient_until
+                outcome = yield from core.convergence.repeated_failure(
+                    view, view.need("service", self.id), only_rejected=is_patient
                 )
-                outcome = core.convergence.repeated_failure(view, service, only_rejected=is_early)
             return None if outcome is None else (outcome,)
+
+        def monitor_time_left(outcomes: tuple[core.Outcome, ...]) -> Steps[float]:
+            if not monitored:
+                return 0.0
+            yield len(outcomes[0].tasks)
+            return core.convergence.monitor_time_left(outcomes[0], backend.cluster_time())
 
         try:
             (outcome,) = await wait_stable(
                 backend,
                 decide,
-                lambda outcomes: (
-                    core.convergence.monitor_time_left(outcomes[0], backend.cluster_time())
-                    if monitored
-                    else 0.0
-                ),
+                monitor_time_left,
                 timeout=timeout,
-                timeout_error=lambda: watcher.timeout_error(timeout or 0.0),
+                timeout_error=lambda view: watcher.timeout_error(timeout or 0.0, view),
+                due_in=lambda: time_until(backend, patient_until) if is_patient else inf,
             )
         except DeadlineExceeded as error:
             raise await timeout_with_last_lines(backend, self.id, error) from None
@@ -443,9 +451,11 @@ class ServiceHandle(Handle[Service], target="service"):
         """Return what :meth:`wait_converged` would return now, or None if it would wait. Raises
         ``NotFound`` if the service was removed."""
         watcher = self._store_backend.convergence_watcher(self.value, monitored=False)
-        self.value, outcome = await self._store_backend.read(
-            lambda store: (self._current(store), watcher.check(store))
-        )
+
+        def read_outcome(store: Reader) -> Steps[tuple[Service, core.Outcome | None]]:
+            return self._current(store), (yield from watcher.check_in_steps(store))
+
+        self.value, outcome = await self._store_backend.read_in_steps(read_outcome)
         return None if outcome is None else await self._report(outcome)
 
     async def _report(self, outcome: core.Outcome) -> core.Outcome:
@@ -459,12 +469,12 @@ class ServiceHandle(Handle[Service], target="service"):
         """Return the service's progress: how many slots are wanted and done, and what the remaining
         slots are waiting for."""
 
-        def read_progress(store: Reader) -> core.Progress:
+        def read_progress(store: Reader) -> Steps[core.Progress]:
             watcher = core.ConvergenceWatcher(self.value, self._store_backend.make_scheduler)
-            watcher.check(store)
-            return watcher.progress
+            yield from watcher.check_in_steps(store)
+            return (yield from watcher.progress(store))
 
-        return await self._store_backend.read(read_progress)
+        return await self._store_backend.read_in_steps(read_progress)
 
     @streams
     def update_progress(self) -> Stream[UpdateStep]:
@@ -481,7 +491,7 @@ class ServiceHandle(Handle[Service], target="service"):
         """Explain why each task that should run was placed on its node, or is pending. Pending
         tasks come first."""
         make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
-        explanations = await self._store_backend.read(
+        explanations = await self._store_backend.read_in_steps(
             lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
         )
         return await all_with_last_lines(self._store_backend, explanations)

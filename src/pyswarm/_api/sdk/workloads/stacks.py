@@ -24,6 +24,7 @@ from pyswarm._api.sdk.workloads.convergence import (
     describe_problems,
     min_uptime,
     takes_check,
+    time_until,
     wait_stable,
     wait_tasks_gone,
     with_replacement_warnings,
@@ -48,6 +49,7 @@ from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import SERVICE_COST, Steps, convert
 from pyswarm._core.node.handlers.stack_undo import (
     identify_deployment,
     own_rollback_request,
@@ -230,7 +232,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             stack_watcher.check,
             stack_watcher.monitor_time_left,
             timeout=timeout,
-            timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
+            timeout_error=partial(stack_watcher.timeout_error, self.name, timeout or 0.0),
+            due_in=stack_watcher.patience_left,
         )
         if own:
             self.warnings = await with_replacement_warnings(backend, self.warnings, own)
@@ -307,7 +310,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
 
 
 class _StackWatcher:
-    """Checks several services after each commit."""
+    """Checks several services after each commit that concerns them."""
 
     def __init__(
         self,
@@ -326,6 +329,7 @@ class _StackWatcher:
         self._crash_patience = crash_patience
         self._progressed_at = backend.cluster_time()
         self._is_progressing = False
+        self._is_patient = False  # whether only the passing of time keeps crashes from failing
         self._crashed: set[str] = set()
         self._outcomes: dict[str, core.Outcome | None] = {}
 
@@ -335,68 +339,81 @@ class _StackWatcher:
             if change.name in self._watchers:
                 self._watchers[change.name].follow(change, seen.get(change.service_id))
 
-    def check(self, view: Store) -> tuple[core.Outcome, ...] | None:
+    def check(self, view: Store) -> Steps[tuple[core.Outcome, ...] | None]:
         """Return the outcomes, once all are decided."""
-        by_service = {name: watcher.check(view) for name, watcher in self._watchers.items()}
-        services = [view.by_name("service", name) for name in by_service]
+        obstacles = core.Obstacles(view, self._backend.make_scheduler)
+        by_service: dict[str, core.Outcome | None] = {}
+        for name, watcher in self._watchers.items():
+            by_service[name] = yield from watcher.check_in_steps(view, obstacles)
+        services = yield from convert(partial(view.by_name, "service"), by_service)
         awaited = {id for service in services for id, _, _ in service.ordered_after}
         for service in services:
             is_strict = self._monitored or service.id in awaited
             if by_service[service.spec.name] is None:
-                by_service[service.spec.name] = core.convergence.repeated_failure(
+                by_service[service.spec.name] = yield from core.convergence.repeated_failure(
                     view, service, only_rejected=not is_strict
                 )
         if self._crash_patience < inf:
             undecided = [one for one in services if by_service[one.spec.name] is None]
-            by_service |= self._lasting_crashes(view, undecided)
-        if any(isinstance(result, core.Failed | core.Blocked) for result in by_service.values()):
+            by_service |= yield from self._lasting_crashes(view, undecided)
+        if [one for one in by_service.values() if isinstance(one, core.Failed | core.Blocked)]:
             # One pass is enough, because a service is created after its dependencies.
             for name, outcome in by_service.items():
-                by_service[name] = _check_crash_loop(view, outcome) or _blocked_by_dependency(
-                    view, name, by_service
-                )
+                outcome = yield from _check_crash_loop(view, outcome)
+                by_service[name] = outcome or _blocked_by_dependency(view, name, by_service)
+                yield SERVICE_COST
         self._outcomes = by_service
-        outcomes = tuple(result for result in by_service.values() if result is not None)
+        outcomes = tuple([result for result in by_service.values() if result is not None])
         return outcomes if len(outcomes) == len(by_service) else None
 
-    def _lasting_crashes(self, view: Store, undecided: list[Service]) -> dict[str, core.Failed]:
+    def _lasting_crashes(
+        self, view: Store, undecided: list[Service]
+    ) -> Steps[dict[str, core.Failed]]:
         """Return the services that crash, if nothing else has happened for too long."""
-        crashes = {
-            service.spec.name: core.convergence.recent_crash(view, service)
-            for service in undecided
-            if not (service.after or service.ordered_after)
-        }
+        crashes: dict[str, core.Failed | None] = {}
+        for service in undecided:
+            if not (service.after or service.ordered_after):
+                crashes[service.spec.name] = yield from core.convergence.recent_crash(view, service)
         # The task of a job runs for a while between two crashes, which is no progress.
         self._crashed |= {name for name, crash in crashes.items() if crash}
         was_progressing = self._is_progressing
         self._is_progressing = not self._crashed.issuperset(crashes)
+        now = self._backend.cluster_time()
         if was_progressing or self._is_progressing:
-            self._progressed_at = view.stamp
-        is_over = view.stamp - self._progressed_at >= self._crash_patience
+            self._progressed_at = now
+        is_over = now - self._progressed_at >= self._crash_patience
+        self._is_patient = not (is_over or self._is_progressing)
         return {name: crash for name, crash in crashes.items() if crash and is_over}
 
-    def monitor_time_left(self, outcomes: tuple[core.Outcome, ...]) -> float:
+    def patience_left(self) -> float:
+        """Return the seconds after which crashes fail the wait, even without another commit."""
+        ends_at = self._progressed_at + self._crash_patience
+        return time_until(self._backend, ends_at) if self._is_patient else inf
+
+    def monitor_time_left(self, outcomes: tuple[core.Outcome, ...]) -> Steps[float]:
         """Return the seconds until all tasks have run long enough. If a service has failed, the
         other services are still watched briefly, so that their early failures are reported too."""
         converged = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
-        now = self._backend.cluster_time()
+        now, longest = self._backend.cluster_time(), 0.0
         monitored = self._monitored and len(converged) == len(outcomes)
-        times_left = (
-            core.convergence.monitor_time_left(
-                outcome, now, None if monitored else min_uptime(outcome)
-            )
-            for outcome in converged
-        )
-        return max(times_left, default=0.0)
+        for outcome in converged:
+            period = None if monitored else min_uptime(outcome)
+            longest = max(longest, core.convergence.monitor_time_left(outcome, now, period))
+            yield None
+        return longest
 
-    def timeout_error(self, stack: str, timeout: float) -> DeadlineExceeded:
+    def timeout_error(self, stack: str, timeout: float, view: Store) -> Steps[DeadlineExceeded]:
         """Return the error for a timeout."""
         in_progress = [name for name, outcome in self._outcomes.items() if outcome is None]
-        parts = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
+        parts = list(in_progress)
+        for index, name in enumerate(in_progress[:SHOWN_MAX]):
+            progress = yield from self._watchers[name].progress(view)
+            parts[index] = f"{name}: {progress}"
         decided = StackOutcome(
-            stack, tuple(outcome for outcome in self._outcomes.values() if outcome is not None)
+            stack, tuple([outcome for outcome in self._outcomes.values() if outcome is not None])
         )
-        parts += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
+        problems = yield from convert(lambda one: describe_problems([one]), decided.problems)
+        parts += [line.strip() for problem in problems for line in problem.splitlines()]
         if (more := len(parts) - SHOWN_MAX) > 0:
             parts[SHOWN_MAX:] = [f"and {more} more"]
         return DeadlineExceeded(
@@ -405,15 +422,16 @@ class _StackWatcher:
         )
 
 
-def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
+def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> Steps[core.Outcome | None]:
     """Return the outcome, or ``Failed`` if the service only appears to run because its repeatedly
     failing tasks have just been restarted."""
     if not isinstance(outcome, core.Converged):
         return outcome
-    uptime = min_uptime(outcome)
-    if all(task.running_at < view.stamp - uptime for task in outcome.tasks):
+    settled_at = view.stamp - min_uptime(outcome)
+    if not [task for task in outcome.tasks if task.running_at >= settled_at]:
         return outcome
-    return core.convergence.repeated_failure(view, outcome.service, even_running=True) or outcome
+    failure = yield from core.convergence.repeated_failure(view, outcome.service, even_running=True)
+    return failure or outcome
 
 
 def _blocked_by_dependency(
@@ -421,7 +439,8 @@ def _blocked_by_dependency(
 ) -> core.Blocked | None:
     """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
     service: Service = view.by_name("service", name)
-    dependency_ids = core.awaited_services(view, service)
+    if not (dependency_ids := core.awaited_services(view, service)):
+        return None
     stuck = [
         outcome.service
         for outcome in outcomes.values()
@@ -535,7 +554,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             rng = Rng(int.from_bytes(loop_entropy(8), "big"))
             now, make_scheduler = backend.cluster_time(), backend.make_scheduler
             is_own, admission = supports(backend, "own_store"), backend.admission
-            changes = await backend.read(
+            changes = await backend.read_in_steps(
                 lambda store: core.changes_of(
                     store, draft.steps, now, rng, make_scheduler, is_own=is_own, admission=admission
                 )

@@ -93,7 +93,7 @@ class TaskHandle(Handle[Task], target="task"):
     async def explain(self) -> core.Explanation:
         """Explain why the task was placed on its node or is pending, with each filter's results."""
         make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
-        explanation = await self._store_backend.read(
+        explanation = await self._store_backend.read_in_steps(
             lambda store: core.explain_task(store, self._current(store), make_scheduler, now)
         )
         return await with_last_lines(self._store_backend, explanation)

@@ -17,6 +17,7 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import Steps, compute
 from pyswarm.model import Service, TaskState, UpdateState
 from pyswarm.model.serializable import Serializable
 
@@ -97,24 +98,26 @@ class UpdateSource:
         backend = self._backend
         while True:
             backend.check_alive()
-            step = self.current_step(backend.store, backend.cluster_time())
+            with core.View(backend.store) as view:
+                step = await backend.run_steps(self.current_step(view, backend.cluster_time()))
             if step != self._last:
                 self._last = step
                 return (step,)
             with trio.move_on_after(VERIFY_EVERY_S):
-                await backend.wait_changed()
+                await backend.wait_outdated(view)
 
     def close(self) -> None:
         """Release nothing: this source holds no resources."""
 
-    def current_step(self, view: Reader, now: float) -> UpdateStep:
+    def current_step(self, view: Reader, now: float) -> Steps[UpdateStep]:
         """Return the current step. Raises ``NotFound`` once the service was removed."""
-        outcome = self._watcher.check(view)
+        outcome = yield from self._watcher.check_in_steps(view)
         service = view.service(self._id)
         assert service is not None
-        progress = self._watcher.progress
+        progress = yield from self._watcher.progress(view)
+        size = len(view.tasks_of_service(self._id))
         status = service.update_status
-        seconds_left = _verify_seconds_left(service, view, now)
+        seconds_left = yield from compute(size, _verify_seconds_left, service, view, now)
         if outcome is not None and (remaining := core.convergence.monitor_time_left(outcome, now)):
             outcome, seconds_left = None, ceil(remaining)  # new tasks that no update has monitored
         return UpdateStep(
@@ -123,7 +126,7 @@ class UpdateSource:
             state=status.state if status is not None else None,
             message=_message(service, outcome, progress.done, progress.wanted, seconds_left),
             failures=len(status.failed) if status is not None else 0,
-            slots=_slots_in_progress(service, view),
+            slots=(yield from compute(size, _slots_in_progress, service, view)),
             verify_s=seconds_left,
             outcome=outcome,
         )

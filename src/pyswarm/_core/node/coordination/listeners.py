@@ -13,12 +13,12 @@ from typing import Literal, NamedTuple
 
 from pyswarm._core.node.coordination.locks import RENEWED
 from pyswarm._core.store import Change, Commit, Store
+from pyswarm._core.store.view import ViewTopic, view_topics_of
 
-Topic = tuple[Literal["id", "queue", "kind", "name", "prefix", "service"], str]
-"""The changes of the lock or resource with an ``id``, the arrivals in the ``queue`` of a lock, or
-the changes of the resources of a ``kind``, with a stored ``name`` in lower case, or with a
-``prefix`` of that name (see :func:`prefix_topic`). The topic of a ``service``, by its id or its
-name in lower case, has the changes of that service and of its tasks."""
+Topic = ViewTopic | tuple[Literal["queue", "kind", "name", "prefix"], str]
+"""A topic of a view, the arrivals in the ``queue`` of a lock, or the changes of the resources of a
+``kind``, with a stored ``name`` in lower case, or with a ``prefix`` of that name (see
+:func:`prefix_topic`)."""
 
 BOOKMARK_EVERY = 100
 """A watch reports its position after this many unrelated log entries. Otherwise the position of an
@@ -46,6 +46,19 @@ class Interest(NamedTuple):
     handle: Callable[[int], Interest | None] | None = None
     """A function that gets the commit's version in place of the waiting task. It returns the
     interest, in the same topic, with which the wait continues, or None to end the wait."""
+    others: tuple[ViewTopic, ...] = ()
+    """Further topics, whose changes also wake the listener."""
+
+
+def interest_in(topics: Iterable[ViewTopic], reported: float = inf) -> Interest:
+    """Return the interest in any of these distinct topics."""
+    first, *others = tuple(topics) or (("table", "swarm"),)
+    return Interest(first, reported=reported, others=tuple(others))
+
+
+def interest_in_kinds(kinds: Iterable[str], reported: int) -> Interest:
+    """Return the interest of a watch of some kinds, which has read up to version ``reported``."""
+    return interest_in([("table", kind) for kind in dict.fromkeys(kinds)], reported)
 
 
 def prefix_topic(prefix: str) -> Topic:
@@ -78,8 +91,10 @@ class Listeners:
         self._count += wake not in listeners
         listeners[wake] = interest
         self._woken.pop(wake, None)
-        if interest is not None and interest.reported < self._oldest_report:
-            self._oldest_report = interest.reported
+        if interest is not None:
+            self._oldest_report = min(self._oldest_report, interest.reported)
+            for other in interest.others:
+                self._by_topic.setdefault(other, {})[wake] = interest
 
     def remove(self, wake: Wake, interest: Interest | None) -> None:
         listeners = self._by_topic[topic := interest.topic if interest else None]
@@ -89,6 +104,10 @@ class Listeners:
         if not listeners:
             del self._by_topic[topic]
             self._count_prefix(topic, -1)
+        for other in interest.others if interest else ():
+            del self._by_topic[other][wake]
+            if not self._by_topic[other]:
+                del self._by_topic[other]
 
     def _count_prefix(self, topic: Topic | None, step: int) -> None:
         if topic is not None and topic[0] == "prefix":
@@ -118,7 +137,8 @@ class Listeners:
         if not (by_topic := self._by_topic):
             return
         concerned: dict[Topic | None, list[Change]] = {None: []}
-        for change in commit.changes:
+        has_topics = len(by_topic) > (None in by_topic)
+        for change in commit.changes if has_topics else ():
             if change.kind == "swarm":  # it may have been recovered
                 self.wake_all()
                 return
@@ -147,13 +167,12 @@ class Listeners:
 
 def _topics_of(change: Change, prefix_lengths: Iterable[int]) -> Iterator[Topic]:
     kind, old, new, because = change
+    yield from view_topics_of(change)
     if kind == "lock":
-        yield "id", (new or old).id
         if old is None:
             yield "queue", new.name
     elif kind == "resource":
         resource = new or old
-        yield "id", resource.id
         if because.code != RENEWED:
             yield "kind", resource.spec.kind
             yield "name", resource.spec.name.lower()
@@ -161,9 +180,3 @@ def _topics_of(change: Change, prefix_lengths: Iterable[int]) -> Iterator[Topic]
             for length in prefix_lengths:
                 if length <= len(name):
                     yield "prefix", name[:length]
-    elif kind == "service":
-        yield "service", (new or old).id
-        yield "service", (old or new).spec.name.lower()
-    elif kind == "task":
-        yield "service", (new or old).service_id
-        yield "service", (new or old).service_name.lower()

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm._base.machine import Reason
+from pyswarm._base.steps import Steps, compute, finish, select
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import find
 from pyswarm._core.orchestrator.moves import is_updating
-from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.place import load_scheduler_in_steps
 from pyswarm._core.orchestrator.slot import forget_moves
 from pyswarm._core.orchestrator.task import is_replicated
 from pyswarm._core.store import Reader, Transaction
@@ -21,7 +22,7 @@ from pyswarm.model import Availability, NodeState, Service, Task, TaskState, rep
 from pyswarm.model.requests import MoveTasks
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
-from pyswarm.scheduler.rebalance import Move, rebalance
+from pyswarm.scheduler.rebalance import Move, rebalance_in_steps
 
 MOVES_MAX = 1000  # the maximum number of moves in one request; each is one change in its turn
 
@@ -37,20 +38,27 @@ def plan_moves(
 
     Services that are being updated stay as they are. Raises ``NotFound``, ``InvalidArgument``.
     """
+    return finish(plan_moves_in_steps(view, services, max_moves, now, make_scheduler))
+
+
+def plan_moves_in_steps(
+    view: Reader,
+    services: Sequence[str],
+    max_moves: int | None,
+    now: float,
+    make_scheduler: MakeScheduler,
+) -> Steps[tuple[Move, ...]]:
     if max_moves is not None and max_moves < 1:
         raise InvalidArgument(f"max_moves must be at least 1, not {max_moves}")
-    chosen = _replicated_services(view, services)
+    chosen = yield from compute(view.count("service"), _replicated_services, view, services)
     # Leave out waiting tasks: they would take the resources that the moves free.
-    placed = (task for task in view.tasks() if task.state is not TaskState.PENDING)
-    scheduler = load_scheduler(make_scheduler(), view, placed)
-    tasks = [
-        task
-        for service in chosen
-        if not is_updating(service)
-        for task in view.tasks_of_service(service.id)
-        if _can_move(view, task)
-    ]
-    return rebalance(scheduler, tasks, now, min(max_moves or MOVES_MAX, MOVES_MAX))
+    placed = [task for task in view.tasks() if task.state is not TaskState.PENDING]
+    yield from load_scheduler_in_steps(scheduler := make_scheduler(), view, placed)
+    at_rest = yield from select(lambda service: not is_updating(service), chosen)
+    tasks = (task for service in at_rest for task in view.tasks_of_service(service.id))
+    movable = yield from select(lambda task: _can_move(view, task), tasks)
+    limit = min(max_moves or MOVES_MAX, MOVES_MAX)
+    return (yield from rebalance_in_steps(scheduler, movable, now, limit))
 
 
 def skipped_services(view: Reader, services: Sequence[str] = ()) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, finish
 from pyswarm._core.node.queries.convergence_results import (
     Blocked,
     Converged,
@@ -19,11 +20,12 @@ from pyswarm._core.node.queries.convergence_results import (
     Outcome,
     Progress,
 )
-from pyswarm._core.node.queries.waiting import is_waiting_for_placement, lasting_obstacles
+from pyswarm._core.node.queries.waiting import Obstacles, is_waiting_for_placement
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.conditions import (
     is_cancelled,
     is_paused_for_approval,
+    is_pinned,
     is_update_deferred,
 )
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
@@ -103,14 +105,13 @@ class ConvergenceWatcher:
         self._known = seen
         self._ignores_others = False
         self._progress = Progress(0, 0)
-        self._progress_source: tuple[Reader, Service] | None = None
-        """The view and the service of the last check, until ``progress`` is computed from them."""
+        self._uncounted: Service | None = None
+        """The service of the last check, until its progress is computed."""
 
-    @property
-    def progress(self) -> Progress:
-        """The progress as of the last check. It is computed on demand."""
-        if self._progress_source is not None:
-            self._check_slots(*self._progress_source)
+    def progress(self, view: Reader) -> Steps[Progress]:
+        """Return the progress as of the last check, or else compute it from ``view``."""
+        if (service := self._uncounted) is not None:
+            yield from compute(_size(view, service), self._count_slots, view, service)
         return self._progress
 
     def follow(self, own: OwnChange, known: Service | None) -> None:
@@ -122,8 +123,15 @@ class ConvergenceWatcher:
 
     def check(self, view: Reader) -> Outcome | None:
         """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""
+        return finish(self.check_in_steps(view))
+
+    def check_in_steps(
+        self, view: Reader, obstacles: Obstacles | None = None
+    ) -> Steps[Outcome | None]:
+        """Like :meth:`check`. The watchers of several services should share their ``obstacles``."""
         service: Service = view.need("service", self._id)
-        outcome, own = self._check_service(view, service), self._own
+        obstacles = obstacles or Obstacles(view, self._make_scheduler)
+        outcome, own = (yield from self._check_service(view, service, obstacles)), self._own
         is_held = own is not None and phase_of(service) is Phase.HELD
         if not isinstance(outcome, Converged) and not is_held:
             return outcome
@@ -136,22 +144,26 @@ class ConvergenceWatcher:
             failure = None
         return outcome if failure is None else Failed(service, failure.reason, failure.tasks)
 
-    def _check_service(self, view: Reader, service: Service) -> Outcome | None:
+    def _check_service(
+        self, view: Reader, service: Service, obstacles: Obstacles
+    ) -> Steps[Outcome | None]:
+        yield SERVICE_COST
         if service.set_aside:
             reason = f"the service is set aside, because reconciling it failed: {service.set_aside}"
             return Failed(service, reason)
         if is_job(service):
-            return self._check_job(view, service)
-        self._progress_source = view, service
+            return (yield from self._check_job(view, service, obstacles))
+        self._uncounted, size = service, _size(view, service)
         status = service.update_status
         if is_update_deferred(service):
             self._newest_spec_version = service.spec_version
-            return self._check_dependencies(view, service)
+            return (yield from self._check_dependencies(view, service, obstacles))
         if status is not None:
             if status.state.is_paused:
                 reason = status.message or f"the update is {status.state}"
                 if is_paused_for_approval(status):
-                    return Blocked(service, reason + _lost_canary_note(view, service), (), ())
+                    note = yield from compute(size, _lost_canary_note, view, service)
+                    return Blocked(service, reason + note, (), ())
                 return _failed_update(view, service, reason, service.spec_version)
             if service.spec_version < self._newest_spec_version:  # only a rollback lowers it
                 reason = f"the update was undone: {status.message}"
@@ -159,25 +171,34 @@ class ConvergenceWatcher:
                     view, service, reason, self._newest_spec_version
                 )
         self._newest_spec_version = max(self._newest_spec_version, service.spec_version)
-        outcome = None if _is_starting_a_task(view, service) else self._check_slots(view, service)
+        outcome = None
+        if not _is_starting_a_task(view, service):
+            outcome, unfinished = yield from compute(size, self._count_slots, view, service)
+            if unfinished:
+                outcome = yield from self._stuck_outcome(view, service, unfinished, obstacles)
         if outcome is None and self._monitored and not is_updating(service):
-            return repeated_failure(view, service)
+            return (yield from repeated_failure(view, service))
         if not isinstance(outcome, Converged):
             return outcome
         return None if self._monitored and is_updating(service) else outcome
 
-    def timeout_error(self, timeout: float) -> DeadlineExceeded:
+    def timeout_error(self, timeout: float, view: Reader) -> Steps[DeadlineExceeded]:
         """Return the error for a wait that has timed out."""
+        progress = yield from self.progress(view)
         return DeadlineExceeded(
-            f"service did not converge within {timeout:g} s: {self.progress}",
-            details={"wanted": self.progress.wanted, "done": self.progress.done},
+            f"service did not converge within {timeout:g} s: {progress}",
+            details={"wanted": progress.wanted, "done": progress.done},
         )
 
-    def _check_slots(self, view: Reader, service: Service) -> Outcome | None:
-        self._progress_source = None
+    def _count_slots(
+        self, view: Reader, service: Service
+    ) -> tuple[Outcome | None, list[list[Task]]]:
+        """Update the progress. Return the outcome if the service has converged, and the unfinished
+        slots if their number is right, so that they may be stuck."""
+        self._uncounted = None
         if running := _all_running(view, service):
             self._progress = Progress(len(running), len(running), _budget_reasons(view, service))
-            return Converged(service, running)
+            return Converged(service, running), []
         slots = by_slot(view.tasks_of_service(service.id))
         if isinstance(service.spec.mode, Replicated):
             keys = [key for key, tasks in slots.items() if updatable(tasks, service)]
@@ -200,25 +221,27 @@ class ConvergenceWatcher:
         reasons = (*_budget_reasons(view, service), *_waiting_reasons(view, unfinished))
         self._progress = Progress(count, len(up_to_date), reasons)
         if len(keys) < count:
-            return None
+            return None, []
         if (
             len(slots) > count
             and sum(any(map(is_wanted, slot_tasks)) for slot_tasks in slots.values()) > count
         ):
-            return None
-        if not unfinished:
-            return Converged(service, tuple(up_to_date))
-        return self._stuck_outcome(view, service, unfinished)
+            return None, []
+        return None if unfinished else Converged(service, tuple(up_to_date)), unfinished
 
-    def _check_job(self, view: Reader, service: Service) -> Outcome | None:
-        run = read_run_status(view, service)
+    def _check_job(
+        self, view: Reader, service: Service, obstacles: Obstacles
+    ) -> Steps[Outcome | None]:
+        size = _size(view, service)
+        run = yield from compute(size, read_run_status, view, service)
         wanted = 0 if run.state is JobState.SCHEDULED else run.wanted
-        self._progress = Progress(wanted, run.completed, _waiting_reasons(view, run.unfinished))
-        last_tasks = tuple(slot[-1] for slot in run.unfinished if slot)
+        reasons = yield from compute(len(run.unfinished), _waiting_reasons, view, run.unfinished)
+        self._progress = Progress(wanted, run.completed, reasons)
+        last_tasks = tuple([slot[-1] for slot in run.unfinished if slot])
         match run.state:
-            case JobState.RUNNING:
-                return self._stuck_outcome(view, service, run.unfinished) if last_tasks else None
-            case JobState.STOPPING:
+            case JobState.RUNNING if last_tasks:
+                return (yield from self._stuck_outcome(view, service, run.unfinished, obstacles))
+            case JobState.RUNNING | JobState.STOPPING:
                 return None
             case JobState.SUSPENDED:
                 reason = "the job may run no task, since max_concurrent is 0"
@@ -231,28 +254,24 @@ class ConvergenceWatcher:
                 return Converged(service, tuple(run.results))
 
     def _stuck_outcome(
-        self, view: Reader, service: Service, slots: Sequence[list[Task]]
-    ) -> Outcome | None:
+        self, view: Reader, service: Service, slots: Sequence[list[Task]], obstacles: Obstacles
+    ) -> Steps[Outcome | None]:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
-        if blocked := self._check_dependencies(view, service):
+        if blocked := (yield from self._check_dependencies(view, service, obstacles)):
             return blocked
         stuck = _StuckSlots(view, service)
-        if not all(map(stuck.add, slots)):
-            return None
-        reasons = list(stuck.paused)
-        rollout = Rollout(service, view) if stuck.queued and is_updating(service) else None
-        if stuck.queued and not (rollout and rollout.is_waiting_for_tasks):
-            tasks = view.tasks_of_service(service.id)
-            waits = budget_waits(service, tasks, view.node)
-            is_held = all(task.id in waits for task in stuck.queued) or (
-                rollout is not None and rollout.is_held_by_budget(view)
-            )
-            if any(map(may_free_budget, tasks)) or not is_held:
+        for slot in slots:
+            if not stuck.add(slot):
                 return None
-            reasons += dict.fromkeys(waits.values())
+            yield len(slot)
+        reasons = list(stuck.paused)
+        if stuck.queued:
+            if (waits := (yield from compute(_size(view, service), stuck.queue_reasons))) is None:
+                return None
+            reasons += waits
         explanations: tuple[Explanation, ...] = ()
         if stuck.unplaced:
-            explanations = lasting_obstacles(view, stuck.unplaced, self._make_scheduler)
+            explanations = yield from obstacles.lasting(stuck.unplaced)
             if not explanations:
                 return None
             reasons += dict.fromkeys(explanation.reason for explanation in explanations)
@@ -266,7 +285,9 @@ class ConvergenceWatcher:
             return None
         return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
 
-    def _check_dependencies(self, view: Reader, service: Service) -> Blocked | None:
+    def _check_dependencies(
+        self, view: Reader, service: Service, obstacles: Obstacles
+    ) -> Steps[Blocked | None]:
         """Return Blocked if an awaited service is stuck, is gone or has no eligible node."""
         awaited = awaited_services(view, service)
         if not all(map(view.service, awaited)):
@@ -276,11 +297,11 @@ class ConvergenceWatcher:
             return Blocked(service, reason, (), ())
         causes: list[tuple[Service, str]] = []
         for other in [view.need("service", id) for id in awaited]:
-            outcome = ConvergenceWatcher(other, self._make_scheduler).check(view)
+            outcome = yield from ConvergenceWatcher(other).check_in_steps(view, obstacles)
             if other.id in rolled_back_dependencies(view, service):
                 outcome = Failed(other, "its update was rolled back")
             elif outcome is None and service.ordered_after:
-                outcome = repeated_failure(view, other)
+                outcome = yield from repeated_failure(view, other)
             if isinstance(outcome, Failed | Blocked):
                 causes.append((other, outcome.reason))
             elif outcome is not None and is_global(other) and not outcome.tasks:
@@ -330,6 +351,27 @@ class _StuckSlots:
         self.ended.append(newest)
         return has_stopped(newest, view) and not should_restart(newest, tasks)
 
+    def queue_reasons(self) -> list[str] | None:
+        """Return why the budget holds up the queued slots; None if they are going to advance."""
+        view, service = self._view, self._service
+        rollout = Rollout(service, view) if is_updating(service) else None
+        if rollout and rollout.is_waiting_for_tasks:
+            return []
+        tasks = view.tasks_of_service(service.id)
+        waits = budget_waits(service, tasks, view.node)
+        is_held = all(task.id in waits for task in self.queued) or (
+            rollout is not None and rollout.is_held_by_budget(view)
+        )
+        if any(map(may_free_budget, tasks)) or not is_held:
+            return None
+        return list(dict.fromkeys(waits.values()))
+
+
+def _size(view: Reader, service: Service) -> int:
+    """Return the number of objects that a question about all slots of a service reads."""
+    nodes = view.count("node") if is_pinned(service) else 0
+    return len(view.tasks_of_service(service.id)) + nodes
+
 
 def blocked_by_dependencies(service: Service, others: Iterable[Service]) -> Blocked | None:
     """Return the outcome of a service that waits for ``others``, which will not start."""
@@ -339,7 +381,7 @@ def blocked_by_dependencies(service: Service, others: Iterable[Service]) -> Bloc
 
 def repeated_failure(
     view: Reader, service: Service, *, only_rejected: bool = False, even_running: bool = False
-) -> Failed | None:
+) -> Steps[Failed | None]:
     """Return the outcome of a service in which a slot has failed ``FAILURES_MAX`` times.
 
     Without this limit a wait would never end, because a swarm replaces failed tasks forever.
@@ -347,7 +389,8 @@ def repeated_failure(
     database. Slots that currently have a running task count only with ``even_running``.
     """
     states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)
-    for tasks in _retrying_slots(view, service):
+    for tasks in (yield from compute(_size(view, service), _retrying_slots, view, service)):
+        yield len(tasks)
         if not even_running and any(task.state is TaskState.RUNNING for task in tasks):
             continue
         current = [task for task in tasks if task.spec_version == service.spec_version]
@@ -358,10 +401,10 @@ def repeated_failure(
     return None
 
 
-def recent_crash(view: Reader, service: Service) -> Failed | None:
+def recent_crash(view: Reader, service: Service) -> Steps[Failed | None]:
     """Return the outcome of a service with a task that follows a crash, and does not run yet.
     Unlike :func:`repeated_failure`, this needs no history, and counts early exits with 0."""
-    slots = _retrying_slots(view, service)
+    slots = yield from compute(_size(view, service), _retrying_slots, view, service)
     tasks = [task for slot in slots for task in slot if task.spec_version == service.spec_version]
     for task in tasks:
         if task.crash_counts_until and is_live(task) and task.state < TaskState.RUNNING:
@@ -450,7 +493,8 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
     if service.after or not isinstance(service.spec.mode, Replicated):
         return False
     newest_first = reversed(view.tasks_of_service(service.id))
-    return any(is_starting(task) and not task.err for task in newest_first)
+    early = [task for task in newest_first if task.state < TaskState.RUNNING and not task.err]
+    return any(map(is_starting, early))
 
 
 def _lost_canary_note(view: Reader, service: Service) -> str:

@@ -6,10 +6,12 @@ managers with the same strategy and filters give the same answer at the same ver
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Mapping, Sequence
+from itertools import filterfalse
 
 import attrs
 
+from pyswarm._base.steps import Steps, compute
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import budget_waits
 from pyswarm._core.orchestrator.conditions import service_note as service_note
@@ -33,36 +35,65 @@ EXPLAINED_MAX = 100  # the maximum number of tasks that are explained for one se
 
 def explain_task(
     view: Reader, task: Task, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
-) -> Explanation:
+) -> Steps[Explanation]:
     """Explain one task. For a pending task, the result has Swarm's message and what each node
     lacks. For an assigned task, it has the ranking of the nodes at cluster time ``now`` (if ``now``
     is 0, all recorded task failures count against their nodes)."""
-    if _is_new(task):
-        return _missing_address(Allocator(view, 0.0), view, task)
-    return _placement_explainer(view, task.service_id, make_scheduler, now)(task)
+    return (yield from TaskExplainer(view, make_scheduler, now).explain([task]))[0]
 
 
-def _placement_explainer(
-    view: Reader, service_id: str, make_scheduler: MakeScheduler, now: float
-) -> Callable[[Task], Explanation]:
-    """Return a function that explains a task of this service. It notes the results of the task's
-    health checks, why the tasks before it failed, and what waits for the service's budget."""
-    explainer = Explainer(Placer(view, now, make_scheduler).scheduler)
-    service, tasks = view.service(service_id), view.tasks_of_service(service_id)
-    waits = budget_waits(service, tasks, view.node) if service is not None else {}
-    failures = last_failures(tasks)
+class TaskExplainer:
+    """Explains tasks in one version of a store. It loads its scheduler only once."""
 
-    def explain(task: Task) -> Explanation:
+    def __init__(self, view: Reader, make_scheduler: MakeScheduler, now: float = 0.0) -> None:
+        self._view = view
+        self._make_scheduler = make_scheduler
+        self._now = now
+        self._explainer: Explainer | None = None
+
+    def explain(self, tasks: Sequence[Task]) -> Steps[list[Explanation]]:
+        """Explain tasks of one service. The notes have the results of a task's health checks, why
+        the tasks before it failed, and what waits for the service's budget."""
+        view, explanations = self._view, {}
+        if new := list(filter(_is_new, tasks)):
+            allocator = yield from load_allocator(view)
+            explanations = {task.id: _missing_address(allocator, view, task) for task in new}
+        if len(new) < len(tasks):
+            explainer = self._explainer = self._explainer or (yield from self._load())
+            service = view.service(service_id := tasks[0].service_id)
+            others, waits = view.tasks_of_service(service_id), dict[str, str]()
+            if service is not None:
+                waits = yield from compute(len(others), budget_waits, service, others, view.node)
+            failures = yield from compute(len(others), last_failures, others)
+            for task in filterfalse(_is_new, tasks):
+                found = explainer.explain(task)
+                explanations[task.id] = self._with_notes(found, task, waits, failures)
+                yield view.count("node")
+        return [explanations[task.id] for task in tasks]
+
+    def _load(self) -> Steps[Explainer]:
+        placer = Placer(self._view, self._now, self._make_scheduler, in_steps=True)
+        placer.parks_jobs = False  # the scheduler must know every waiting task
+        yield from placer.loading
+        return Explainer(placer.scheduler)
+
+    def _with_notes(
+        self,
+        explanation: Explanation,
+        task: Task,
+        waits: Mapping[str, str],
+        failures: Mapping[tuple[str, int | str], str],
+    ) -> Explanation:
+        view = self._view
         current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
         if awaits_image(task):
             current_problem = "the old task keeps running until the new image has been pulled"
         earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
-        history = failed_before(retry_note(task, now or None), earlier_failure)
+        history = failed_before(retry_note(task, self._now or None), earlier_failure)
         volumes = left_volume_warnings([task], view.node)
         if task.volume_node and task.volume_node == task.node_id:
             volumes = ["it stays on the node of its volumes, whatever that node's rank"]
         current_problem = current_problem or _port_problem(view, task)
-        explanation = explainer.explain(task)
         notes = (current_problem, explanation.note, history, waits.get(task.id), *volumes)
         return attrs.evolve(
             explanation,
@@ -71,7 +102,12 @@ def _placement_explainer(
             task_name=task.name,
         )
 
-    return explain
+
+def load_allocator(view: Reader) -> Steps[Allocator]:
+    """Return an allocator for questions, which change it."""
+    allocator = Allocator(view, 0.0, in_steps=True)
+    yield from allocator.loading
+    return allocator
 
 
 def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:
@@ -83,22 +119,21 @@ def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanat
 
 def explain_service(
     view: Reader, service: Service, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
-) -> tuple[Explanation, ...]:
+) -> Steps[tuple[Explanation, ...]]:
     """Explain each task that should run for a service, and the last task of each slot in which a
     job has failed for good. Unplaced tasks come first."""
-    explain = _placement_explainer(view, service.id, make_scheduler, now)
     all_tasks = view.tasks_of_service(service.id)
+    tasks = yield from compute(len(all_tasks), _tasks_to_explain, service, all_tasks)
+    return Explanations((yield from TaskExplainer(view, make_scheduler, now).explain(tasks)))
+
+
+def _tasks_to_explain(service: Service, all_tasks: list[Task]) -> list[Task]:
     tasks = [task for task in all_tasks if is_wanted(task) or _is_unfinished_job(task)]
     if (job := service.job_status) is not None:
         latest = {slot_identity(t): t for t in all_tasks if t.job_iteration == job.iteration}
         tasks += [task for task in latest.values() if task.state in FAILED and not is_wanted(task)]
     tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
-    del tasks[EXPLAINED_MAX:]
-    allocator = Allocator(view, 0.0) if any(map(_is_new, tasks)) else None
-    return Explanations(
-        _missing_address(allocator, view, task) if allocator and _is_new(task) else explain(task)
-        for task in tasks
-    )
+    return tasks[:EXPLAINED_MAX]
 
 
 def _is_unfinished_job(task: Task) -> bool:

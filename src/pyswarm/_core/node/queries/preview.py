@@ -8,13 +8,15 @@ jump to other deadlines, such as the day after which the tasks of a lost node ar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 import attrs
 
 from pyswarm._base.env import Rng
+from pyswarm._base.steps import STEP_OBJECTS, Steps, batches, compute, convert, finish, select
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.nodes import record_pull, record_status
@@ -26,7 +28,8 @@ from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.diagnosis import runs_nowhere
 from pyswarm._core.orchestrator.job_expiry import JobExpiry
 from pyswarm._core.orchestrator.key_manager import KeyManager
-from pyswarm._core.orchestrator.order import RECONCILERS, rebuild
+from pyswarm._core.orchestrator.loading import LoadsInSteps
+from pyswarm._core.orchestrator.order import RECONCILERS, Reconciler, rebuild
 from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.rollout import progress
@@ -35,6 +38,7 @@ from pyswarm._core.orchestrator.task import by_slot_number, is_node_up, is_unpla
 from pyswarm._core.orchestrator.time_limits import TimeLimits
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm._core.store import Change, Commit, Reader, Store, Transaction
+from pyswarm._core.store.view import workload_size
 from pyswarm.errors import Internal
 from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
 from pyswarm.model.objects import KINDS, Node
@@ -53,19 +57,30 @@ TURNS_PER_TASK_MAX = 100
 task takes fewer than ten turns."""
 
 Action = Callable[[Transaction, Context], object]
+SteppedAction = Callable[[Transaction, Context], Steps[object]]
 
 
 def copy_of(store: Store) -> Store:
     """Return a store with the same objects, but without the records of requests or a history."""
+    return finish(_copy_in_steps(store))
+
+
+def _copy_in_steps(store: Store) -> Steps[Store]:
     copy = Store(history_changes_max=1)
     for kind in KINDS:
-        copy.add_restored(kind, store.all(kind) if kind != "request" else ())
+        for batch in batches(store.all(kind) if kind != "request" else ()):
+            copy.add_restored(kind, batch)
+            yield len(batch)
     copy.restored(store.version, store.stamp)
     return copy
 
 
 class Preview:
-    """A swarm without agents or a log. It starts as a copy of ``store``, which it never changes."""
+    """A swarm without agents or a log. It starts as a copy of ``store``, which it never changes.
+
+    With ``in_steps``, the caller must run :attr:`loading` first, and turns are decided in slices,
+    as a leader's are.
+    """
 
     def __init__(
         self,
@@ -74,8 +89,23 @@ class Preview:
         rng: Rng,
         make_scheduler: MakeScheduler,
         admission: Admission = Admission(),
+        *,
+        in_steps: bool = False,
     ) -> None:
-        self.store: Store = copy_of(store)
+        self._is_sliced = in_steps
+        self.loading: Steps[None] = self._load(store, now, rng, make_scheduler, admission)
+        if not in_steps:
+            finish(self.loading)
+
+    def _load(
+        self,
+        store: Store,
+        now: float,
+        rng: Rng,
+        make_scheduler: MakeScheduler,
+        admission: Admission,
+    ) -> Steps[None]:
+        self.store: Store = yield from _copy_in_steps(store)
         self.now: float = max(now, store.stamp)
         """The time of the next turn."""
         set_aside = {service.id: None for service in store.services() if service.set_aside}
@@ -83,8 +113,7 @@ class Preview:
         rebuilt: dict[type, Any] = {}
         for cls in RECONCILERS:
             if cls not in (Certificates, KeyManager, UnusedCode, TimeLimits, JobExpiry):
-                view = reconcilers.view_for(cls, self.store, self.now)
-                rebuilt[cls] = rebuild(cls, view, self.now, make_scheduler, self._admit_rollback)
+                rebuilt[cls] = yield from self._rebuild(cls, make_scheduler)
                 reconcilers.add(rebuilt[cls], rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
         self._context = Context(rng, rebuilt[Allocator].leases, admission=admission)
@@ -92,13 +121,28 @@ class Preview:
         self._updates.pulls_first = False
         self._restarts: Restarts = rebuilt[Restarts]
         self.scheduler: Scheduler = rebuilt[Placer].scheduler
-        self._unreported = {task.id: None for task in store.tasks() if _next_state(task)}
+        unreported = yield from select(_next_state, store.tasks())
+        self._unreported = {task.id: None for task in unreported}
         self.decisions: dict[tuple[str, str], Change] = {}
         """The net change of each object by kind and id, as of the last write by a request or a
         reconciler. So a new task appears as assigned, even if the preview has started it since."""
         self.commits: list[Commit] = []
-        self._unplaced = {task.id: None for task in store.tasks() if is_unplaced(task)}
+        unplaced = yield from select(is_unplaced, store.tasks())
+        self._unplaced = {task.id: None for task in unplaced}
         self._unchecked = {service.id: None for service in store.services()}
+
+    def _rebuild(self, cls: type[Reconciler], make_scheduler: MakeScheduler) -> Steps[Reconciler]:
+        view = self._reconcilers.view_for(cls, self.store, self.now)
+        create = partial(
+            rebuild, cls, view, self.now, make_scheduler, self._admit_rollback, in_steps=True
+        )
+        # Only the placer's constructor calls the application, and it reads nothing yet.
+        reconciler = yield from compute(0 if cls is Placer else workload_size(self.store), create)
+        if isinstance(reconciler, Placer):
+            reconciler.parks_jobs = False  # the scheduler must know every waiting task
+        if isinstance(reconciler, LoadsInSteps):
+            yield from reconciler.loading
+        return reconciler
 
     def forget_changes(self) -> None:
         """Clear ``decisions`` and ``commits``."""
@@ -135,16 +179,20 @@ class Preview:
 
         If ``action`` raises, the preview must not be used again.
         """
+        finish(self.turn_in_steps(action and (lambda tx, context: compute(0, action, tx, context))))
+
+    def turn_in_steps(self, action: SteppedAction | None = None) -> Steps[None]:
         tx = self.store.begin(self.store.version + 1, self.now)
+        tx.is_sliced = self._is_sliced
         if action is None:
-            self._report(tx)
+            yield from self._report(tx)
         mark = tx.mark()
         if action is not None:
-            action(tx, self._context)
-        self._reconcilers.run(tx, self.now)
-        for change in tx.changes_since(mark):
-            self._record(tx, change)
-        self.commits.append(commit := self.store.install(tx))
+            yield from action(tx, self._context)
+        for _ in self._reconcilers.slices(tx, self.now):
+            yield STEP_OBJECTS
+        yield from convert(partial(self._record, tx), tx.changes_since(mark))
+        self.commits.append(commit := (yield from compute(tx.mark(), self.store.install, tx)))
         for kind, old, new, _ in commit.changes:
             if kind == "service":
                 self._unchecked[(new or old).id] = None
@@ -152,15 +200,16 @@ class Preview:
                 self._unchecked[(new or old).service_id] = None
                 if new is not None and is_unplaced(new):
                     self._unplaced[new.id] = None
+            yield None
         self.now += TURN_S
 
-    def settle_in_steps(self) -> Iterator[None]:
-        """Run turns until nothing changes any more, and yield before each turn."""
+    def settle_in_steps(self) -> Steps[None]:
+        """Run turns until nothing changes any more, and pause before each turn."""
         turns = tasks = 0
         while (due_at := self._due_at()) is not None:
-            yield
+            yield STEP_OBJECTS
             self.now = max(self.now, due_at)
-            self.turn()
+            yield from self.turn_in_steps()
             turns, tasks = turns + 1, max(tasks, self.store.count("task"))
             if turns > TURNS_PER_TASK_MAX * (tasks + 1):
                 raise Internal(f"the swarm did not settle within {turns} turns")
@@ -168,8 +217,7 @@ class Preview:
     def settle(self, action: Action | None = None) -> None:
         """Run ``action`` and all its consequences."""
         self.turn(action)
-        for _ in self.settle_in_steps():
-            pass
+        finish(self.settle_in_steps())
 
     # -- stepping through events one at a time
 
@@ -191,9 +239,12 @@ class Preview:
 
     def advance(self) -> bool:
         """Run the next turn that is due. Return False if there is none."""
+        return finish(self.advance_in_steps())
+
+    def advance_in_steps(self) -> Steps[bool]:
         if (due_at := self._due_at()) is not None:
             self.now = max(self.now, due_at)
-            self.turn()
+            yield from self.turn_in_steps()
         return due_at is not None
 
     def next_update_at(self) -> float | None:
@@ -207,13 +258,14 @@ class Preview:
         deadlines = (self._updates.wake_at(), self._restarts.wake_at())
         return min((at for at in deadlines if at is not None), default=None)
 
-    def _report(self, tx: Transaction) -> None:
+    def _report(self, tx: Transaction) -> Steps[None]:
         unreported, self._unreported = self._unreported, {}
         for task in filter(None, map(tx.task, unreported)):
             if awaits_image(task):
                 record_pull(tx, task, TaskStatus(TaskState.READY))
             elif (state := _next_state(task)) and is_node_up(tx, task):
                 record_status(tx, task, TaskStatus(state), "")
+            yield None
 
     def _record(self, tx: Transaction, change: Change) -> None:
         key = (change.kind, change.id)

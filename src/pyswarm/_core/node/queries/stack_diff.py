@@ -15,9 +15,10 @@ import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import SERVICE_COST, Steps, compute
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.handlers.batch import error_details
-from pyswarm._core.node.queries.whatif import Prediction, WhatIf
+from pyswarm._core.node.queries.whatif import WhatIf, predict
 from pyswarm._core.orchestrator.task import Outdated, is_wanted
 from pyswarm._core.store import Reader, Store
 from pyswarm.compose.stack import IMAGE
@@ -115,18 +116,26 @@ def changes_of(
     *,
     is_own: bool = True,
     admission: Admission = Admission(),
-) -> tuple[StackChange, ...]:
+) -> Steps[tuple[StackChange, ...]]:
     """Return what ``steps`` would do to ``store``. Raises the errors that the request would raise.
-    ``is_own`` is explained in :class:`~pyswarm._core.node.queries.whatif.Prediction`."""
+    ``is_own`` is explained in :func:`~pyswarm._core.node.queries.whatif.predict`."""
     if not steps:
         return ()
-    prediction = Prediction(
+    prediction = yield from predict(
         store, Together(steps), now, rng, make_scheduler, is_own=is_own, admission=admission
-    ).immediate_result()
+    )
+    result = yield from prediction.immediate_result()
+    size = SERVICE_COST * len(steps) + store.count("task")
+    return (yield from compute(size, _changes, store, steps, result, bool(admission.functions)))
+
+
+def _changes(
+    store: Reader, steps: tuple[Step, ...], prediction: WhatIf, has_admission: bool
+) -> tuple[StackChange, ...]:
     services = {
         change.id: change.new for change in prediction.changes if isinstance(change.new, Service)
     }
-    if admission.functions:
+    if has_admission:
         steps = tuple(_as_admitted(store, steps, prediction, services))
     return tuple([_change(store, step, prediction, services) for step in steps])
 

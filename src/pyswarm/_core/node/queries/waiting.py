@@ -8,16 +8,17 @@ waits for tasks uses this module, so that no wait gives up too early or hangs wi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import cached_property
 
 import attrs
 
-from pyswarm._core.node.queries.explain import explain_task, unattached_network
+from pyswarm._base.steps import Steps, compute, select
+from pyswarm._core.node.queries.explain import TaskExplainer, load_allocator, unattached_network
 from pyswarm._core.orchestrator.address_usage import awaits_subnets
-from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.moves import is_updating
-from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.place import load_scheduler_in_steps
 from pyswarm._core.orchestrator.task import (
     Outdated,
     has_stopped,
@@ -42,42 +43,64 @@ def is_waiting_for_placement(view: Reader, task: Task) -> bool:
     return is_unplaced(task) or (cannot_start and unattached_network(view, task) is not None)
 
 
-def lasting_obstacles(
-    view: Reader, tasks: Sequence[Task], make_scheduler: MakeScheduler
-) -> tuple[Explanation, ...]:
-    """Return one explanation for each reason why these unplaced tasks of one service wait.
+class Obstacles:
+    """Finds out why tasks wait in one version of a store. The questions about different services
+    share the work that depends on the whole swarm."""
 
-    The result is empty if any of the tasks may still be placed without intervention.
-    """
-    if any(task.state is TaskState.PENDING and not task.err for task in tasks):
-        return ()  # the scheduler has not decided yet
-    if any(node.state is NodeState.UNKNOWN for node in view.nodes()):
-        return ()  # such a node soon reports, or is declared down
-    if _has_stopping_task(view, tasks[0].service_id):
-        return ()  # the resources that it still holds may hide the real reason
-    leaving = _LeavingTasks(view)
-    samples = {(task.state, task.spec_version, task.node_id): task for task in tasks}
-    for task in samples.values():
+    def __init__(self, view: Reader, make_scheduler: MakeScheduler) -> None:
+        self._view = view
+        self._make_scheduler = make_scheduler
+        self._explainer = TaskExplainer(view, make_scheduler)
+        self._is_leaving = _LeavingTasks(view)
+        self._leaving: dict[str, Task] | None = None
+
+    @cached_property
+    def _has_unknown_node(self) -> bool:
+        return NodeState.UNKNOWN in [node.state for node in self._view.nodes()]
+
+    def lasting(self, tasks: Sequence[Task]) -> Steps[tuple[Explanation, ...]]:
+        """Return one explanation for each reason why these unplaced tasks of one service wait.
+
+        The result is empty if any of the tasks may still be placed without intervention.
+        """
+        view, service_id = self._view, tasks[0].service_id
+        if [task for task in tasks if task.state is TaskState.PENDING and not task.err]:
+            return ()  # the scheduler has not decided yet
+        if self._has_unknown_node:
+            return ()  # such a node soon reports, or is declared down
+        size = len(view.tasks_of_service(service_id))
+        if (yield from compute(size, _has_stopping_task, view, service_id)):
+            return ()  # the resources that it still holds may hide the real reason
+        samples = {(task.state, task.spec_version, task.node_id): task for task in tasks}
+        for task in samples.values():
+            if (yield from self._may_be_placed(task)):
+                return ()
+        by_reason: dict[str, Task] = {}
+        for task in tasks:
+            by_reason.setdefault(task.err, task)
+        explanations = []
+        for task in by_reason.values():
+            [found] = yield from self._explainer.explain([task])
+            explanations.append(attrs.evolve(found, reason=found.reason or found.lacks))
+        return tuple(explanations) if all(found.reason for found in explanations) else ()
+
+    def _may_be_placed(self, task: Task) -> Steps[bool]:
+        if self._leaving is None:
+            self._leaving = {}
+            for other in self._view.tasks():
+                if self._is_leaving(other):
+                    self._leaving[other.id] = other
+                yield None
+        view, leaving = self._view, self._leaving
+        yield len(leaving)
         if task.state is TaskState.NEW:
-            may_be_placed = _may_get_address(view, task, leaving)
-        elif task.state is TaskState.PENDING:
-            may_be_placed = _may_get_node(view, task, leaving, make_scheduler)
-        else:
-            network = unattached_network(view, task)
-            may_be_placed = network is None or any(
-                map(leaving, view.tasks_using_network(network.id))
-            )
-        if may_be_placed:
-            return ()
-    by_reason: dict[str, Task] = {}
-    for task in tasks:
-        by_reason.setdefault(task.err, task)
-    explanations = tuple(explain_task(view, task, make_scheduler) for task in by_reason.values())
-    explanations = tuple(
-        attrs.evolve(explanation, reason=explanation.reason or explanation.lacks)
-        for explanation in explanations
-    )
-    return explanations if all(explanation.reason for explanation in explanations) else ()
+            return (yield from _may_get_address(view, task, leaving))
+        if task.state is TaskState.PENDING:
+            return (yield from _may_get_node(view, task, leaving, self._make_scheduler()))
+        if (network := unattached_network(view, task)) is None:
+            return True
+        users = [other.id for other in view.tasks_using_network(network.id)]
+        return not leaving.keys().isdisjoint(users)
 
 
 def _has_stopping_task(view: Reader, service_id: str) -> bool:
@@ -141,63 +164,64 @@ class _LeavingTasks:
 
 
 def _may_get_node(
-    view: Reader, task: Task, leaving: _LeavingTasks, make_scheduler: MakeScheduler
-) -> bool:
+    view: Reader, task: Task, leaving: Mapping[str, Task], scheduler: Scheduler
+) -> Steps[bool]:
     """Return whether the task fits on some node once the tasks that are leaving it are gone."""
-    scheduler = make_scheduler()
     if scheduler.filters:
-        return _may_pass_filters(view, task, leaving, scheduler)
+        return (yield from _may_pass_filters(view, task, leaving, scheduler))
     if (service := view.service(task.service_id)) is not None:
         scheduler.upsert_service(service)
     for attachment in task.networks:
         if (network := view.network(attachment.network_id)) is not None:
             scheduler.upsert_network(network)
-    for node in [view.node(task.node_id)] if task.node_id else view.nodes():
-        held = view.tasks_of_node(node.id) if node is not None else []
-        staying = [other for other in held if not leaving(other)]
-        if node is None or len(staying) == len(held):
-            continue
+    freed = {other.node_id: None for other in leaving.values()}
+    for node in filter(None, [view.node(id) for id in freed if task.node_id in ("", id)]):
         scheduler.upsert_node(node)
-        for other in staying:
-            scheduler.upsert_task(other)
+        for other in view.tasks_of_node(node.id):
+            if other.id not in leaving:
+                scheduler.upsert_task(other)
+            yield None
         if scheduler.rejected_by(scheduler.by_id[node.id], scheduler.group_of(task)) is None:
             return True
     return False
 
 
 def _may_pass_filters(
-    view: Reader, task: Task, leaving: _LeavingTasks, scheduler: Scheduler
-) -> bool:
+    view: Reader, task: Task, leaving: Mapping[str, Task], scheduler: Scheduler
+) -> Steps[bool]:
     """Answer :func:`_may_get_node` for a scheduler with custom filters. They can read the whole
     cluster, so a task that leaves or starts on one node may open any other node."""
-    placed = list(filter(may_hold_node, view.tasks()))
-    gone, starting = list(filter(leaving, placed)), list(filter(is_starting, placed))
+    placed = yield from select(may_hold_node, view.tasks())
+    gone = [other for other in placed if other.id in leaving]
+    starting = yield from select(is_starting, placed)
     if not gone and not starting:
         return False
-    load_scheduler(scheduler, view, placed)
+    yield from load_scheduler_in_steps(scheduler, view, placed)
 
-    def accepts(node_id: str) -> bool:
-        return scheduler.rejected_by(scheduler.by_id[node_id], scheduler.group_of(task)) is None
+    def rejects(node_id: str) -> bool:
+        return scheduler.rejected_by(scheduler.by_id[node_id], scheduler.group_of(task)) is not None
 
     # A gang can wait although some nodes accept its task. Those help only if they gain room.
     allowed = [id for id in scheduler.by_id if task.node_id in ("", id)]
-    rejecting = [id for id in allowed if not accepts(id)]
-    freed = {other.node_id: None for other in gone}
+    rejecting = yield from select(rejects, allowed)
     for other in starting:
         scheduler.upsert_task(replace(other, state=TaskState.RUNNING))
-    if any(map(accepts, rejecting)):
+        yield None
+    if (yield from select(rejects, rejecting)) != rejecting:
         return True
     for other in gone:
         scheduler.remove_task(other.id)
-    return any(map(accepts, rejecting)) or any(accepts(id) for id in allowed if id in freed)
+        yield None
+    freed = {other.node_id: None for other in gone}
+    retried = [*rejecting, *(id for id in allowed if id in freed)]
+    return (yield from select(rejects, retried)) != retried
 
 
-def _may_get_address(view: Reader, task: Task, leaving: _LeavingTasks) -> bool:
+def _may_get_address(view: Reader, task: Task, leaving: Mapping[str, Task]) -> Steps[bool]:
     """Return whether the task gets its addresses once the tasks that are leaving are gone."""
     if any(awaits_subnets(network) and not network.ipam_error for network in view.networks()):
         return True  # an IPAM driver is about to answer
-    leaving_tasks = [other for other in view.tasks() if other.networks and leaving(other)]
-    return (
-        bool(leaving_tasks)
-        and Allocator(view, 0.0).allocation_error(view, task, leaving_tasks) is None
-    )
+    if not (gone := [other for other in leaving.values() if other.networks]):
+        return False
+    allocator = yield from load_allocator(view)
+    return (yield from compute(len(gone), allocator.allocation_error, view, task, gone)) is None

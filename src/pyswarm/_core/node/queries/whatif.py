@@ -8,7 +8,7 @@ can answer alone.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -16,12 +16,13 @@ import attrs
 from pyswarm._base.arguments import as_strings, check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import SERVICE_COST, Steps, compute
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers import control
 from pyswarm._core.node.handlers.lookup import find
 from pyswarm._core.node.handlers.nodes import set_node_state
-from pyswarm._core.node.handlers.rebalancing import plan_moves
+from pyswarm._core.node.handlers.rebalancing import plan_moves_in_steps
 from pyswarm._core.node.members.upgrade import move_format
 from pyswarm._core.node.queries.explain import service_note
 from pyswarm._core.node.queries.preview import (
@@ -33,6 +34,7 @@ from pyswarm._core.node.queries.preview import (
 from pyswarm._core.node.turns.quota import check_growth
 from pyswarm._core.orchestrator.budget import unfinished_drains
 from pyswarm._core.store import Change, Store, Transaction
+from pyswarm._core.store.view import workload_size
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import (
     Node,
@@ -279,10 +281,17 @@ class WhatIf(Serializable):
         return self.unfinished_updates.get(service.spec.name) or service_note(service)
 
 
-class Prediction:
-    """A what-if query in progress. The constructor applies ``changes`` in order, in one turn, on a
-    copy of ``store`` at cluster time ``now``, and :meth:`settle_in_steps` follows their
-    consequences.
+def predict(
+    store: Store,
+    changes: Hypothesis | Sequence[Hypothesis],
+    now: float,
+    rng: Rng,
+    make_scheduler: MakeScheduler = Scheduler,
+    *,
+    is_own: bool = True,
+    admission: Admission = Admission(),
+) -> Steps[Prediction]:
+    """Apply ``changes`` in order, in one turn, on a copy of ``store`` at cluster time ``now``.
 
     In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers first run on the
     copy without the changes. This fills in state that the engine does not report, such as the
@@ -290,42 +299,53 @@ class Prediction:
 
     Raises the errors that the same requests would raise: ``NotFound``, ``InvalidArgument`` …
     """
+    is_single = isinstance(changes, str) or not isinstance(changes, Sequence)
+    listed: Any = [changes] if is_single else changes
+    preview = Preview(store, now, rng, make_scheduler, admission, in_steps=True)
+    yield from preview.loading
+    if not is_own:
+        yield from preview.turn_in_steps()
+        yield from preview.settle_in_steps()
+        preview.decisions.clear()
 
-    def __init__(
-        self,
-        store: Store,
-        changes: Hypothesis | Sequence[Hypothesis],
-        now: float,
-        rng: Rng,
-        make_scheduler: MakeScheduler = Scheduler,
-        *,
-        is_own: bool = True,
-        admission: Admission = Admission(),
-    ) -> None:
-        is_single = isinstance(changes, str) or not isinstance(changes, Sequence)
-        listed: Any = [changes] if is_single else changes
-        self._preview = preview = Preview(store, now, rng, make_scheduler, admission)
-        if not is_own:
-            preview.settle()
-            preview.decisions.clear()
+    def apply_changes(tx: Transaction, context: Context) -> Steps[None]:
+        move_format(store, tx)  # as the real swarm would, if a change needs that
+        for change in listed:
+            yield from _apply_hypothesis(tx, change, context, make_scheduler)
+        check_growth(store, tx, tx.changes())
 
-        def apply_changes(tx: Transaction, context: Context) -> None:
-            move_format(store, tx)  # as the real swarm would, if a change needs that
-            for change in listed:
-                _apply_hypothesis(tx, change, context, make_scheduler)
-            check_growth(store, tx, tx.changes())
+    yield from preview.turn_in_steps(apply_changes)
+    loses_nodes = any(isinstance(change, Lose) for change in listed)
+    return (yield from compute(workload_size(store), Prediction, store, preview, loses_nodes))
 
-        preview.turn(apply_changes)
-        self._restarting = _unrelated_restarts(store, preview)
+
+class Prediction:
+    """A what-if query after its first turn; see :func:`predict`."""
+
+    def __init__(self, origin: Store, preview: Preview, loses_nodes: bool) -> None:
+        self._preview = preview
+        self._restarting = _unrelated_restarts(origin, preview)
         self._leaving = tuple(_leaving(preview))
-        loses_nodes = any(isinstance(change, Lose) for change in listed)
         self._warning = quorum_warning(preview.store.nodes()) if loses_nodes else ""
 
-    def settle_in_steps(self) -> Iterator[None]:
-        """Run the turns that follow, and pause before each turn."""
-        return self._preview.settle_in_steps()
+    def settled_result(self) -> Steps[WhatIf]:
+        """Return the effects once nothing changes any more."""
+        yield from self._preview.settle_in_steps()
+        return (yield from self._compute(self._result))
 
-    def result(self) -> WhatIf:
+    def immediate_result(self) -> Steps[WhatIf]:
+        """Return only the effects of the first turn, without settling. A task that waits only until
+        other tasks have stopped counts as placed."""
+        immediate = yield from self._compute(self._result)
+        if not immediate.unmet:
+            return immediate
+        yield from self._preview.advance_in_steps()
+        return (yield from self._compute(lambda: self._with_later_placement(immediate)))
+
+    def _compute(self, function: Callable[[], WhatIf]) -> Steps[WhatIf]:
+        return compute(workload_size(self._preview.store), function)
+
+    def _result(self) -> WhatIf:
         """Return the effects so far."""
         preview, store = self._preview, self._preview.store
         restarts = [task for task in preview.placed() if task.incumbent in self._restarting]
@@ -347,15 +367,9 @@ class Prediction:
             tuple(left_volume_warnings(preview.placed(), store.node)),
         )
 
-    def immediate_result(self) -> WhatIf:
-        """Return only the effects of the first turn, without settling. A task that waits only until
-        other tasks have stopped counts as placed."""
-        immediate = self.result()
-        if not immediate.unmet:
-            return immediate
+    def _with_later_placement(self, immediate: WhatIf) -> WhatIf:
         ids = {task.id: None for task in _tasks_of(immediate.placement)}
-        self._preview.advance()
-        plan = self.result().placement
+        plan = self._result().placement
         planned = [task for task in _tasks_of(plan) if task.id in ids]
         return attrs.evolve(immediate, placement=Plan(plan.scheduler, planned, plan.service_names))
 
@@ -386,15 +400,18 @@ def _leaving(preview: Preview) -> Iterator[Task]:
 
 def _apply_hypothesis(
     tx: Transaction, change: Hypothesis, context: Context, make_scheduler: MakeScheduler
-) -> None:
+) -> Steps[None]:
+    yield SERVICE_COST
     match change:
         case Drain():
             for node in _selected_nodes(tx, change):
                 spec = drained(node.spec, GRACEFUL if change.graceful else None)
                 control.run(tx, UpdateNode(node.id, node.version, spec), context)
+                yield SERVICE_COST
         case Lose():
             for node in _selected_nodes(tx, change):
                 set_node_state(tx, node, NodeState.DOWN, "what if")
+                yield SERVICE_COST
         case AddService(spec):
             control.run(tx, CreateService(spec), context)
         case ChangeService(spec):
@@ -409,11 +426,12 @@ def _apply_hypothesis(
                 tx, UpdateService(service.id, service.version, spec, remove=remove), context
             )
         case Rebalance(services, max_moves):
-            moves = plan_moves(tx, services, max_moves, tx.now, make_scheduler)
+            moves = yield from plan_moves_in_steps(tx, services, max_moves, tx.now, make_scheduler)
             marks = tuple((move.task_id, move.target_id) for move in moves)
             control.run(tx, MoveTasks(marks), context)
         case Together():
-            list(control.run_batch(tx, change, context))  # a preview needs no pauses
+            for _ in control.run_batch(tx, change, context):
+                yield SERVICE_COST
         case Remove(reference):
             control.run(tx, RemoveService(find(tx, "service", reference).id), context)
         case _:

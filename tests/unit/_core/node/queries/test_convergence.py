@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from pyswarm._base.machine import Reason
+from pyswarm._base.steps import finish
 from pyswarm._core.node.queries.convergence import Blocked, Converged, ConvergenceWatcher, Failed
 from pyswarm._core.orchestrator.depends_on import COMPLETED, awaited_services
 from pyswarm._core.store import Store
@@ -156,9 +157,10 @@ def test_removed_service_and_timeout_give_descriptive_errors() -> None:
     watcher = ConvergenceWatcher(service())
     with pytest.raises(NotFound, match="service s not found"):
         watcher.check(Store())
-    watcher.check(store_of(service(2), task(1), task(2, state=TaskState.READY)))
-    assert "1 of 2 tasks" in str(watcher.timeout_error(3.0))
-    assert watcher.timeout_error(3.0).details == {"wanted": 2, "done": 1}
+    watcher.check(store := store_of(service(2), task(1), task(2, state=TaskState.READY)))
+    error = finish(watcher.timeout_error(3.0, store))
+    assert "1 of 2 tasks" in str(error)
+    assert error.details == {"wanted": 2, "done": 1}
 
 
 def test_attempts_of_a_job_on_different_nodes_count_together() -> None:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from pyswarm._base.steps import Steps
 from pyswarm._core.node.queries.convergence import ConvergenceWatcher, by_slot, describe_ended
 from pyswarm._core.node.queries.convergence_results import Blocked, Failed, Outcome
+from pyswarm._core.node.queries.waiting import Obstacles
 from pyswarm._core.orchestrator.task import Outdated
 from pyswarm._core.store import Reader
 from pyswarm.model import (
@@ -38,8 +40,10 @@ class DockerConvergenceWatcher(ConvergenceWatcher):
         self._unallocated: list[Task] = []
         self._unallocated_since = 0.0
 
-    def check(self, view: Reader) -> Outcome | None:
-        outcome = super().check(view)
+    def check_in_steps(
+        self, view: Reader, obstacles: Obstacles | None = None
+    ) -> Steps[Outcome | None]:
+        outcome = yield from super().check_in_steps(view, obstacles)
         service: Service = view.need("service", self._id)
         if outcome is not None:
             return None if _is_premature(view, service, outcome) else outcome

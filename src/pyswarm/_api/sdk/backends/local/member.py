@@ -6,6 +6,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, ClassVar, TypeVar
 
 import trio
@@ -41,6 +42,7 @@ from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.platforms import IS_WINDOWS
 from pyswarm._io.ioutil.thread import run_blocking
+from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm._runtime.backups.backup import Backup, Image, backup_target, write_image
 from pyswarm._runtime.callers import client_format, current_caller
 from pyswarm._runtime.commit_hint import save_commit_hint
@@ -52,7 +54,13 @@ from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
 from pyswarm._runtime.tls import TlsEndpoint
 from pyswarm._runtime.tls.cfssl_settings import Signers
 from pyswarm._runtime.usage import UsageBroker
-from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable, UnknownSealingKey
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    SwarmError,
+    Unavailable,
+    UnknownSealingKey,
+)
 from pyswarm.executors.field_support import field_warnings
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
 from pyswarm.model.formats import FORMAT, check_client_keeps
@@ -370,6 +378,30 @@ class Member(NodeBackend):
             return result
 
         return await with_timeout(wait, timeout, late)
+
+    async def wait_in_steps(
+        self,
+        look: Callable[[Store], Steps[T | None]],
+        *,
+        timeout: float | None = None,
+        late: Callable[[Store], Steps[SwarmError]] | None = None,
+        due_in: Callable[[], float] = lambda: inf,
+    ) -> T:
+        seconds = inf if timeout is None else checked_timeout(timeout)
+        deadline = trio.current_time() + seconds
+        while True:
+            # The deadline ends no query, so that even a timeout of 0 finds a result that is there.
+            with View(self.store) as view:
+                if (result := await self.pacer.run(look(view))) is not None:
+                    return result
+            self.check_alive()
+            with trio.move_on_at(min(deadline, trio.current_time() + due_in())):
+                await self.wait_outdated(view)
+            if trio.current_time() >= deadline:
+                if late is None:
+                    raise DeadlineExceeded(f"not within {seconds:g} s")
+                with View(self.store) as view:
+                    raise await self.pacer.run(late(view))
 
     # -- writing
 
