@@ -258,6 +258,7 @@ class Scheduler(ClusterState):
         self._trim_neighbours()
         self._rankings.trim()
         self._contention.answers.drop_outdated()
+        self._contention.end_call()
 
     def _shut_down_waiting(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self._agenda.to_shut_down.values())[: max(0, limit - len(decisions))]:

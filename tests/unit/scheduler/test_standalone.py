@@ -107,6 +107,20 @@ def test_nobody_preempts_for_room_that_a_victims_successor_will_take():
     assert not any(one.evicted for one in scheduler.schedule(4))
 
 
+@pytest.mark.parametrize("has_other_room", [False, True])
+def test_by_default_a_preemption_waits_one_call_only_if_a_successor_needs_its_room(has_other_room):
+    scheduler = with_node(1)
+    scheduler.upsert_node(ready_node("b", cpus=1))
+    submit(scheduler, "middle", 1, priority=1)
+    submit(scheduler, "low", 1)
+    node_of = {one.new.id: f"node.id=={one.new.node_id}" for one in scheduler.schedule(0)}
+    scheduler.upsert_node(ready_node("c", cpus=1 if has_other_room else 0.5))
+    submit(scheduler, "top", 1, now=1, priority=2, constraints=[node_of["middle.1"]])
+    submit(scheduler, "second", 1, now=1, priority=1, constraints=[node_of["low.1"]])
+    calls = [[one.new.id for one in scheduler.schedule(1) if one.evicted] for _ in range(2)]
+    assert calls == ([["middle.1", "low.1"], []] if has_other_room else [["middle.1"], ["low.1"]])
+
+
 def preempt_and_return(scheduler, now, **keys):
     """Let ``low`` be preempted by a task that ends at once. Return how long it then waits."""
     submit(scheduler, "high", 1, now, priority=1)

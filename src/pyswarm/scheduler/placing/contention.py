@@ -48,6 +48,7 @@ from pyswarm.scheduler.tracking.state import ClusterState, is_job
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 MESSAGE_GANG_STOPPED = "the rest of its gang has no room"
+SUCCESSORS_MAX = 16  # each one that a preemption considers is tried on every node
 
 
 class Refusal(NamedTuple):
@@ -84,11 +85,19 @@ class Contention:
         holds for larger tasks, it has a second entry under the shape's unsized needs."""
         self.lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
         self._highest_evicted = -inf  # the highest priority among the victims of this call
+        self._evicted: list[Task] = []  # the first of those victims
+        self._has_given_way = False  # whether a task has left its victims to their successors
 
     def begin_call(self) -> None:
         """Forget what is valid only within one call of ``schedule``."""
         self._refused.clear()
         self._highest_evicted = -inf
+
+    def end_call(self) -> None:
+        """Have a task that gave way served again, since the successors may never be reported."""
+        if self._has_given_way:
+            self._agenda.retry_all()
+        self._evicted, self._has_given_way = [], False
 
     # Groups
 
@@ -496,15 +505,8 @@ class Contention:
             yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
             self._agenda.hold_back(search.held_back)
             is_ready = len(search.reservations) == len(waiting)
-            if (
-                search.victims
-                and state._may_defer
-                and policy.priority <= self._highest_evicted
-                and (is_ready or not policy.is_gang)
-            ):
-                # The successors of earlier victims may be ahead of these tasks, and take the room.
-                # They are reported only after this call.
-                self._agenda.retry_all()
+            would_preempt = search.victims and (is_ready or not policy.is_gang)
+            if would_preempt and (yield from self._awaits_successors(search, waiting)):
                 return True
             if is_ready and len(waiting) < limit - len(decisions) and self._unpark(groups[0]):
                 # The tasks choose their victims together.
@@ -532,6 +534,19 @@ class Contention:
         if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
             self._agenda.renew_reservations()  # more tasks may follow in the next call
         return is_ready
+
+    def _awaits_successors(self, search: Preemption, waiting: Waiting) -> Steps[bool]:
+        """Put a preemption off until the next call, and return True, if the successors of earlier
+        victims may be ahead of these tasks and take the room. They are reported only then."""
+        if first_group(waiting).policy.priority > self._highest_evicted:
+            return False
+        if self._state._may_defer:
+            self._agenda.retry_all()
+            return True
+        # The caller expects this call to serve the whole queue, so only a futile preemption waits.
+        is_futile = yield from search.loses_room_to_successors(waiting, self._evicted)
+        self._has_given_way |= is_futile
+        return is_futile
 
     def _note_refusal(self, group: TaskGroup, task: Task) -> None:
         """Remember that a task found no room, if the same must be true for equal tasks of other
@@ -784,6 +799,8 @@ class Contention:
         if winner is not None:
             new = state._backoff.count(new, winner, state.now, remembers=state.infers_policies)
         self._highest_evicted = max(self._highest_evicted, state.policy(task.service_id).priority)
+        if len(self._evicted) < SUCCESSORS_MAX:
+            self._evicted.append(task)
         state.upsert_task(new)
         decisions.append(Decision(task, new))
 

@@ -319,23 +319,45 @@ class Preemption:
         earlier = sorted(held.values(), key=attrgetter("turn"))
         if not any(group.policy.is_gang or other.policy.is_gang for other in earlier):
             return False
-        nodes = untouched = [without(info, self._is_gone) for info in state.by_id.values()]
-        for service_id in dict.fromkeys(other.service_id for other in earlier):
-            is_gang = state.policy(service_id).is_gang
-            tasks = [
+        rivals = [
+            [
                 (other, task)
                 for other in state._groups_of(service_id)
                 for task in other.tasks.values()
-                if is_gang or task.id in held
+                if other.policy.is_gang or task.id in held
             ]
+            for service_id in dict.fromkeys(other.service_id for other in earlier)
+        ]
+        return (yield from self._loses_room(waiting, rivals, state.by_id.values()))
+
+    def loses_room_to_successors(self, waiting: Waiting, evicted: Iterable[Task]) -> Steps[bool]:
+        """Return whether the successors of earlier victims, which are not reported yet, would be
+        ahead of these tasks, and could use no other room than what this search has found."""
+        state, (rank, age, _, _) = self._state, first_group(waiting).turn
+        ahead: dict[str, list[tuple[TaskGroup, Task]]] = {}
+        for task in evicted:
+            if (-state.policy(task.service_id).priority, queued_at(task)) < (rank, age):
+                ahead.setdefault(task.service_id, []).append((state.group_of(task), task))
+        if not ahead:
+            return False
+        nodes = sorted(state.by_id.values(), key=lambda info: info.index in self._taken)
+        return (yield from self._loses_room(waiting, ahead.values(), nodes))
+
+    def _loses_room(
+        self, waiting: Waiting, rivals: Iterable[Waiting], order: Iterable[NodeInfo]
+    ) -> Steps[bool]:
+        """Return whether the tasks of each rival service would leave too little room for these
+        tasks, if they took the first of the nodes on which they fit."""
+        nodes = untouched = [without(info, self._is_gone) for info in order]
+        for tasks in rivals:
             filled, placed = yield from self._first_fit(nodes, tasks)
-            if placed == len(tasks) or (placed and not is_gang):
+            if placed == len(tasks) or (placed and not first_group(tasks).policy.is_gang):
                 nodes = filled
         if nodes is untouched:
             return False
         emptied = [without(info, self._may_preempt) for info in nodes]
         _, placed = yield from self._first_fit(emptied, waiting)
-        return placed < (len(waiting) if group.policy.is_gang else 1)
+        return placed < (len(waiting) if first_group(waiting).policy.is_gang else 1)
 
     def _first_fit(
         self, nodes: list[NodeInfo], tasks: Waiting

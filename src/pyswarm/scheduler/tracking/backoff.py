@@ -1,5 +1,8 @@
 """The back-off of a slot that is preempted again and again, which keeps any loop from running hot.
 
+Only a victim that gained nothing from its start counts. One that has run for a while is in no hot
+loop, and a delay would only keep it from room that is free.
+
 A victim records its preemption. In a swarm, its successor inherits that record, so every leader
 computes the same delay. Other orchestrators create successors without it, so for them the scheduler
 remembers the recent preemptions of each slot.
@@ -12,10 +15,12 @@ from typing import NamedTuple
 
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
+from pyswarm.model.states import TaskState
 
 UNDELAYED = 3  # a few preemptions in a row are normal while several priorities arrive
 DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
 QUIET_S = 60.0  # this long after its delay, a slot's next preemption counts as the first
+USEFUL_RUN_S = 2.0  # so does the preemption of a task that has run for this long
 
 
 class Preempted(NamedTuple):
@@ -43,6 +48,11 @@ def preemption_of(task: Task) -> Preempted:
     return Preempted(task.preempted_by, task.preempted_at, task.preemptions)
 
 
+def _seconds_run(task: Task, now: float) -> float:
+    """Return how long a task has been running. Other orchestrators may not set ``running_at``."""
+    return now - (task.running_at or task.status_at) if task.state is TaskState.RUNNING else 0.0
+
+
 class Backoff:
     """The latest preemption of each slot."""
 
@@ -60,7 +70,8 @@ class Backoff:
     def count(self, victim: Task, by: str, now: float, *, remembers: bool) -> Task:
         """Return a victim with the record of its preemption."""
         latest = self.latest(victim)
-        earlier = latest.in_a_row if now < latest.counts_until else 0
+        is_repeated = now < latest.counts_until and _seconds_run(victim, now) < USEFUL_RUN_S
+        earlier = latest.in_a_row if is_repeated else 0
         # Time stands still in a plan, so a delay would never end there.
         record = Preempted(by, now, max(1, earlier + (now != latest.at)))
         if remembers:

@@ -60,6 +60,16 @@ async def test_a_new_leader_continues_the_back_off_of_a_preempted_slot():
         assert await low.running()
 
 
+async def test_a_slot_that_runs_between_its_preemptions_never_backs_off():
+    async with one_node(1) as swarm:
+        low = await create(swarm, "low")
+        for _ in range(6):
+            await swarm.advance(2.5)
+            await (await create(swarm, "high", priority=1)).remove()
+            await swarm.advance(0.3)
+            assert await low.running()
+
+
 async def test_a_sweep_starts_a_task_that_no_change_has_woken_and_an_idle_swarm_does_not_sweep():
     allowed = set()
 
