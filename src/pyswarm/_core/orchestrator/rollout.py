@@ -336,7 +336,7 @@ class Rollout:
     def phase(self, tasks: list[Task], reader: Reader) -> tuple[SlotPhase, float]:
         """Return the phase of a slot with these tasks and, if it is UP, since when."""
         for task in reversed(tasks):
-            if not self.owns(task, reader):
+            if not self.owns(task, reader) or self._is_withdrawn(task, tasks, reader):
                 continue
             # If a task lost its node before it ran, the update waits for its successor.
             awaits_successor = is_wanted(task) and not ended_by_itself(task)
@@ -356,6 +356,13 @@ class Rollout:
             is_unplaced_slot = not self._pause_after and all(map(self._lacks_node, live))
             return SlotPhase.UNPLACED if is_unplaced_slot else SlotPhase.DIRTY, 0.0
         return SlotPhase.SETTLED, 0.0
+
+    def _is_withdrawn(self, task: Task, tasks: list[Task], reader: Reader) -> bool:
+        """Return whether a task was stopped before it ran, while an earlier task of this update
+        stays, as when a drain is called off. Its end then says nothing about the slot."""
+        if is_wanted(task) or task.running_at or ended_by_itself(task):
+            return False
+        return any(is_wanted(other) and self.owns(other, reader) for other in tasks)
 
     def _lacks_node(self, task: Task) -> bool:
         """Return whether a task counts as unplaced. That includes a member of a gang that has

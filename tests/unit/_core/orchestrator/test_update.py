@@ -8,8 +8,10 @@ import pytest
 from pyswarm._core.orchestrator.conditions import is_paused_for_approval
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm.errors import OutOfSequence
+from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.objects import Config
+from pyswarm.model.policies import GANG
 from pyswarm.model.specs import (
     ConfigReference,
     ConfigSpec,
@@ -480,6 +482,21 @@ def test_a_task_that_an_update_keeps_does_not_stay_on_a_drained_node() -> None:
     world.run(20)
     assert images(world) == ["app:1"]
     assert world.live(WEB)[0].node_id != waits.node_id
+
+
+def test_a_drain_that_is_called_off_lets_no_second_slot_begin() -> None:
+    world = ReconcilerHarness(1)
+    world.programs["app:2"] = Program(prepare=20.0)
+    spec = make_spec(replicas=3, update=UpdateConfig(monitor=1.0))
+    world.create(attrs.evolve(spec, labels={GANG: "true", MAX_UNAVAILABLE: "2"}))
+    world.run(2)
+    world.change(WEB, image="app:2")
+    for availability in (Availability.DRAIN, Availability.ACTIVE):
+        world.run(2)
+        world.node("n1", availability=availability)
+    world.run(5)
+    new = [task for task in world.tasks(WEB) if task.spec.container.image == "app:2"]
+    assert [task.state for task in new] == [TaskState.ASSIGNED, TaskState.SHUTDOWN]
 
 
 def test_update_of_a_removed_service_ends() -> None:
