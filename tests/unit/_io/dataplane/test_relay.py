@@ -169,6 +169,15 @@ def test_an_empty_datagram_arrives_even_if_its_header_is_split(bench):
     assert received == [b"", b""]
 
 
+def test_the_numbers_of_streams_start_over_and_skip_those_in_use(bench):
+    opened, _ = open_tunnel(bench)
+    request = tunnel.StreamRequest("task", 53, "udp")
+    lasting = opened.ask(request, print)
+    opened._last_number = 2**32 - 2
+    numbers = [opened.ask(request, print).number for _ in range(2)]
+    assert (lasting.number, numbers) == (1, [2**32 - 1, 2])
+
+
 def test_datagrams_wait_for_a_blocked_tunnel_up_to_a_limit(bench):
     def end_when_sent():
         if opened.is_blocked:

@@ -34,7 +34,7 @@ from pyswarm._io.ioutil.net.channel import RECORD_BYTES, Channel
 from pyswarm.model.limits import MIB, Limit
 
 HEAD = struct.Struct(">II")
-LENGTH_MAX = 2**24 - 1
+NUMBER_MAX, LENGTH_MAX = 2**32 - 1, 2**24 - 1
 
 
 DATA, OPEN, ACCEPT, REJECT = range(4)
@@ -128,7 +128,9 @@ class Tunnel:
     def ask(self, request: StreamRequest, answered: Callable[[bool], None]) -> TunnelStream:
         """Open a stream. ``answered`` is called with whether the task accepts it, and never if the
         other end does not answer."""
-        self._last_number += 1
+        self._last_number = self._last_number % NUMBER_MAX + 1  # a busy tunnel uses them up
+        while self._last_number in self.streams:
+            self._last_number = self._last_number % NUMBER_MAX + 1
         stream = self.streams[self._last_number] = TunnelStream(self, self._last_number)
         stream.on_answer, stream.task_id = answered, request.task_id
         self.send_frame(stream.number, OPEN, request.to_bytes())
