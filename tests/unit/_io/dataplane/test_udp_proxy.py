@@ -221,7 +221,7 @@ class Client:
         self.table.remove(self)
 
 
-def flow_table(files_max=10**6, lacks_files=lambda: False):
+def flow_table(files_max=10**6, lacks_files=lambda promised: False):
     def ignore(*_):
         pass
 
@@ -258,10 +258,41 @@ def test_a_new_flow_displaces_the_least_recently_used_one_of_the_busiest_port():
 
 def test_flows_give_way_when_others_have_taken_the_files():
     clients = []
-    table = flow_table(lacks_files=lambda: sum(one.has_flow for one in clients) >= 99)
+    table = flow_table(lacks_files=lambda _: sum(one.has_flow for one in clients) >= 99)
     clients += [Client(table, "dns") for _ in range(100)]
-    assert [table.find_file() for _ in range(3)] == [False, True, True]
+    table.free_a_file()
     assert [one.has_flow for one in clients[:3]] == [False, False, True]
+
+
+def test_flows_leave_files_for_tcp_clients(port, monkeypatch):
+    table, clients, taken = udp_flows.FlowTable(port.loop), [], 600
+    port.loop.unwatched.update(range(10**6, 10**6 + 100))
+    monkeypatch.setattr(open_files, "soft_limit", lambda: 1024)
+    monkeypatch.setattr(open_files, "estimate_free", lambda fd: 1024 - taken - table._count)
+    for _ in range(500):
+        table.free_a_file()
+        clients.append(Client(table, "dns"))
+    assert not port.loop.lacks_files(promised=100)
+
+
+def test_displacing_a_flow_does_not_look_at_every_port(monkeypatch):
+    class Counted(udp_flows.OrderedDict):
+        looks = 0
+
+        def __len__(self):
+            Counted.looks += 1
+            return super().__len__()
+
+    monkeypatch.setattr(udp_flows, "OrderedDict", Counted)
+    table = flow_table(files_max=2020)
+    calls = [Client(table, number) for number in range(1000)]
+    Counted.looks = 0
+    queries = [Client(table, "dns") for _ in range(100)]
+    assert Counted.looks < 1000 and all(call.has_flow for call in calls)
+    for query in queries[-10:]:
+        query.give_up()
+    others = [Client(table, "other") for _ in range(20)]
+    assert sum(one.has_flow for one in calls + others) == 1010 and not others[0].has_flow
 
 
 def test_clients_leave_most_of_the_reserve_of_files_to_the_node(port, monkeypatch):

@@ -9,7 +9,7 @@ another port therefore keep theirs.
 from __future__ import annotations
 
 import socket
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from pathlib import Path
@@ -77,7 +77,9 @@ class FlowTable:
         self._limit = attrs.evolve(FLOWS, maximum=max(budget, 1))
         self._by_port: dict[Hashable, OrderedDict[TableFlow, float]] = {}
         """Each port's flows with the time of their last use, the oldest first."""
-        self._count = 0
+        self._by_size: defaultdict[int, OrderedDict[Hashable, None]] = defaultdict(OrderedDict)
+        """The ports by their number of flows, since a range can have thousands of ports."""
+        self._count = self._largest_size = 0
         self.places: dict[Hashable, SocketAddress] = {}  # the results of recent lookups
         loop.call_later(SWEEP_S, self._sweep)
 
@@ -86,7 +88,7 @@ class FlowTable:
         if self._count >= self._limit.maximum:
             self._displace(self._limit)
         self._by_port.setdefault(flow.port, OrderedDict())[flow] = self.loop.now
-        self._count += 1
+        self._note_growth(flow.port, 1)
 
     def touch(self, flow: TableFlow) -> None:
         """Note that a flow was used."""
@@ -97,9 +99,20 @@ class FlowTable:
     def remove(self, flow: TableFlow) -> None:
         """Forget a flow that has ended."""
         del self._by_port[flow.port][flow]
-        self._count -= 1
-        if not self._by_port[flow.port]:
-            del self._by_port[flow.port]
+        self._note_growth(flow.port, -1)
+
+    def _note_growth(self, port: Hashable, growth: int) -> None:
+        self._count += growth
+        size = len(self._by_port[port])
+        self._by_size[size - growth].pop(port, None)
+        if not self._by_size[size - growth]:
+            del self._by_size[size - growth]
+        if size:
+            self._by_size[size][port] = None
+        else:
+            del self._by_port[port]
+        if size > self._largest_size or self._largest_size not in self._by_size:
+            self._largest_size = size
 
     def remember(self, lookup: Hashable, address: SocketAddress) -> None:
         """Keep the result of a lookup for a moment."""
@@ -148,18 +161,16 @@ class FlowTable:
         loop.watch(sock.fileno(), IN, on_readable)
         return send, close
 
-    def find_file(self) -> bool:
-        """Return whether a flow may open a socket. If others have left less than the budget, this
-        displaces a flow."""
-        if self._count <= SOCKETS_MIN // 2 or not self.loop.lacks_files():
-            return True
-        self._displace(open_files.shortage())
-        return not self.loop.lacks_files()
+    def free_a_file(self) -> None:
+        """Displace flows before one opens a socket, if others have left less than the budget."""
+        for_tcp = open_files.reserve()  # or a stream of new flows would keep every TCP client out
+        while self._count > SOCKETS_MIN // 2 and self.loop.lacks_files(for_tcp):
+            self._displace(open_files.shortage())
 
     def _displace(self, limit: Limit) -> None:
         self.loop.report(limit)
-        flows = max(self._by_port.values(), key=len)
-        next(iter(flows)).give_up()
+        port = next(iter(self._by_size[self._largest_size]))
+        next(iter(self._by_port[port])).give_up()
 
     def _sweep(self) -> None:
         cutoff = self.loop.now - FLOW_IDLE_S
@@ -177,7 +188,8 @@ class TunnelFlow:
     def __init__(self, table: FlowTable, stream: TunnelStream, address: SocketAddress) -> None:
         self.port: Hashable = address
         self._table, self._stream = table, stream
-        opened = table.connect(address, self._answer) if table.find_file() else None
+        table.free_a_file()
+        opened = table.connect(address, self._answer)
         if opened is not None:
             self._send, self._close = opened
             stream.on_datagram, stream.on_lost = self._forward, self.give_up

@@ -174,7 +174,8 @@ class Flow(TaskSearch[UdpProxy]):
         assert self.target is not None
         _, client, _ = self._key
         table, opened = self.proxy.callbacks.udp_flows, None
-        if address and not self._has_ended and table.find_file():
+        if address and not self._has_ended:
+            table.free_a_file()
             sock = self.proxy.open_as_client(self.target.task_id, client[0])
             opened = table.connect(address, self._answer, sock)
         if opened:
