@@ -3,8 +3,9 @@
 ``health`` probes a node under asyncio with 500 and 5,000 running services, ten times as many
 objects and a fifth as many locks, and changes one service before each probe. ``collector`` stores
 10,000 and 100,000 objects in a node with ``own_process=True``. ``quota`` creates objects of 1 MB or
-200 bytes on a manager with a disk until it is refused, and then rewrites up to 2,000 of them. Times
-are CPU time.
+200 bytes on a manager with a disk until it is refused, and then rewrites up to 2,000 of them.
+``burst`` writes 128 objects of 1 MiB three times, removes them, and waits for five seconds. Both
+run beside an earlier release. Times are CPU time.
 """
 
 from __future__ import annotations
@@ -18,12 +19,14 @@ import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
-from itertools import count
+from itertools import count, product
+from pathlib import Path
 
 import harness
 from harness import Row, row
 from harness.pauses import Collections
 from harness.processes import in_new_process
+from harness.releases import RELEASE_1_3, Figures, beside
 from pyswarm import CallableExecutor, Cluster, InvalidArgument, ResourceExhausted, TaskContext
 
 MIB = 2**20
@@ -97,7 +100,7 @@ async def longest_pause(objects: int) -> float:
         return seconds
 
 
-async def peak_memory(object_bytes: int, quota_mib: int) -> int:
+async def peak_memory(object_bytes: int, quota_mib: int) -> Figures:
     batch = BATCH if object_bytes < 10_000 else 1
     with tempfile.TemporaryDirectory() as directory:
         async with Cluster.init(state_dir=directory, executor=CallableExecutor()) as cluster:
@@ -107,7 +110,24 @@ async def peak_memory(object_bytes: int, quota_mib: int) -> int:
                     await store(cluster, range(stored, stored + batch), "x" * object_bytes)
             for number in range(min(stored, 2000)):
                 await cluster.objects(Tenant).apply(f"tenant-{number}", Tenant("y" * object_bytes))
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    peak_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    return {"peak memory / quota": peak_mib / quota_mib}
+
+
+def resident_mib() -> float:
+    pages = int(Path("/proc/self/statm").read_text().split()[1])
+    return pages * resource.getpagesize() / MIB
+
+
+async def kept_memory() -> Figures:
+    with tempfile.TemporaryDirectory() as directory:
+        async with Cluster.init(state_dir=directory, executor=CallableExecutor()) as cluster:
+            tenants, before = cluster.objects(Tenant), resident_mib()
+            for letter, number in product("xyz", range(128)):
+                await tenants.apply(f"tenant-{number}", Tenant(letter * (MIB - 1024)))
+            await tenants.remove_all(prefix="tenant-")
+            await asyncio.sleep(5)
+            return {"memory that stays after a burst": resident_mib() - before}
 
 
 def under_asyncio(name: str, *args: int) -> object:
@@ -120,8 +140,16 @@ def compared(what: str, sizes: str, usual: float, large: float) -> Iterator[Row]
     yield row(f"{what}, ratio", large / usual, "x", sizes)
 
 
+def beside_release(version: str, unit: str, work: str, name: str, *args: int) -> Iterator[Row]:
+    here, there = beside(version, under_asyncio, name, *args)
+    for what, value in here.items():
+        yield row(what, value, unit, work, other=there[what], ratio=value / there[what])
+
+
 def measure(
-    parts: tuple[str, ...] = ("health", "collector", "quota"), quota_mib: int = 512
+    parts: tuple[str, ...] = ("health", "collector", "quota", "burst"),
+    quota_mib: int = 512,
+    against: str = RELEASE_1_3,
 ) -> Iterator[Row]:
     if "health" in parts:
         usual, large = (in_new_process(under_asyncio, "probe", size) for size in (500, 5000))
@@ -131,9 +159,10 @@ def measure(
         times = [in_new_process(under_asyncio, "longest_pause", size) for size in (10_000, 100_000)]
         yield from compared("longest collection", "10,000 and 100,000 objects", *times)
     for size in (1_000_000, 200) if "quota" in parts else ():
-        peak = in_new_process(under_asyncio, "peak_memory", size, quota_mib)
         work = f"a quota of {quota_mib} MiB, filled with objects of {size:,} bytes"
-        yield row("peak memory / quota", peak / (quota_mib * MIB), "x", work)
+        yield from beside_release(against, "x", work, "peak_memory", size, quota_mib)
+    if "burst" in parts:
+        yield from beside_release(against, "MiB", "128 MiB, rewritten and removed", "kept_memory")
 
 
 if __name__ == "__main__":

@@ -50,6 +50,7 @@ from pyswarm._core.node import (
     Wake,
     WrapKeys,
 )
+from pyswarm._core.node.base.effects import ReleaseMemory
 from pyswarm._core.node.base.messages import JoinReply, JoinRequest, RaftPacket
 from pyswarm._core.node.base.record import RECORD
 from pyswarm._core.node.members.membership import member_context
@@ -317,6 +318,8 @@ class SteppedCluster:
                 host.snapshots.append((snapshot.index, member_id))
             case WrapKeys(unlock_key, version):
                 host.wrapped = (unlock_key, version)
+            case ReleaseMemory():
+                pass
             case DropLog():
                 host.disk.drop_log()
                 host.unsynced.clear()

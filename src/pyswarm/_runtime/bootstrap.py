@@ -527,6 +527,7 @@ async def _create_node(
         make_scheduler=settings.make_scheduler,
         admission=settings.admission,
         plugins=settings.plugins,
+        begin_snapshot=disk.begin_snapshot,
         **config_fields,
     )
     make_machine = partial(NodeMachine, config, SystemClock().monotonic())

@@ -56,7 +56,7 @@ from pyswarm._core.node import (
     WrapKeys,
 )
 from pyswarm._core.node.base.calls import HandOver
-from pyswarm._core.node.base.effects import FetchPayloads
+from pyswarm._core.node.base.effects import FetchPayloads, ReleaseMemory
 from pyswarm._core.node.base.inputs import take_next_input
 from pyswarm._core.node.coordination.listeners import Interest, Listeners
 from pyswarm._core.store import Commit, Store
@@ -67,6 +67,7 @@ from pyswarm._io.dataplane.rootless import NodeNetworks
 from pyswarm._io.dataplane.task_names import TaskNames
 from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm._io.ioutil.host.disk_space import DiskSpace
+from pyswarm._io.ioutil.host.memory import release_free_memory
 from pyswarm._io.ioutil.host.temporary import has_temporary_directory
 from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.observe import Counters, Observer, ReachedLimits, SafeObserver, log_event
@@ -321,6 +322,8 @@ class RunningNode:
                 self.disk.save(name, data)
             case SaveSnapshot(snapshot, member_id, keep_old):
                 self._save_snapshot(snapshot, member_id, keep_old)
+            case ReleaseMemory():
+                release_free_memory()
             case FetchPayloads():
                 self.drivers.fetch(effect)
             case WrapKeys():

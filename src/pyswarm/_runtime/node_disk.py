@@ -30,6 +30,7 @@ from pyswarm.model import Identity, Task, TaskStatus
 from pyswarm.model.formats import FORMAT, STATED_FORMAT, fits
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot, unpack_slices
+from pyswarm.raft.snapshot import StoredChunks
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import (
     Batch,
@@ -139,7 +140,11 @@ class Disk:
         if record.member_id:
             if self._has_log_marker and not was_dropped and not directory.has_log():
                 raise MissingFile("raft")
-            recovered = self._open_log().load()
+            storage = self._open_log()
+            if isinstance(storage, FileStorage):
+                recovered = storage._load(in_memory=False)
+            else:
+                recovered = storage.load()
             # A Raft member that has written nothing yet has its epoch from the record.
             state = HardState(epoch=record.epoch) if recovered.is_empty else recovered.hard_state
             log = RecoveredLog(record.member_id, state, recovered.snapshot, recovered.entries)
@@ -300,6 +305,13 @@ class Disk:
     def format(self) -> int:
         """The storage format that a release must know to open this disk."""
         return self._format
+
+    def begin_snapshot(self, head: Snapshot) -> StoredChunks | None:
+        """Return the file for the chunks of a new snapshot, or None if this disk has no files."""
+        if not isinstance(self.directory, FileDirectory) or self._is_closed:
+            return None
+        log = self._ensure_log()
+        return log._begin_snapshot(head) if isinstance(log, FileStorage) else None
 
     def save_snapshot(self, snapshot: Snapshot, keep_old: int, done: Done) -> None:
         """Write a snapshot in advance, separately from the log. It takes effect with the Ready that

@@ -106,6 +106,8 @@ def follow_commit(s: State, index: int) -> None:
     """Raise the commit index, and note if this member's removal is committed now."""
     if s.log.commit_to(index) and s.log.committed_configuration.was_removed(s.id):
         s.note_removal()
+    if s.receiver is not None and s.receiver.key[1] <= index:
+        s.receiver = None  # another leader's entries have made this snapshot unnecessary
 
 
 def after_log_change(s: State) -> None:
@@ -127,7 +129,9 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
         return
     receiver, key = s.receiver, (m.from_, m.index, m.index_term, m.chunks)
     if receiver is None or receiver.key != key:
-        receiver = s.receiver = SnapshotReceiver(key)
+        head = Snapshot(m.index, m.index_term, m.configuration)
+        stored = None if s.begin_snapshot is None else s.begin_snapshot(head)
+        receiver = s.receiver = SnapshotReceiver(key, [] if stored is None else stored)
     if m.chunk == len(receiver.chunks) and zlib.crc32(m.data) == m.checksum:
         running_checksum = zlib.crc32(m.data, receiver.running)
         if running_checksum != m.running:
@@ -153,8 +157,11 @@ def install(s: State, m: InstallSnapshot, receiver: SnapshotReceiver) -> None:
     if s.log.matches(m.index, m.index_term):
         follow_commit(s, m.index)
     else:
-        chunks = tuple(chunk for chunk in receiver.chunks if chunk)
-        snapshot = Snapshot(m.index, m.index_term, m.configuration, chunks)
+        if isinstance(receiver.chunks, list):
+            chunks = tuple(chunk for chunk in receiver.chunks if chunk)
+            snapshot = Snapshot(m.index, m.index_term, m.configuration, chunks)
+        else:
+            snapshot = receiver.chunks.as_snapshot(Snapshot(m.index, m.index_term, m.configuration))
         s.log.restore(snapshot)
         s.snapshot = s.snapshot_to_save = s.restore = snapshot
         after_log_change(s)

@@ -64,6 +64,7 @@ class SnapshotSender:
     next: int = 0  # the chunk to send next
     running: list[int] = attrs.Factory(list)
     """The running checksums: for each chunk sent, the CRC-32 of all chunks up to it."""
+    sizes: list[int] = attrs.Factory(list)  # of the chunks sent, which may be costly to read again
     sent: int = 0  # the number of messages, including repeated and empty chunks
     answered: int = 0  # at least this many of them have arrived or were lost
     positions: dict[int, int] = attrs.Factory(dict)
@@ -72,7 +73,7 @@ class SnapshotSender:
 
     @property
     def unanswered_bytes(self) -> int:
-        return sum(map(len, self.chunks[self.acked : self.next]))
+        return sum(self.sizes[self.acked : self.next])
 
     @property
     def chunks(self) -> tuple[bytes, ...]:
@@ -81,9 +82,12 @@ class SnapshotSender:
 
     def chunk(self, number: int) -> tuple[bytes, int]:
         """Return a chunk and the running checksum up to it."""
-        for data in self.chunks[len(self.running) : number + 1]:
-            self.running.append(zlib.crc32(data, self.running[-1] if self.running else 0))
-        return self.chunks[number], self.running[number]
+        for at in range(min(number, len(self.running)), number + 1):
+            data = self.chunks[at]
+            if at == len(self.running):
+                self.running.append(zlib.crc32(data, self.running[-1] if self.running else 0))
+                self.sizes.append(len(data))
+        return data, self.running[number]
 
     def acknowledge(self, next_chunk: int, now: int) -> None:
         """Note that the follower expects ``next_chunk`` next. 0 means that it has started over."""

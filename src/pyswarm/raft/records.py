@@ -71,6 +71,7 @@ _CRC = struct.Struct("<I")
 _RECORD_BYTES = _RECORD.size + _CRC.size
 _NONCE = struct.Struct("<QI")
 _LAST_OF_GROUP = 1
+_MSGPACK_UINT32 = b"\xce"
 
 
 class RecordType(IntEnum):
@@ -273,29 +274,30 @@ class RecordCodec:
         check = crc32(data[offset : offset + _RECORD.size], self.start)
         return fields if _CRC.unpack_from(data, offset + _RECORD.size)[0] == check else None
 
-    def read(self, data: bytes, offset: int) -> Record | None:
-        """Return the record at ``offset``, or None if no valid record is there."""
+    def read(self, data: bytes, offset: int, base: int = 0) -> Record | None:
+        """Return the record at ``offset``, or None if no valid record is there. ``data`` is the
+        file from byte ``base`` on."""
         fields = self.read_head(data, offset)
         if fields is None:
             return None
         length, _, type, flags, _, group = fields
         head = data[offset : offset + _RECORD.size]
         begin = offset + _RECORD_BYTES
-        end = begin + length
+        end, position = begin + length, base + offset
         if end + self.tail > len(data):
             return None
         body: bytes | None
         if self.seal is None:
             body = data[begin:end]
-            check = crc32(body, crc32(head, offset & 0xFFFFFFFF))
+            check = crc32(body, crc32(head, position & 0xFFFFFFFF))
             if _CRC.unpack_from(data, end)[0] != check:
                 return None
         else:
             sealed = data[begin : end + self.tail]
-            body = self.seal.decrypt(_NONCE.pack(offset, 0), sealed, head)
+            body = self.seal.decrypt(_NONCE.pack(position, 0), sealed, head)
             if body is None:
                 return None
-        return Record(type, body, offset, group, bool(flags & _LAST_OF_GROUP))
+        return Record(type, body, position, group, bool(flags & _LAST_OF_GROUP))
 
     def after(self, record: Record) -> int:
         """Return the offset after ``record``."""
@@ -457,33 +459,54 @@ _KINDS = tuple(EntryKind)
 assert [int(kind) for kind in _KINDS] == list(range(len(_KINDS)))
 
 
+def snapshot_meta(snapshot: Snapshot, count: int) -> tuple[int, bytes]:
+    """Encode the first record of a snapshot's file. Its size does not depend on ``count``, the
+    number of chunks, so that a writer can leave space for it."""
+    pack, configuration = msgpack.packb, encode_configuration(snapshot.configuration)
+    fixed_count = _MSGPACK_UINT32 + count.to_bytes(4, "big")
+    fields = pack(snapshot.index), pack(snapshot.term), fixed_count, pack(configuration)
+    return RecordType.SNAPSHOT_META, msgpack.Packer().pack_array_header(4) + b"".join(fields)
+
+
+def snapshot_end(count: int, checksum: int) -> tuple[int, bytes]:
+    """Encode the last record of a snapshot's file. ``checksum`` is the CRC-32 of all chunks."""
+    return RecordType.SNAPSHOT_END, msgpack.packb((count, checksum))
+
+
 def snapshot_records(snapshot: Snapshot) -> Iterator[tuple[int, bytes]]:
-    """Yield the records of a snapshot's file, to be written in order as one group."""
-    configuration = encode_configuration(snapshot.configuration)
-    meta = (snapshot.index, snapshot.term, len(snapshot.chunks), configuration)
-    yield RecordType.SNAPSHOT_META, msgpack.packb(meta)
+    """Yield the records of a snapshot's file, which form one group."""
+    yield snapshot_meta(snapshot, len(snapshot.chunks))
     checksum = 0
     for chunk in snapshot.chunks:
         checksum = crc32(chunk, checksum)
         yield RecordType.SNAPSHOT_CHUNK, chunk
-    yield RecordType.SNAPSHOT_END, msgpack.packb((len(snapshot.chunks), checksum))
+    yield snapshot_end(len(snapshot.chunks), checksum)
+
+
+def verify_snapshot(records: Iterable[Record], name: str) -> Snapshot:
+    """Check the records of a snapshot's file, one at a time, and return the snapshot without its
+    chunks. Raises ``DamagedRecords``."""
+    count = checksum = 0
+    rows = iter(records)
+    first, last = next(rows, None), next(rows, None)
+    while last is not None and last.type == RecordType.SNAPSHOT_CHUNK:
+        count, checksum = count + 1, crc32(last.body, checksum)
+        last = next(rows, None)
+    if first is None or last is None or next(rows, None) is not None:
+        raise damaged(name, HEADER_BYTES, "it is incomplete")
+    try:
+        index, term, stated_count, configuration = msgpack.unpackb(first.body, use_list=False)
+        end = msgpack.unpackb(last.body, use_list=False)
+    except (ValueError, TypeError, msgpack.UnpackException) as error:
+        raise damaged(name, HEADER_BYTES, "it is incomplete") from error
+    has_both_ends = (first.type, last.type) == (RecordType.SNAPSHOT_META, RecordType.SNAPSHOT_END)
+    if not has_both_ends or stated_count != count or end != (count, checksum):
+        raise damaged(name, HEADER_BYTES, "it is incomplete")
+    return Snapshot(index, term, decode_configuration(configuration))
 
 
 def decode_snapshot(records: Iterable[Record], name: str) -> Snapshot:
     """Decode the records of a snapshot's file. Raises ``DamagedRecords``."""
     rows = list(records)
-    try:
-        first, *middle, last = rows
-        index, term, count, configuration = msgpack.unpackb(first.body, use_list=False)
-        end = msgpack.unpackb(last.body, use_list=False)
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise damaged(name, HEADER_BYTES, "it is incomplete") from error
-    chunks = tuple(record.body for record in middle)
-    checksum = 0
-    for chunk in chunks:
-        checksum = crc32(chunk, checksum)
-    types = [record.type for record in rows]
-    expected = [RecordType.SNAPSHOT_META, *[RecordType.SNAPSHOT_CHUNK] * count]
-    if types != [*expected, RecordType.SNAPSHOT_END] or end != (count, checksum):
-        raise damaged(name, HEADER_BYTES, "it is incomplete")
-    return Snapshot(index, term, decode_configuration(configuration), chunks)
+    head = verify_snapshot(rows, name)
+    return attrs.evolve(head, chunks=tuple(record.body for record in rows[1:-1]))

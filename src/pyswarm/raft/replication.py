@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import zlib
 
+from pyswarm.errors import DamagedRecords, ReadFailed
 from pyswarm.raft.leadership import advance_commit, push_transfer
 from pyswarm.raft.message import (
     AppendEntries,
@@ -158,7 +159,13 @@ def send_chunks(s: State, p: Progress) -> None:
     assert sender is not None
     end = min(len(sender.chunks), sender.acked + sender.window)
     while sender.next < end:
-        data, running = sender.chunk(sender.next)
+        try:
+            data, running = sender.chunk(sender.next)
+        except (DamagedRecords, ReadFailed):
+            # The driver learns of this from its `StoredChunks`, and takes a new snapshot.
+            p.probe()
+            p.paused = True
+            return
         send_chunk(s, p, sender.next, data, checksum=zlib.crc32(data), running=running)
         sender.positions[sender.next] = sender.sent
         sender.next += 1

@@ -12,7 +12,9 @@ slices.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from abc import abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import cast, overload
 
 import attrs
 
@@ -42,7 +44,47 @@ class Snapshot:
     @property
     def size(self) -> int:
         """The size of all chunks in bytes."""
-        return sum(map(len, self.chunks))
+        chunks: Sequence[bytes] = self.chunks
+        return chunks.size if isinstance(chunks, StoredChunks) else sum(map(len, chunks))
+
+
+class StoredChunks(Sequence[bytes]):
+    """Chunks that a driver keeps on its disk, so that a large snapshot takes no memory. Only a
+    swarm's own nodes use them, and they never reach a public interface."""
+
+    size: int
+    """The size of all chunks in bytes."""
+    read_error: str = ""
+    """Why a chunk could not be read, once that has happened."""
+
+    @abstractmethod
+    def append(self, chunk: bytes) -> None:
+        """Add a chunk. This neither waits for the disk nor raises its errors."""
+
+    @abstractmethod
+    def read(self, number: int) -> bytes:
+        """Return a chunk. Raises ``DamagedRecords`` and ``ReadFailed``."""
+
+    @property
+    @abstractmethod
+    def is_behind(self) -> bool:
+        """Whether so much waits for the disk that the source of the chunks should pause."""
+
+    @overload
+    def __getitem__(self, at: int) -> bytes: ...
+    @overload
+    def __getitem__(self, at: slice) -> list[bytes]: ...
+    def __getitem__(self, at: int | slice) -> bytes | list[bytes]:
+        numbers = range(len(self))[at]
+        return self.read(numbers) if isinstance(numbers, int) else list(map(self.read, numbers))
+
+    def as_snapshot(self, head: Snapshot) -> Snapshot:
+        """Return ``head`` with these chunks, which stand in for its tuple."""
+        return attrs.evolve(head, chunks=cast("tuple[bytes, ...]", self))
+
+
+BeginSnapshot = Callable[[Snapshot], StoredChunks | None]
+"""Returns the place for the chunks of a snapshot, which is given without them. None is memory."""
 
 
 def split_chunks(data: bytes, size: int = SNAPSHOT_CHUNK_BYTES_MAX) -> tuple[bytes, ...]:
@@ -69,6 +111,11 @@ class SlicePacker:
         while len(rest) >= size:
             self._chunks.append(bytes(rest[:size]))
             del rest[:size]
+
+    def _take_full_chunks(self) -> list[bytes]:
+        """Remove the chunks that are complete, and return them."""
+        chunks, self._chunks = self._chunks, []
+        return chunks
 
     def chunks(self) -> tuple[bytes, ...]:
         """Return all chunks. No slice may be added afterwards."""

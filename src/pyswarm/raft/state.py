@@ -23,7 +23,7 @@ from pyswarm.raft.log import RaftLog
 from pyswarm.raft.message import Message
 from pyswarm.raft.progress import Progress
 from pyswarm.raft.role import LEADER, NEXT_ROLES, Role
-from pyswarm.raft.snapshot import Snapshot
+from pyswarm.raft.snapshot import BeginSnapshot, Snapshot, StoredChunks
 
 NEVER = 1 << 62
 """A tick that is never reached."""
@@ -38,7 +38,7 @@ class SnapshotReceiver:
 
     key: tuple[int, int, int, int]
     """What identifies the snapshot: its sender, index, term and number of chunks."""
-    chunks: list[bytes] = attrs.Factory(list)
+    chunks: list[bytes] | StoredChunks = attrs.Factory(list)
     running: int = 0
     """CRC-32 of the chunks received so far."""
 
@@ -94,6 +94,7 @@ class State:
         self.may_campaign = True
         self.init_start_tracking()
         self.receiver: SnapshotReceiver | None = None
+        self.begin_snapshot: BeginSnapshot | None = None
         self.removed: bool = False
         self.elections = 0
         """How often this member became a candidate."""

@@ -7,7 +7,7 @@ was submitted before the driver learned of the failure or out of order.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from pathlib import Path
 
 import trio
@@ -16,11 +16,12 @@ from pyswarm._base.env import system_entropy
 from pyswarm._io.ioutil.host.paths import checked_path
 from pyswarm.errors import SwarmError, WriteFailed
 from pyswarm.raft.records import HEADER_BYTES, damaged
-from pyswarm.raft.snapshot import Snapshot
+from pyswarm.raft.snapshot import Snapshot, StoredChunks
 from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import Files, SystemFiles, replace_file, sync_file
 from pyswarm.storage.keys import KeyRing
 from pyswarm.storage.protocol import INSTANCE_BYTES, Batch, Done, Identity, Recovered, SyncTimes
+from pyswarm.storage.snapshot_file import SnapshotFile
 from pyswarm.storage.snapshots import SnapshotFiles
 from pyswarm.storage.wal import SEGMENT_BYTES, WriteAheadLog, segment_name
 from pyswarm.storage.writer import DiskThread
@@ -68,6 +69,7 @@ class FileStorage:
         self.notifies = True  # see :class:`~.protocol.PolledStorage`
         self._loaded = False
         self._keep_old = 0
+        self._has_begun_snapshot = False
         # A snapshot that is recorded in the log, while the files that it replaces still exist.
         self._newest: Snapshot | None = None
         # The first batch that could not be written, and its error. Only the disk's thread uses
@@ -98,6 +100,10 @@ class FileStorage:
         Raises ``DamagedRecords``, ``MissingFile``, ``OtherNode``, ``NewerFormat``, ``WrongDataKey``
         and ``ReadFailed``.
         """
+        return self._load(in_memory=True)
+
+    def _load(self, *, in_memory: bool) -> Recovered:
+        """Load the log. Without ``in_memory``, the snapshot's chunks stay in their file."""
         assert not self._loaded, "a storage is loaded once"
         with read_errors():
             wal = self._wal
@@ -111,7 +117,7 @@ class FileStorage:
             if wal.mark is not None:
                 base = wal.mark.snapshot_index
                 key = (base, wal.mark.snapshot_term)
-                snapshot, self._snapshot_keys[key] = self._snapshots.read(*key)
+                snapshot, self._snapshot_keys[key] = self._snapshots.read(*key, in_memory=in_memory)
         entries, wal.entries = wal.entries, []
         if entries and entries[0].index > base + 1:
             name = segment_name(wal.segments[0].sequence)
@@ -148,7 +154,7 @@ class FileStorage:
         """See :class:`~.protocol.LogStorage`. While an old data key is to be forgotten, old
         snapshots are removed in spite of ``keep_old``."""
         assert self._loaded, "load() comes first"
-        slices = self._save_in_slices(snapshot)
+        slices = self._save_in_advance(snapshot)
 
         def begin() -> None:
             self._keep_old = keep_old
@@ -156,6 +162,14 @@ class FileStorage:
 
         self.disk.run(begin)
         self.disk.run_in_slices(slices, done)
+
+    def _begin_snapshot(self, head: Snapshot) -> StoredChunks:
+        """Return a file that writes the chunks of ``head`` as they are appended. Saving the
+        snapshot then completes that file."""
+        if not self._has_begun_snapshot:
+            self._has_begun_snapshot = True
+            self.disk.run(self._snapshots.remove_partial, lambda error: None)
+        return self._snapshots.begin(head, self.disk.run_in_slices)
 
     def _limit_segments(self, size: int) -> None:
         """Preallocate at most ``size`` bytes for new segments. Call this before the first write."""
@@ -216,6 +230,16 @@ class FileStorage:
         key = (snapshot.index, snapshot.term)
         for _ in self._saving.get(key) or self._save_in_slices(snapshot):
             pass
+
+    def _save_in_advance(self, snapshot: Snapshot) -> Generator[object, None, None]:
+        try:
+            yield from self._save_in_slices(snapshot)
+        except BaseException:
+            # Unlike a failed batch, this snapshot is not tried again, and the disk may be full.
+            chunks: Sequence[bytes] = snapshot.chunks
+            if isinstance(chunks, SnapshotFile):
+                chunks.close()
+            raise
 
     def _save_in_slices(self, snapshot: Snapshot) -> Generator[object, None, None]:
         key = (snapshot.index, snapshot.term)

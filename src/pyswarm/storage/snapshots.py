@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from pathlib import Path
 
 import attrs
 
+from pyswarm._base.env import system_entropy
 from pyswarm.errors import MissingFile, OtherNode
 from pyswarm.raft.records import (
     HEADER_BYTES,
@@ -21,13 +22,13 @@ from pyswarm.raft.records import (
     damaged,
     decode_header,
     decode_snapshot,
-    snapshot_records,
 )
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, remove_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Identity
+from pyswarm.storage.snapshot_file import RunInSlices, SnapshotFile
 
 SLICE_BYTES = 512 * 1024
 """A snapshot is written and synced in slices of this size, so that log writes can run between them.
@@ -44,81 +45,76 @@ class SnapshotFiles:
     ring: KeyRing | None
     files: Files
 
-    def read(self, index: int, term: int) -> tuple[Snapshot, int]:
-        """Return the snapshot, and the id of its data key.
+    def read(self, index: int, term: int, *, in_memory: bool = True) -> tuple[Snapshot, int]:
+        """Return the snapshot, and the id of its data key. Without ``in_memory``, its chunks are
+        checked, but stay in the file.
 
         Raises ``MissingFile``, ``DamagedRecords``, ``OtherNode``, ``NewerFormat`` and
         ``WrongDataKey``.
         """
         name = snapshot_name(index, term)
+        path = self.directory / name
         try:
-            data = self.files.read(self.directory / name)
+            data = self.files.read(path) if in_memory else _read_header(path)
         except FileNotFoundError:
             raise MissingFile(name) from None
         header = decode_header(data, SNAPSHOT, name)
         actual = Identity(header.cluster.decode(), header.member.decode())
         if actual != self.identity:
             raise OtherNode(name, str(actual), str(self.identity))
-        scan = codec_of(self.ring, header, name).scan(data, name)
-        if scan.torn:
-            raise damaged(name, scan.end, scan.torn)
-        snapshot = decode_snapshot(scan.records, name)
+        codec = codec_of(self.ring, header, name)
+        if in_memory:
+            scan = codec.scan(data, name)
+            if scan.torn:
+                raise damaged(name, scan.end, scan.torn)
+            snapshot = decode_snapshot(scan.records, name)
+        else:
+            snapshot = SnapshotFile(path, codec, self.files).open()
         if (snapshot.index, snapshot.term) != (index, term):
             raise damaged(name, HEADER_BYTES, "it is another snapshot")
         return snapshot, header.key_id
 
-    def save_in_slices(self, snapshot: Snapshot) -> Generator[None, None, int]:
-        """Write ``snapshot``, one slice for each ``next``; returns the id of its data key.
+    def begin(self, head: Snapshot, run: RunInSlices | None = None) -> SnapshotFile:
+        """Return an empty file for the chunks of ``head``. With ``run``, it writes them as they
+        are appended."""
+        cluster, member = self.identity.cluster.encode(), self.identity.member.encode()
+        codec = new_codec(self.ring, FileHeader(SNAPSHOT, head.term, head.index, cluster, member))
+        path = self.directory / snapshot_name(head.index, head.term)
+        # A transfer can start over before the file of its first attempt is gone.
+        tag = head.term if run is None else int.from_bytes(system_entropy(8))
+        file = SnapshotFile(path, codec, self.files, SLICE_BYTES, run)
+        file.begin(head, self.directory / f"{snapshot_name(head.index, tag)}.tmp")
+        return file
 
-        Raises ``DiskFull`` and ``WriteFailed``, and leaves nothing behind then.
+    def save_in_slices(self, snapshot: Snapshot) -> Generator[object, None, int]:
+        """Write ``snapshot``, one slice for each ``next``; returns the id of its data key. If
+        :meth:`begin` has provided its chunks, only their rest is written.
+
+        Raises ``DiskFull`` and ``WriteFailed``, and leaves no new file behind then.
         """
-        path = self.directory / snapshot_name(snapshot.index, snapshot.term)
-        temporary = path.with_name(path.name + ".tmp")
-        with disk_errors("a snapshot"):
-            self.files.make_directory(self.directory)
-            fd = self.files.create(temporary)
-            try:
-                key_id = yield from self.write(fd, snapshot)
-            except BaseException:
-                with contextlib.suppress(OSError):
-                    self.files.unlink(temporary)
-                raise
-            finally:
-                self.files.close(fd)
-            self.files.rename(temporary, path)
-            self.files.sync_directory(self.directory)
-        return key_id
+        chunks: Sequence[bytes] = snapshot.chunks
+        if isinstance(chunks, SnapshotFile) and self._may_finish(chunks):
+            yield from chunks.finish()
+            return chunks.codec.header.key_id
+        with contextlib.closing(self.begin(snapshot)) as file:
+            for chunk in chunks:
+                file.append(chunk)
+                yield from file.write_full_slices()
+            yield from file.finish()
+        return file.codec.header.key_id
 
-    def write(self, fd: int, snapshot: Snapshot) -> Generator[None, None, int]:
-        """Write header and records, synced slice by slice."""
-        header = FileHeader(
-            SNAPSHOT,
-            snapshot.term,
-            snapshot.index,
-            self.identity.cluster.encode(),
-            self.identity.member.encode(),
-        )
-        codec = new_codec(self.ring, header)
-        offset = HEADER_BYTES
-        waiting: list[tuple[int, bytes]] = []
-        size = 0
-        self.files.write(fd, codec.header.encode(), 0, sync=False)
-        for record in snapshot_records(snapshot):
-            waiting.append(record)
-            size += len(record[1])
-            if size >= SLICE_BYTES:
-                # All slices form one record group, which the final write below ends.
-                offset = self.put(fd, codec.encode_group(waiting, offset, 1, last=False), offset)
-                waiting, size = [], 0
-                yield
-        assert waiting, "the end record comes last and is small"
-        self.put(fd, codec.encode_group(waiting, offset, 1), offset)
-        return codec.header.key_id
+    def _may_finish(self, file: SnapshotFile) -> bool:
+        """Return whether ``file`` was begun here, with a data key that has not been replaced since.
+        A replaced key is about to be forgotten."""
+        key_id = self.ring.current_id if self.ring else 0
+        is_own = file.is_new and file.path.parent == self.directory
+        return is_own and file.codec.header.key_id == key_id
 
-    def put(self, fd: int, data: bytes, offset: int) -> int:
-        self.files.write(fd, data, offset, sync=False)
-        self.files.sync(fd)
-        return offset + len(data)
+    def remove_partial(self) -> None:
+        """Remove the partial files that a crash has left, while no snapshot is being written."""
+        for name in self.files.list(self.directory):
+            if _NAME.match(name) and name.endswith(".tmp"):
+                remove_file(self.files, self.directory / name)
 
     def before(self, index: int) -> list[tuple[int, int]]:
         """Return (index, term) of the snapshots before ``index``, in order."""
@@ -141,3 +137,8 @@ class SnapshotFiles:
 def snapshot_name(index: int, term: int) -> str:
     """Return a snapshot's file name: ``INDEX-TERM.snap``, in hexadecimal."""
     return f"{index:016x}-{term:016x}.snap"
+
+
+def _read_header(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return file.read(HEADER_BYTES)

@@ -138,7 +138,8 @@ class NodeMachine:
     time."""
 
     def __init__(self, config: NodeConfig, now: float) -> None:
-        self.config: NodeConfig = config
+        # Raft discards the recovered log with the next snapshot, and nothing else may keep it.
+        self.config: NodeConfig = attrs.evolve(config, log=None)
         self.identity: Identity = config.identity
         self.halted: bool = False
         self._rng = Rng(config.seed).child(config.identity.node_id).child(config.incarnation)

@@ -33,7 +33,7 @@ from pyswarm._core.node.members.divergence import DIVERGED
 from pyswarm._core.node.members.membership import member_context, node_of_member
 from pyswarm._core.node.members.upgrade import UndoWindow, name_older_managers
 from pyswarm._core.node.queries.suspects import Suspects
-from pyswarm._core.node.snapshots import SnapshotRestorer, Snapshots, restore
+from pyswarm._core.node.snapshots import DISK_POLL_S, SnapshotRestorer, Snapshots, restore
 from pyswarm._core.node.turns.held_replies import HeldReplies
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import (
@@ -176,7 +176,7 @@ class Manager:
         self._commits = CommitWatch(self.replica, now)
         self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
         self.snapshots: Snapshots = Snapshots(
-            self.replica, out, log.snapshot.index if log.snapshot else 0
+            self.replica, out, log.snapshot, config.begin_snapshot
         )
         self.times: Timings = Timings()
         self._timers = ExpiryTimers()
@@ -350,7 +350,8 @@ class Manager:
 
     def wake_at(self) -> float:
         """Return the monotonic time of the next deadline or tick that has work."""
-        if self.snapshots.taker is not None or self._unapplied:
+        is_taking = self.snapshots.taker is not None
+        if self._unapplied or (is_taking and not self.snapshots.waits_for_disk):
             return self._now
         tick_s, leadership = self.config.tick_s, self.leadership
         idle_ticks = self.replica.quiet_ticks()
@@ -364,6 +365,8 @@ class Manager:
             at = latest
         if self.checks.due_at < at:
             at = self.checks.due_at
+        if is_taking:
+            at = min(at, self._now + DISK_POLL_S)
         if self._reads:
             at = min(at, next(iter(self._reads.values())).deadline)
         if (retry_at := self._pipeline.retry_at) is not None:
@@ -500,7 +503,7 @@ class Manager:
             self._apply_now(ready)
             return
         if ready.restore is not None:
-            self.snapshots.on_restore(ready.restore.index)
+            self.snapshots.on_restore(ready.restore)
         self._unapplied.append(ready)
 
     def _apply_slice(self) -> None:

@@ -4,7 +4,9 @@ The store encodes at most 500 objects in a slice, so that no turn waits long.
 
 A member's snapshot has three stages: it is *taken*, one slice in each step; the disk *saves* it,
 between the log's writes; then it *takes effect*: the log in memory is compacted, and Raft's next
-write (a ``Ready``) marks the saved snapshot as valid on disk, which is a small write.
+write (a ``Ready``) marks the saved snapshot as valid on disk, which is a small write. If the driver
+provides ``StoredChunks``, the chunks go to their file as they are taken or received, and saving
+only completes that file.
 
 A snapshot from the leader is decoded in the same way, one slice in each step. Meanwhile the member
 answers its peers, and keeps its former store.
@@ -12,13 +14,14 @@ answers its peers, and keeps its former store.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from pyswarm._core.node.base.config import RecoveredLog
-from pyswarm._core.node.base.effects import SaveSnapshot
+from pyswarm._core.node.base.effects import ReleaseMemory, SaveSnapshot
 from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.store import SnapshotReader, Store
 from pyswarm.raft import EntryKind, Replica, SlicePacker, Snapshot, unpack_slices
+from pyswarm.raft.snapshot import BeginSnapshot, StoredChunks
 
 STEP_BYTES = 32 * 1024
 """Small slices share a step, up to this size. They are common, because each kind of object has its
@@ -32,30 +35,40 @@ than writing the log."""
 # The maximum size of the entries before a snapshot that are kept for slow followers.
 KEPT_BYTES_MAX = 8 * 1024 * 1024
 
+REMOVED_BYTES_MIN = 8 * 1024 * 1024
+"""A snapshot is also due once this much has been removed, and a third of the state, because the log
+still holds the removed data in memory."""
+
 SAVE_RETRY_S = 10.0  # the delay before a retry if saving failed, as on a full disk
+DISK_POLL_S = 0.005  # how often a paused snapshot checks whether the disk has caught up
 
 
 class SnapshotTaker:
     """A snapshot in progress: call :meth:`step` until it is done."""
 
-    def __init__(self, store: Store, index: int) -> None:
+    def __init__(self, store: Store, index: int, stored: StoredChunks | None = None) -> None:
+        self.stored = stored
         self.index = index  # the last log index that the snapshot covers
         self._slices = iter(store.snapshot().chunks())
         self._packer = SlicePacker()
 
     def step(self) -> bool:
         """Encode one slice, or several small slices. Return True once all slices are encoded."""
-        size = 0
+        size, packer = 0, self._packer
         for slice_ in self._slices:
-            self._packer.add(slice_)
+            packer.add(slice_)
             size += len(slice_)
             if size >= STEP_BYTES:
-                return False
-        return True
+                break
+        is_done = size < STEP_BYTES
+        if self.stored is not None:
+            for chunk in packer.chunks() if is_done else packer._take_full_chunks():
+                self.stored.append(chunk)
+        return is_done
 
     @property
     def chunks(self) -> tuple[bytes, ...]:
-        """All chunks, once the snapshot is complete."""
+        """All chunks, once the snapshot is complete, unless they are ``stored``."""
         return self._packer.chunks()
 
 
@@ -79,8 +92,10 @@ class SnapshotRestorer:
 class Snapshots:
     """Decides when a member takes a snapshot, and tracks the snapshot until it takes effect."""
 
-    def __init__(self, replica: Replica, out: Outbox, index: int) -> None:
-        self.index: int = index  # the last log index that the latest snapshot covers
+    def __init__(
+        self, replica: Replica, out: Outbox, latest: Snapshot | None, begin: BeginSnapshot | None
+    ) -> None:
+        self.index: int = 0  # the last log index that the latest snapshot covers
         self.count: int = 0  # snapshots taken since the start
         self.taker: SnapshotTaker | None = None  # set while a slice is waiting to be encoded
         self._replica = replica
@@ -91,6 +106,19 @@ class Snapshots:
         self._checked_index = -1
         self._keep_entries = 0
         self._size = 0  # the size of the last snapshot that this member took
+        self._peak_state_bytes = 0  # the largest size of the store since the last snapshot began
+        self._follows_removal = False  # whether the next compaction frees removed data
+        self._begin = begin
+        self._stored: StoredChunks | None = None  # the latest snapshot's, until a read fails
+        replica._receive_snapshots_into(begin)
+        if latest is not None:
+            self._set_latest(latest)
+
+    @property
+    def waits_for_disk(self) -> bool:
+        """Whether the snapshot in progress pauses, because its chunks are not written yet."""
+        stored = None if self.taker is None else self.taker.stored
+        return stored is not None and stored.is_behind
 
     def require_at(self, index: int) -> None:
         """Take a snapshot as soon as ``index`` is applied."""
@@ -100,25 +128,40 @@ class Snapshots:
     def work(self, store: Store, now: float) -> None:
         """Begin a snapshot if one is due, or encode the next slice."""
         taker = self.taker
+        if self._stored is not None and self._stored.read_error:
+            error, self._stored = self._stored.read_error, None
+            self._out.observe("snapshot.failed", "error", index=self.index, error=error)
+            self.require_at(self.index + 1)
         if taker is None:
             applied = self._replica.applied_index
             is_new = applied != self._checked_index
             if is_new and self._saving is None and self._is_due(store, applied, now):
-                self.taker = SnapshotTaker(store, applied)
+                self._begin_taking(store, applied)
         elif self._replica.entry(taker.index) is None:  # the leader's snapshot has just arrived
             self.taker = None
-        elif taker.step():
+        elif not self.waits_for_disk and taker.step():
             self.taker = None
-            self._saving = self._replica.snapshot_at(taker.index, taker.chunks)
+            if taker.stored is None:
+                self._saving = self._replica.snapshot_at(taker.index, taker.chunks)
+            else:
+                self._saving = taker.stored.as_snapshot(self._replica.snapshot_at(taker.index, ()))
             settings = store.swarm.spec.raft
             self._keep_entries = settings.log_entries_for_slow_followers
             keep_old = settings.keep_old_snapshots
             self._out.add(SaveSnapshot(self._saving, self._replica.id, keep_old))
 
+    def _begin_taking(self, store: Store, index: int) -> None:
+        head = self._replica.snapshot_at(index, ())
+        self.taker = SnapshotTaker(store, index, None if self._begin is None else self._begin(head))
+        self._follows_removal |= self._has_shrunk(store)
+        self._peak_state_bytes = store.state_bytes
+
     def _is_due(self, store: Store, applied: int, now: float) -> bool:
         if now < self._not_before or not store.has_swarm:
             return False
         self._checked_index = applied  # only a new entry can make a snapshot due
+        if store.state_bytes > self._peak_state_bytes:
+            self._peak_state_bytes = store.state_bytes
         if applied <= self.index:
             return False
         if self._required_index is not None and applied >= self._required_index:
@@ -127,7 +170,12 @@ class Snapshots:
         if not interval:
             return False
         is_large = self._replica.log_size(self.index, applied) > max(LOG_BYTES_MAX, self._size)
-        return is_large or applied >= self.index + interval
+        has_shrunk = self._follows_removal or self._has_shrunk(store)
+        return is_large or has_shrunk or applied >= self.index + interval
+
+    def _has_shrunk(self, store: Store) -> bool:
+        removed_bytes = self._peak_state_bytes - store.state_bytes
+        return removed_bytes > REMOVED_BYTES_MIN and removed_bytes > store.state_bytes // 2
 
     def on_saved(self, index: int, error: str | None, now: float) -> None:
         """Handle the result of saving the snapshot at ``index``. ``error`` is None on success."""
@@ -148,18 +196,23 @@ class Snapshots:
             keep //= 2
         self._replica.compact(snapshot, keep)
         self._size = snapshot.size
-        self._set_index(index)
+        self._set_latest(snapshot)
         self.count += 1
         self._out.observe("log.compacted", index=index, size_bytes=snapshot.size)
+        if self._follows_removal:
+            self._follows_removal = False
+            self._out.add(ReleaseMemory())
 
-    def on_restore(self, index: int) -> None:
-        """Note that the leader's snapshot at ``index`` replaces the whole store."""
+    def on_restore(self, snapshot: Snapshot) -> None:
+        """Note that the leader's snapshot replaces the whole store."""
         self.taker = self._saving = None
-        self._set_index(index)
+        self._set_latest(snapshot)
 
-    def _set_index(self, index: int) -> None:
-        self.index = index
-        if self._required_index is not None and index >= self._required_index:
+    def _set_latest(self, snapshot: Snapshot) -> None:
+        chunks: Sequence[bytes] = snapshot.chunks
+        self.index = snapshot.index
+        self._stored = chunks if isinstance(chunks, StoredChunks) else None
+        if self._required_index is not None and self.index >= self._required_index:
             self._required_index = None
 
 

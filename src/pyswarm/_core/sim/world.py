@@ -53,6 +53,7 @@ from pyswarm._core.node import (
     WrapKeys,
 )
 from pyswarm._core.node.base.config import TICK_S
+from pyswarm._core.node.base.effects import ReleaseMemory
 from pyswarm._core.node.base.messages import JoinReply, JoinRequest
 from pyswarm._core.node.base.record import RECORD, NodeRecord
 from pyswarm._core.node.manager import Manager
@@ -693,6 +694,8 @@ class World:
                 host.disk.save(name, data)
             case SaveSnapshot(snapshot, member_id):
                 self._save_snapshot(host, snapshot.index, member_id)
+            case ReleaseMemory():
+                pass
             case DropLog():
                 host.disk.drop_log()
             case Halted():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 
 import trio
@@ -12,6 +11,7 @@ from pyswarm._core.backups.founding import Empty, Founder, InUse, Restored, in_u
 from pyswarm._core.backups.layout import Codec
 from pyswarm._core.backups.reader import Reader
 from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.host.memory import release_free_memory
 from pyswarm._runtime.backups.object_store import BackupLocation
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Swarm
@@ -33,11 +33,7 @@ def release_store(restored: Restored) -> None:
     """Free the downloaded store before the node builds its own. That happens in another thread, for
     which glibc would not reuse the memory."""
     restored.release_store()
-    if sys.platform == "linux":
-        import ctypes
-
-        if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
-            trim(0)
+    release_free_memory()
 
 
 async def claim_location(

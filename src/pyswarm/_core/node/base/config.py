@@ -20,6 +20,7 @@ from pyswarm.model.requests import RenewLock
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability
 from pyswarm.raft import Entry, HardState, RaftConfig, Snapshot
+from pyswarm.raft.snapshot import BeginSnapshot
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 
@@ -68,6 +69,7 @@ class NodeConfig:
     availability: Availability = Availability.ACTIVE
     managers: tuple[ManagerAddress, ...] = ()
     log: RecoveredLog | None = None
+    begin_snapshot: BeginSnapshot | None = attrs.field(default=None, repr=False, eq=False)
     saved_tasks: Mapping[str, SavedTask] = attrs.field(factory=dict, repr=False)
     tick_s: float = TICK_S
     raft: RaftConfig | None = None

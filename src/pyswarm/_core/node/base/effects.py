@@ -2,7 +2,8 @@
 
 Effects go to another node (``SendTo``), the disk (``PersistLog``, ``SaveSnapshot``, ``SaveBlob``,
 ``DropLog``, ``WrapKeys``), the executor (the agent's ``Perform``), secret drivers
-(``FetchPayloads``), the caller (``Reply``), watchers (``Published``) and the log (``Observed``).
+(``FetchPayloads``), the allocator (``ReleaseMemory``), the caller (``Reply``), watchers
+(``Published``) and the log (``Observed``).
 Every effect except ``Reply`` may be repeated, and only ``Reply`` may be lost.
 """
 
@@ -83,6 +84,11 @@ class SaveBlob(Effect):
 @frozen
 class DropLog(Effect):
     """Delete the log from the disk: this member left the Raft group permanently."""
+
+
+@frozen
+class ReleaseMemory(Effect):
+    """Give free memory back to the operating system, because much has just been freed."""
 
 
 @frozen

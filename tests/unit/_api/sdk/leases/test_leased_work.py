@@ -213,7 +213,8 @@ async def test_an_error_that_no_retry_can_end_fails_the_block(method, error, mon
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("is_closed", [False, True])
 async def test_a_singleton_of_a_stopped_cluster_does_not_try_again(is_closed):
-    cluster = Mock(_closed=Mock(is_set=lambda: is_closed), _backend=Mock(has_stopped=not is_closed))
+    backend = Mock(has_stopped=not is_closed, log_name="node")
+    cluster = Mock(_closed=Mock(is_set=lambda: is_closed), _backend=backend)
     with pytest.raises(trio.TooSlowError), trio.fail_after(9):
         await singletons.Singleton(cluster, "job", None, 9)._stand_by(Unavailable("stopped"))
 
