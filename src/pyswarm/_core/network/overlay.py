@@ -209,16 +209,8 @@ def _rules(view: NetworkView, node_id: str, key: ChangeKey) -> Iterable[Rule]:
             yield from _neighbour(view.network, member)
     elif kind == "service" and (service := view.services.get(id)) is not None and service.address:
         is_v6 = ":" in service.address
-        tasks = [task for task in view.tasks_of(id) if task.host]
-        ready = view.reached([task for task in tasks if task.takes_traffic])
-        serving = {task.id: None for task in ready}
-        targets: list[str] = []
-        leaving: list[str] = []
-        for task in tasks:
-            of_family = [address for address in task.addresses if (":" in address) is is_v6]
-            (targets if task.id in serving else leaving).extend(of_family)
         yield OwnAddress(network_id, f"{service.address}/{128 if is_v6 else 32}")
-        yield LoadBalancingRule(network_id, service.address, tuple(targets), tuple(leaving))
+        yield LoadBalancingRule(network_id, service.address, *view.backends(id, is_v6=is_v6))
 
 
 def _segment(view: NetworkView, local_member: NetworkMember) -> Iterable[Rule]:

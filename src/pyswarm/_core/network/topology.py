@@ -6,6 +6,7 @@ members, their addresses and hosts, and the services that have a virtual IP ther
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable
 
 import attrs
@@ -16,6 +17,15 @@ from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 ChangeKey = tuple[str, str, str]
 """Identifies the object that a change concerns, as (network id, kind, id). The kind is ``network``,
 ``member`` or ``service``."""
+
+
+@attrs.define(eq=False)
+class _Backends:
+    """The addresses of one family that a service's tasks have, sorted, by each task's condition."""
+
+    reached: list[str] = attrs.field(factory=list)
+    lost: list[str] = attrs.field(factory=list)
+    idle: list[str] = attrs.field(factory=list)  # of tasks that take no traffic
 
 
 @attrs.define(eq=False)
@@ -32,6 +42,9 @@ class NetworkView:
     nodes: dict[str, NetworkMember] = attrs.field(factory=dict)
     """The members that are nodes."""
     _of_service: dict[str, dict[str, None]] = attrs.field(factory=dict)
+    _backends: dict[tuple[str, bool], _Backends] = attrs.field(factory=dict)
+    """By service and ``is_v6``. It is kept up to date, so that one task's change costs the same in
+    a service of any size."""
 
     def tasks_of(self, service_id: str) -> list[NetworkMember]:
         """Return the tasks of a service that are on this network, sorted by id."""
@@ -42,12 +55,49 @@ class NetworkView:
         because a wrong ping result must not stop a service."""
         return [task for task in tasks if task.node_id not in self.lost] or tasks
 
+    def backends(self, service_id: str, *, is_v6: bool) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return the addresses of a service's tasks that get new connections, chosen as in
+        :meth:`reached`, and those of its other tasks."""
+        backends = self._backends.get((service_id, is_v6)) or _Backends()
+        if backends.reached:
+            return tuple(backends.reached), tuple(sorted(backends.idle + backends.lost))
+        return tuple(backends.lost), tuple(backends.idle)
+
+    def _backend_lists(self, task: NetworkMember) -> Iterable[tuple[list[str], str]]:
+        """Yield each address of a task, after the list that it belongs in."""
+        for address in task.addresses if task.host else ():
+            backends = self._backends.setdefault((task.service_id, ":" in address), _Backends())
+            if not task.takes_traffic:
+                yield backends.idle, address
+            else:
+                yield backends.lost if task.node_id in self.lost else backends.reached, address
+
+    def _lose(self, lost: frozenset[str]) -> list[NetworkMember]:
+        """Set the unreachable nodes; return the tasks that this concerns."""
+        changed = lost ^ self.lost
+        tasks = [one for one in self.members.values() if one.service_id and one.node_id in changed]
+        for task in tasks:
+            self._remove_backend(task)
+        self.lost = lost
+        for task in tasks:
+            self._add_backend(task)
+        return tasks
+
+    def _add_backend(self, task: NetworkMember) -> None:
+        for addresses, address in self._backend_lists(task):
+            insort(addresses, address)
+
+    def _remove_backend(self, task: NetworkMember) -> None:
+        for addresses, address in self._backend_lists(task):
+            del addresses[bisect_left(addresses, address)]
+
     def _put(self, member: NetworkMember) -> str:
         """Store a member; return the id of the service that its old version belonged to."""
         old_service_id = self._drop(member.id)
         self.members[member.id] = member
         if member.service_id:
             self._of_service.setdefault(member.service_id, {})[member.id] = None
+            self._add_backend(member)
         elif member.id == member.node_id:
             self.nodes[member.id] = member
         return old_service_id
@@ -59,8 +109,11 @@ class NetworkView:
             return ""
         tasks = self._of_service[old.service_id]
         del tasks[id]
+        self._remove_backend(old)
         if not tasks:
             del self._of_service[old.service_id]
+            for is_v6 in (False, True):
+                self._backends.pop((old.service_id, is_v6), None)
         return old.service_id
 
     def _learn(self, update: NetworkNews) -> Iterable[tuple[str, str]]:
@@ -113,11 +166,8 @@ class NetworksView:
         self._lost = {False: lost, True: lost if encrypted is None else encrypted}
         touched: dict[ChangeKey, None] = {}
         for id, network in self.networks.items():
-            lost = self._lost[network.network.is_encrypted]
-            changed, network.lost = lost ^ network.lost, lost
-            for member in network.members.values():
-                if member.service_id and member.node_id in changed:
-                    touched[id, "service", member.service_id] = None
+            for task in network._lose(self._lost[network.network.is_encrypted]):
+                touched[id, "service", task.service_id] = None
         return tuple(touched)
 
     def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[ChangeKey, ...]:
