@@ -53,7 +53,7 @@ class NetworkCheck:
         node = self._node
         if now - self._checked_at >= CHECK_EVERY_S:
             self._checked_at = now
-            self._faults = [("network", problem) for problem in self._lost_addresses()]
+            self._faults = list(self._lost_addresses())
             self._faults += [(SUBNET_OVERLAP, problem) for problem in self._hidden_hosts(now)]
             if (manager := node.machine.manager) is not None and node.halted is None:
                 links = (*self._unreached_voters(manager), *self._cut_off_nodes(manager))
@@ -77,8 +77,9 @@ class NetworkCheck:
             options[split(endpoint.addr).host] = "advertise_addr"
         return {host: option for host, option in options.items() if host}
 
-    def _lost_addresses(self) -> Iterator[str]:
+    def _lost_addresses(self) -> Iterator[tuple[str, str]]:
         machine = self._node.machine
+        is_alone = machine.manager is not None and machine.manager.store.count("node") == 1
         for host, option in self._addresses().items():
             # Without a free file descriptor, no address seems to be local.
             if host not in self._own_hosts or is_local_address(host) or not interfaces():
@@ -87,7 +88,11 @@ class NetworkCheck:
             is_fixed = machine.manager is not None and not replica_policy(machine.agent.description)
             if option == "advertise_addr" and is_fixed:
                 remedy = MOVED_HINT.format(host)
-            yield f"its host no longer has the address {host} ({option}); {remedy}"
+            loss = f"its host no longer has the address {host} ({option})"
+            if is_alone and host != publish_addr_of(machine.agent.description):
+                yield LINK, f"{loss}, which matters only if other nodes are to join; then {remedy}"
+            else:
+                yield "network", f"{loss}; {remedy}"
 
     def _hidden_hosts(self, now: float) -> list[str]:
         """Describe the networks of this node's tasks that overlap a subnet of the host, or contain

@@ -1,5 +1,6 @@
 """A filling disk is announced, and a full one loses no output silently."""
 
+import os
 import subprocess
 
 import pytest
@@ -8,7 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from pyswarm import Cluster
 from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
-from pyswarm._io.ioutil.host.disk_space import FILLING, FULL, DiskSpace
+from pyswarm._io.ioutil.host.disk_space import FILLING, FULL, DiskSpace, measure
 from pyswarm.executors import ProcessExecutor
 from support.fake_engine import FakeEngine
 
@@ -29,6 +30,17 @@ GB = 10**9
 )
 def test_a_shortage_needs_both_a_small_share_and_a_small_amount(space, filling, full):
     assert (space.shortage(FILLING), space.shortage(FULL)) == (filling, full)
+
+
+@pytest.mark.parametrize(
+    ("free", "is_writable", "full"), [(-1, False, ""), (0, True, ""), (0, False, "inodes")]
+)
+def test_cephfs_is_not_full_although_it_reports_no_free_inodes(
+    tmp_path, monkeypatch, free, is_writable, full
+):
+    answer = os.statvfs_result((4096, 4096, 1 << 28, 1 << 27, 1 << 27, 28_000, free, free, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda path: answer)
+    assert measure(str(tmp_path / ("" if is_writable else "missing"))).shortage(FULL) == full
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+import tempfile
 
 import attrs
 
@@ -56,4 +57,17 @@ def measure(path: str) -> DiskSpace | None:
     except OSError:
         return None
     sizes = info.f_bavail * info.f_frsize, info.f_blocks * info.f_frsize
-    return DiskSpace(*sizes, info.f_favail, info.f_files, bool(info.f_flag & os.ST_RDONLY))
+    # CephFS reports the number of its files as the total, and -1 or 0 as free.
+    is_unlimited = not 0 <= info.f_favail <= info.f_files
+    if info.f_files and not info.f_favail:
+        is_unlimited = _can_create_file(path)
+    inodes = (0, 0) if is_unlimited else (info.f_favail, info.f_files)
+    return DiskSpace(*sizes, *inodes, bool(info.f_flag & os.ST_RDONLY))
+
+
+def _can_create_file(path: str) -> bool:
+    try:
+        tempfile.TemporaryFile(dir=path).close()
+    except OSError:
+        return False
+    return True
