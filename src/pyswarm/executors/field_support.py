@@ -15,6 +15,7 @@ import attrs
 from pyswarm._base.exports import exported_by
 from pyswarm._core.agent.abilities import DeclaresFields
 from pyswarm.errors import TaskRejected
+from pyswarm.executors.blame import explained_by_spec
 from pyswarm.model.probes import is_probe
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
@@ -184,6 +185,7 @@ SEE_TABLE = "see docs/reference/executors.md"
 NEEDS_ROOT = "this node lacks the root privileges that this requires"
 
 
+@explained_by_spec()
 def reject_unsupported(
     container: ContainerSpec, table: Mapping[str, Support], *, confined: bool = True
 ) -> None:

@@ -83,8 +83,10 @@ class ExecutorGuard:
             await self._executor.prepare(task)
 
     async def pull_for_update(self, task: Task, image: str, auth: str) -> None:
-        """Pull the image of a task that waits for room, if the executor has images."""
-        if pull := getattr(self._executor, "_pull_for_update", None):
+        """Pull the image of a task that waits for room, if the executor has images. A custom
+        ``prepare`` may change the image or its login, so its executor pulls only in that call."""
+        pull = getattr(self._executor, "_pull_for_update", None)
+        if pull is not None and _has_own_prepare(self._executor):
             with self._watch_task("prepare", inf, task.name):
                 await pull(image, auth)
 
@@ -182,3 +184,10 @@ class ExecutorGuard:
             self.faults.note_failure(PLUGIN, f"{method}() raised {type(error).__name__}", subject)
             raise
         self.faults.clear(PLUGIN, subject)
+
+
+def _has_own_prepare(executor: Executor) -> bool:
+    """Return whether an executor's ``prepare`` is that of the class that knows how to pull."""
+    kinds = map(vars, type(executor).__mro__)
+    own = [members.get("prepare") for members in kinds if "_pull_for_update" in members]
+    return getattr(executor.prepare, "__func__", None) in own

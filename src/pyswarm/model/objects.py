@@ -305,6 +305,8 @@ class TaskStatus(Serializable):
     """The exit code, once the task has ended."""
     ports: tuple[PortConfig, ...] = ()
     """The host ports that were opened for it."""
+    is_spec_error: bool = attrs.field(default=False, metadata=since(11))
+    """Whether it could not start because of something that its spec asks of the node."""
 
 
 @value
@@ -442,6 +444,9 @@ class Task(Serializable):
     pull_node: str = attrs.field(default="", metadata=since(10))
     """The node of the task that it ``replaces``, for as long as that task keeps running because
     this one may lack its image. That node pulls the image while this task has no node."""
+    is_spec_error: bool = attrs.field(default=False, metadata=since(11))
+    """Whether it could not start because of something that its spec asks of the node, such as a
+    mount, a user, a directory or a port. That does not count against the node."""
 
     @property
     def name(self) -> str:
@@ -483,6 +488,7 @@ class Task(Serializable):
             self.pid,
             self.exit_code,
             self.port_status,
+            self.is_spec_error,
         )
 
 
@@ -564,6 +570,9 @@ class FailedStart:
     """The cluster time of the failure."""
     starts_elsewhere: bool = False
     """Whether another node has started such a task, so that this node is to blame."""
+    excused: tuple[str, ...] = attrs.field(default=(), metadata=since(11))
+    """In the record of a sickness that has expired, the services that have caused it. Their further
+    failures prove nothing new."""
 
 
 @value

@@ -14,7 +14,8 @@ from pyswarm.model.specs import TaskSpec
 from pyswarm.model.strings import abridged
 
 SICKNESS_FORMAT = 10  # the format that stores failed starts
-SERVICES_MIN = 2  # the trouble of one service may be its own, such as a missing directory
+SPEC_ERRORS_FORMAT = 11  # the format that stores `is_spec_error` and `excused`
+SERVICES_MIN = 2  # the trouble of one service may be its own, even if no mark says so
 
 REJECTABLE = (
     *("image", "user", "groups", "dir", "mounts", "hostname", "hosts", "read_only", "tty"),

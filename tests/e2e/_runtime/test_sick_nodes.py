@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import pytest
 import trio
@@ -33,13 +34,14 @@ class Trouble:
 
     def __init__(self):
         self.errors, self.rejections, self.kind = {}, 0, TaskRejected
+        self.prefix = ""  # only the services whose names begin with it are rejected
 
     def executor(self, name):
         trouble = self
 
         class Executor(CallableExecutor):
             async def prepare(self, task):
-                if name in trouble.errors:
+                if name in trouble.errors and task.task.service_name.startswith(trouble.prefix):
                     trouble.rejections += 1
                     raise trouble.kind(trouble.errors[name])
                 await super().prepare(task)
@@ -164,6 +166,31 @@ async def test_a_job_alone_loses_few_tasks_and_a_relapse_costs_one():
         trouble.rejections = 0
         web = await cluster.services.create("web", image="serve")
         assert not await on_sick_node(cluster, web) and trouble.rejections == 1
+
+
+async def test_a_failure_that_the_spec_explains_steers_only_its_own_service():
+    async with swarm_of() as (cluster, trouble):
+        trouble.errors[SICK], trouble.prefix = "no such directory", "mounts"
+        trouble.kind = partial(TaskRejected, details={"cause": "spec"})
+        for name in "mounts-a", "mounts-b":
+            service = await cluster.services.create(name, image="serve", replicas=3)
+            assert not await on_sick_node(cluster, service) and not await reports(cluster)
+            failed = [task for task in await service.tasks() if task.err]
+            assert failed and all(task.is_spec_error for task in failed)
+        assert trouble.rejections <= 3
+        assert await on_sick_node(cluster, await cluster.services.create("web", image="serve"))
+
+
+async def test_the_services_that_made_a_working_node_sick_do_not_keep_it_so():
+    async with swarm_of(2) as (cluster, trouble):
+        trouble.errors[SICK], trouble.prefix = "no such device", "agent"
+        for name in "agent-a", "agent-b":
+            await cluster.services.create(name, image="serve", mode="global", restart_delay=45)
+        await trio.sleep(10)
+        assert await reports(cluster)
+        await trio.sleep(400)
+        assert not await reports(cluster)
+        assert await on_sick_node(cluster, await cluster.services.create("web", image="serve"))
 
 
 async def test_a_node_stays_sick_when_the_report_of_its_failing_executor_expires():

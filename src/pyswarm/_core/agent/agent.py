@@ -62,7 +62,7 @@ class Agent:
     ) -> None:
         self.node_id = node_id
         self._reporter = Reporter()
-        self._worker = Worker(description, saved or {}, self._reporter)
+        self._worker = Worker(description, saved or {}, self._reporter, lambda: self.trust.format)
         self._session = AgentSession(
             description, rng.child("session"), self._worker.dependencies.ids
         )

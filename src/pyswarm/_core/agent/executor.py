@@ -41,6 +41,9 @@ from pyswarm.model.specs import ContainerSpec, PortConfig
 STOP_GRACE_SECONDS = 10.0  # the default time that a task may take to stop, as in Docker
 Stream = Literal["stdout", "stderr"]
 
+SPEC_ERROR: Mapping[str, object] = {"cause": "spec"}
+"""The ``details`` of an error that the task's spec explains."""
+
 
 @exported_by("pyswarm.executors")
 @attrs.frozen
@@ -264,7 +267,8 @@ class Executor(Protocol):
 
     The operations raise :class:`TaskRejected`, :class:`TaskFailed`, :class:`TaskGone` (for an
     unknown task, but never from ``remove``) and :class:`TemporaryFailure`. Any other exception
-    counts as :class:`TaskFailed`.
+    counts as :class:`TaskFailed`. If only this task's spec keeps it from starting here, pass
+    ``details={"cause": "spec"}``, so that the node is not taken for sick.
     """
 
     def describe(self) -> NodeDescription:

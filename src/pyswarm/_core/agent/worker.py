@@ -13,7 +13,7 @@ whatever its exit code, so it is FAILED with "node restarted" too.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import attrs
 
@@ -28,7 +28,7 @@ from pyswarm._core.agent.events import (
     SavedTask,
     SaveTask,
 )
-from pyswarm._core.agent.executor import Exited
+from pyswarm._core.agent.executor import SPEC_ERROR, Exited
 from pyswarm._core.agent.files import Dependencies
 from pyswarm._core.agent.progress import (
     STEPS,
@@ -52,6 +52,7 @@ from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.objects import NodeDescription, Task, TaskStatus
 from pyswarm.model.session import Assignments, Driven
+from pyswarm.model.sickness import SPEC_ERRORS_FORMAT
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import TaskState
 
@@ -94,8 +95,13 @@ class Worker:
     :meth:`take` returns the operations and writes that the events have caused."""
 
     def __init__(
-        self, description: NodeDescription, saved: Mapping[str, SavedTask], reporter: Reporter
+        self,
+        description: NodeDescription,
+        saved: Mapping[str, SavedTask],
+        reporter: Reporter,
+        format: Callable[[], int],
     ) -> None:
+        self._format = format  # of the swarm
         self.description = description
         self.dependencies: Dependencies = Dependencies()
         self._reporter = reporter
@@ -306,6 +312,7 @@ class Worker:
             try:
                 files = self.dependencies.files_of(local.task)
             except TaskRejected as error:
+                error.details.update(SPEC_ERROR)  # only this task needs these files
                 if local.resumed and not self._sessions:
                     self._retries.set(local.task.id, now + FILES_TIMEOUT_SECONDS)
                 else:
@@ -382,6 +389,9 @@ class Worker:
         local.status = after_failure(
             local.status, NODE_RESTARTED if gone else format_error(error), code, note
         )
+        # An older leader could not read a status with the mark.
+        if SPEC_ERROR.items() <= error.details.items() and self._format() >= SPEC_ERRORS_FORMAT:
+            local.status = attrs.evolve(local.status, is_spec_error=True)
 
     def _resume_with_files(self, now: float) -> None:
         """Continue resumed tasks whose secrets a session has sent again."""

@@ -1,9 +1,15 @@
 """Records on each node the tasks that it could not start, for :mod:`pyswarm.model.sickness`.
 
 The tasks themselves cannot show that, because those of ``run`` and ``call`` are deleted at once.
-A failure counts against its node only when another node starts such a task. A node's records end
-when it starts any task, when it returns or its disk recovers, or after five minutes.
+A failure that the task's spec explains is not recorded. Any other counts against its node only when
+another node starts such a task. A node's records end when it starts any task, when it returns or
+its disk recovers, or after five minutes.
+
 A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
+A sick node gets no task whose start could clear it, so the services that have made it sick must
+not keep it so. They are *excused*: their failures neither extend the sickness nor bring it back,
+and only steer their own tasks. Work that such a failure could end for good is never excused,
+because only the sickness keeps the rest of its queue away from a node that is really broken.
 """
 
 from __future__ import annotations
@@ -14,24 +20,27 @@ from collections.abc import Iterable, Sequence
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
-from pyswarm._core.orchestrator.task import may_hold_node
+from pyswarm._core.orchestrator.task import DEFAULT_POLICY, may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.backoff import DRIVER_ERROR, ended_by_itself
+from pyswarm.model.label_settings import may_retry
 from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.sickness import (
     SERVICES_MIN,
     SICKNESS_FORMAT,
+    SPEC_ERRORS_FORMAT,
     disk_fault,
     observed_sickness,
     program_of_run,
 )
-from pyswarm.model.states import NodeState, TaskState
+from pyswarm.model.states import NodeState, RestartCondition, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
+EXCUSED_MAX = 50
 RECENT_S = 60.0  # an older start elsewhere proves nothing, since a shared cause may be newer
 PROBATION, PROBATION_S = "probation", 3600.0  # the `program` and lifetime of its record
 ATTEMPTS_MAX = 3  # with those of a second service, at most five tasks fail before a node is sick
@@ -69,16 +78,27 @@ class FailedStarts:
         for node in filter(None, map(tx.node, self._expiries.pop_due(now))):
             kept = tuple([record for record in node.failed_starts if _end_of(record) > now])
             if observed_sickness(node) and not observed_sickness(replace(node, failed_starts=kept)):
-                kept = (FailedStart("earlier services", PROBATION, "", now, True),)
+                excused = _excused(node)[-EXCUSED_MAX:] if tx.format >= SPEC_ERRORS_FORMAT else ()
+                kept = (FailedStart("earlier services", PROBATION, "", now, True, excused),)
             self._write(tx, node, kept)
 
     def _on_outcome(self, tx: Transaction, task: Task) -> None:
         if _has_started(task):
             if len(self._expiries) and task.spec.container is not None:
                 self._on_start(tx, task)
-        elif _may_blame_node(task) and (node := tx.node(task.node_id)):  # noqa: SIM102
-            if tx.has_swarm and tx.format >= SICKNESS_FORMAT:
+        elif _may_be_local(task) and not task.is_spec_error and (node := tx.node(task.node_id)):
+            if _is_excused(task, node):
+                self._extend_probation(tx, node)
+            elif tx.has_swarm and tx.format >= SICKNESS_FORMAT:
                 self._on_failure(tx, node, task)
+
+    def _extend_probation(self, tx: Transaction, node: Node) -> None:
+        """Remember the excused services for as long as they fail, with few writes."""
+        records = [
+            replace(one, at=tx.now) if one.excused and one.at < tx.now - PROBATION_S / 2 else one
+            for one in node.failed_starts
+        ]
+        self._write(tx, node, records)
 
     def _on_start(self, tx: Transaction, task: Task) -> None:
         program = _program_of(task)
@@ -157,12 +177,41 @@ class FailedStarts:
 
 def is_suspect(view: Reader, task: Task, failed: int) -> bool:
     """Return whether a task's node could not start it, and has either ``failed`` its slot several
-    times, or could not start the task of another service."""
+    times, lacks something that its spec needs, or could not start the task of another service."""
     node = view.node(task.node_id)
-    if node is None or _has_started(task) or not _may_blame_node(task):
+    if node is None or _has_started(task) or not _may_be_local(task):
         return False
     has_others = any(record.service != task.service_name for record in node.failed_starts)
-    return has_others or failed >= ATTEMPTS_MAX
+    return task.is_spec_error or has_others or failed >= ATTEMPTS_MAX
+
+
+def _is_excused(task: Task, node: Node) -> bool:
+    return not _may_be_lost(task) and _source_of(_program_of(task)) in _excused(node)
+
+
+def _may_be_lost(task: Task) -> bool:
+    """Return whether a task belongs to a run or a replicated job whose attempts are limited."""
+    if KEEP_OUTPUT in task.service_labels:
+        return True
+    policy = task.spec.restart or DEFAULT_POLICY
+    is_limited = policy.condition is RestartCondition.NONE or policy.max_attempts > 0
+    is_final = not may_retry(task.service_labels, task.exit_code)
+    return task.is_in_replicated_job and (is_limited or is_final)
+
+
+def _excused(node: Node) -> tuple[str, ...]:
+    """Return the sources of the failures for which a node is sick, or was before its probation."""
+    sources = [source for record in node.failed_starts for source in record.excused]
+    if observed_sickness(node):
+        blamed = (one.program for one in node.failed_starts if one.starts_elsewhere)
+        sources += (_source_of(program) for program in blamed if program != PROBATION)
+    return tuple(dict.fromkeys(sources))
+
+
+def _source_of(program: str) -> str:
+    """Return the id of a program's service, since a rerun changes the spec's version."""
+    service_id, _, _ = program.partition(" ")
+    return service_id
 
 
 def _end_of(record: FailedStart) -> float:
@@ -174,7 +223,8 @@ def _has_started(task: Task) -> bool:
     return bool(task.running_at) or task.state is TaskState.COMPLETE or task.err.startswith(EXITED)
 
 
-def _may_blame_node(task: Task) -> bool:
+def _may_be_local(task: Task) -> bool:
+    """Return whether another node could do better with a task that did not start."""
     if not ended_by_itself(task) or task.is_timed_out or task.spec.container is None:
         return False
     return task.exit_code not in CANNOT_EXECUTE and not NOT_THE_NODE.match(task.err)

@@ -25,6 +25,7 @@ from pyswarm._io.docker_client.engine import (
 from pyswarm._io.docker_client.output import seconds
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import Unavailable
+from pyswarm.executors.blame import details_of_refusal
 from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND
 from pyswarm.executors.container.field_support import dropped_limits
 from pyswarm.executors.container.healthchecks import (
@@ -117,7 +118,8 @@ class TaskContainer:
             state = fields(await self.inspect(), "State")
             implied = (code for end, code in START_ERRORS.items() if refusal.message.endswith(end))
             code = int(state.get("ExitCode") or next(implied, 0))
-            raise TaskFailed(refusal.message, exit_code=code) from None
+            cause = details_of_refusal(refusal.message, refusal.status)
+            raise TaskFailed(refusal.message, exit_code=code, details=cause) from None
         mounted()
         details = await self._inspect_started()
         self.started = start_status(details)

@@ -17,6 +17,7 @@ from pyswarm._core.agent import (
 )
 from pyswarm._io.docker_client.engine import EngineRefusal, fields
 from pyswarm.errors import Unavailable
+from pyswarm.executors.blame import details_of_refusal
 from pyswarm.executors.container.ports import host_ports
 
 OUT_OF_MEMORY = "out of memory"
@@ -66,7 +67,8 @@ def engine_errors(kind: type[TaskRejected] | type[TaskFailed]) -> Iterator[None]
     except (TaskFailed, TaskRejected, TaskGone, TemporaryFailure):
         raise
     except EngineRefusal as refusal:
-        raise kind(refusal.message) from refusal
+        details = details_of_refusal(refusal.message, refusal.status)
+        raise kind(refusal.message, details=details) from refusal
     except Unavailable as error:
         raise TemporaryFailure(error.message, hint=error.hint) from error
 

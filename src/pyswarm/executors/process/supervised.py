@@ -20,7 +20,7 @@ import attrs
 import trio
 
 from pyswarm._base.backoff import backoffs
-from pyswarm._core.agent.executor import Exited, TaskContext
+from pyswarm._core.agent.executor import SPEC_ERROR, Exited, TaskContext
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.process_table import kill_rest
 from pyswarm._io.ioutil.thread import run_in_own_thread
@@ -422,13 +422,18 @@ class ProcessTask:
     files: Sequence[str] = ()  # the host paths of its secrets and configs
 
 
+STEPS_OF_SPEC = ("oom_score_adj", "spec", "limits", "chdir", "user")
+"""The steps of a start that apply a setting of the task, rather than what every task needs."""
+
+
 def start_error(launch: Launch, step: str, number: int, detail: str) -> TaskFailed:
     """Return the error of a task that could not start, with Docker's messages and exit codes."""
     code = DID_NOT_START
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
     reason = describe_step_error(step, number, launch.argv[0], launch.directory, detail)
-    return TaskFailed(f"starting container failed: {reason}", exit_code=code)
+    details = SPEC_ERROR if step in STEPS_OF_SPEC else None
+    return TaskFailed(f"starting container failed: {reason}", exit_code=code, details=details)
 
 
 def probe_output_text(launch: Launch, code: int, output: str) -> str:

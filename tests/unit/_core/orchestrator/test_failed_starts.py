@@ -3,8 +3,9 @@
 import pytest
 
 from pyswarm._core.orchestrator.failed_starts import FailedStarts, is_suspect
-from pyswarm.model import NodeState, Task, TaskSpec, TaskState, replace
+from pyswarm.model import NodeState, RestartPolicy, Task, TaskSpec, TaskState, replace
 from pyswarm.model.faults import fault_labels
+from pyswarm.model.label_settings import RETRY_EXIT_CODES
 from pyswarm.model.sickness import observed_sickness
 from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
@@ -173,6 +174,49 @@ def test_one_failure_makes_a_node_sick_again_for_an_hour_after_it_was_sick(nodes
     assert not observed_sickness(nodes.store.node("n1"))
     nodes.fail("cache")
     assert bool(observed_sickness(nodes.store.node("n1"))) is is_sick
+
+
+def test_a_failure_that_the_spec_explains_is_not_recorded_but_steers_at_once(nodes):
+    task = nodes.fail("web", is_spec_error=True)
+    assert not nodes.records() and is_suspect(nodes.store, task, failed=1)
+
+
+def job_with(**restart):
+    spec = replace(make_spec().task, restart=RestartPolicy(**restart))
+    return {"is_in_replicated_job": True, "spec": spec}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_sick"),
+    [
+        ({}, False),
+        ({"spec_version": 2}, False),
+        (job_with(), False),
+        (job_with(condition="none"), True),
+        (job_with(max_attempts=3), True),
+        ({**job_with(), "service_labels": {RETRY_EXIT_CODES: "75"}}, True),
+    ],
+)
+def test_a_service_renews_its_own_verdict_only_if_it_could_lose_work(nodes, fields, is_sick):
+    nodes.blame("web", "db")
+    nodes.run(301)
+    nodes.fail("web", **fields)
+    assert bool(observed_sickness(nodes.store.node("n1"))) is is_sick
+
+
+def test_services_stay_excused_for_as_long_as_they_fail(nodes):
+    nodes.blame("web", "db")
+    for _ in range(8):
+        nodes.run(1000)
+        nodes.blame("web", "db")
+        assert not observed_sickness(nodes.store.node("n1"))
+
+
+def test_nobody_is_excused_in_the_store_before_the_swarm_has_moved_to_format_11(nodes):
+    nodes.turn(lambda tx: tx.update(replace(tx.swarm, format=10), WHY))
+    nodes.blame("web", "db")
+    nodes.run(301)
+    assert [one.excused for one in nodes.store.node("n1").failed_starts] == [()]
 
 
 def test_the_records_end_when_the_node_returns(nodes):

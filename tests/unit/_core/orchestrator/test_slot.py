@@ -193,6 +193,16 @@ def test_a_pull_that_fails_on_a_drained_node_is_repeated_only_after_the_restart_
     assert again.start_after == again.created_at + 5
 
 
+def test_a_pull_that_fails_on_a_node_that_the_new_spec_excludes_is_no_failure():
+    world, [old], _ = pulling_in_every_slot(1, FailureAction.PAUSE)
+    world.change(WEB, image="app:3", placement=Placement(constraints=("node.labels.cpu==arm",)))
+    pulling = Slot.of(world.store, old).candidate
+    refusal = TaskStatus(TaskState.REJECTED, err="no matching manifest")
+    world.turn(lambda tx: record_pull(tx, tx.task(pulling.id), refusal))
+    assert Slot.of(world.store, old).live == [waiting := world.store.task(pulling.id)]
+    assert waiting.state is TaskState.PENDING
+
+
 def test_a_member_that_has_not_started_leaves_a_drained_node_once_its_gang_stops_serving():
     world = ReconcilerHarness(2)
     labels = {MAX_UNAVAILABLE: "1", "pyswarm.scheduling.gang": "true"}

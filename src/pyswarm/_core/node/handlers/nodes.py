@@ -16,6 +16,7 @@ from typing import TypeVar
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import check_version
+from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.orchestrator.orphan import orphan_tasks
 from pyswarm._core.orchestrator.slot import HandoverEvent, Slot, advance_handover
 from pyswarm._core.orchestrator.spec_history import judge_earlier_spec
@@ -278,7 +279,10 @@ def record_statuses(tx: Transaction, request: RecordStatuses, context: Context) 
 
 def record_pull(tx: Transaction, task: Task, status: TaskStatus) -> None:
     """Write the outcome of a pull task to the task that waits for it."""
-    if status.state is TaskState.READY:
+    # A node that the new spec excludes may lack the image for that very reason, such as its CPU.
+    node, constraints = tx.node(task.pull_node), task.spec.placement.constraints
+    is_excluded = node is not None and not meets_constraints(node, constraints)
+    if status.state is TaskState.READY or (status.state is TaskState.REJECTED and is_excluded):
         pulled = advance_handover(tx, Slot.of(tx, task), task, HandoverEvent.PULLED)
         tx.update(pulled, Reason("image-pulled"))
     elif status.state is TaskState.REJECTED:
@@ -311,6 +315,7 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
         pid=status.pid,
         exit_code=status.exit_code,
         port_status=status.ports,
+        is_spec_error=status.is_spec_error,
         applied_at=tx.now,
         applied_by=applied_by,
         running_at=running_at,

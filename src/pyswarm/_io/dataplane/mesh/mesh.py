@@ -28,6 +28,7 @@ import trio
 
 from pyswarm._core.agent import Agent, Executor
 from pyswarm._core.agent.abilities import ReachesTasks
+from pyswarm._core.agent.executor import SPEC_ERROR
 from pyswarm._core.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm._core.network.loopback_rules import LoopbackListener, LoopbackRules
 from pyswarm._core.network.proxy_protocol import version_on_host
@@ -339,7 +340,7 @@ class Mesh:
         applies to the ports that its service is known to bind, and to published ports that a failed
         task of the service may have tried to bind."""
         if IS_WINDOWS and self.is_on and task.endpoint is not None and task.endpoint.ports:
-            raise TaskRejected(NEEDS_UNIX)
+            raise TaskRejected(NEEDS_UNIX, details=SPEC_ERROR)
         wildcard_ports = self._loopback_rules.wildcard_ports if self.shares_host else {}
         ports = frozenset(wildcard_ports.get(task.service_id, ()))
         contested = await self._contested_ports(task)

@@ -23,7 +23,7 @@ import trio
 
 from pyswarm._core.agent import Agent, NetworksChanged
 from pyswarm._core.agent.abilities import JoinsNetworks
-from pyswarm._core.agent.executor import Attachment
+from pyswarm._core.agent.executor import SPEC_ERROR, Attachment
 from pyswarm._core.network import NetworksView, difference, overlay_rules
 from pyswarm._core.network.overlay import Rule, Segment, mac_of, with_prefix
 from pyswarm._core.network.paths import OverlayPaths
@@ -442,7 +442,8 @@ class TaskNetworks:
             if view is not None and view.network.is_encrypted and not self._key:
                 name = view.network.spec.name
                 raise TaskRejected(
-                    f"network {name} is encrypted, and the kernel of this node has no WireGuard"
+                    f"network {name} is encrypted, and the kernel of this node has no WireGuard",
+                    details=SPEC_ERROR,
                 )
         pending_ids: list[str] = []
         with trio.move_on_after(KNOWN_WITHIN_S):
