@@ -422,6 +422,23 @@ async def test_the_report_names_the_limit_that_few_files_have_lowered(monkeypatc
 
 
 @pytest.mark.virtual_time
+async def test_the_shares_of_many_tasks_do_not_use_up_the_nodes_files(monkeypatch) -> None:
+    monkeypatch.setattr(places.open_files, "reserve", lambda: 32)
+    node = NameServer(names(), Upstream())
+    async with trio.open_nursery() as nursery:
+        tasks = [Task(node, nursery) for _ in range(8)]
+        for _ in range(5):
+            for task in tasks:
+                task.ask("a.silent.example", 4)
+            await trio.sleep(1)
+        assert sum(task.upstream.pending for task in tasks) <= 2 * 32
+        other = Task(node, nursery)
+        other.ask("good.example", 20)
+    assert len(other.answered_after) == 20 and max(other.answered_after) < 0.1
+    assert not node._forwarded.clients
+
+
+@pytest.mark.virtual_time
 async def test_a_task_that_fills_the_pool_of_its_node_delays_no_other(node) -> None:
     async with trio.open_nursery() as nursery:
         Task(node, nursery).ask("a.silent.example", 60)

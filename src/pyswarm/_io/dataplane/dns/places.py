@@ -34,11 +34,19 @@ class Pool:
     limit: Limit
     observe: Observe
     taken: int = 0
+    clients: int = 0  # those that hold places
 
     @property
     def size(self) -> int:
         """The number of places, which is lower in a process with few files."""
         return min(self.limit.maximum, open_files.reserve())
+
+    @property
+    def share(self) -> int:
+        """The places that a client gets even if the pool is full. When the upstream servers fail,
+        all clients use theirs, so the shares together must also fit into the reserve of files."""
+        affordable = open_files.reserve() // max(self.clients, 1)
+        return max(min(self.limit.maximum // SHARES, affordable), 1)
 
 
 @attrs.define(eq=False)
@@ -78,6 +86,7 @@ class Places:
             queue.pop(place, None)
             if self._holders.pop(place, None) is not None:
                 pool.taken -= 1
+                pool.clients -= not self._holders
             self._hand_out()
 
     def renew(self, place: Place) -> None:
@@ -91,6 +100,7 @@ class Places:
         while (queue := self._waiters or self._second_tries) and self._has_room():
             place, _ = queue.popitem()
             place.scope.deadline = inf
+            self._pool.clients += not self._holders
             self._holders[place] = trio.current_time()
             self._pool.taken += 1
             place.granted.set()
@@ -99,5 +109,4 @@ class Places:
             oldest.scope.deadline = since + TURN_S if self._waiters else inf
 
     def _has_room(self) -> bool:
-        is_within_share = len(self._holders) < max(self._pool.limit.maximum // SHARES, 1)
-        return is_within_share or self._pool.taken < self._pool.size
+        return self._pool.taken < self._pool.size or len(self._holders) < self._pool.share
