@@ -359,7 +359,7 @@ class Manager:
             # Wake one tick early, because ``skip_idle_ticks`` postpones a follower's overdue tick.
             idle_ticks -= 1
         at = self._next_tick + idle_ticks * tick_s
-        if self._leads_alone():
+        if leadership is not None and self._leads_alone():
             at = self._end_of_sole_sleep()
         if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
             at = latest

@@ -170,7 +170,8 @@ class Snapshots:
         if not interval:
             return False
         is_large = self._replica.log_size(self.index, applied) > max(LOG_BYTES_MAX, self._size)
-        has_shrunk = self._follows_removal or self._has_shrunk(store)
+        was_large = self._peak_state_bytes > REMOVED_BYTES_MIN  # saves a call for each entry
+        has_shrunk = self._follows_removal or (was_large and self._has_shrunk(store))
         return is_large or has_shrunk or applied >= self.index + interval
 
     def _has_shrunk(self, store: Store) -> bool:
