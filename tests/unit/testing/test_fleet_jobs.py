@@ -205,6 +205,43 @@ def test_a_release_that_adds_a_service_is_told_how_to_test_it():
         fleet.scale("web", 6).deploy(added).assert_rolls_out(added, web(6, image="web:2"))
 
 
+def test_an_added_service_may_not_take_the_room_of_others():
+    greedy = service_spec("new", image="new", replicas=3, reserve_cpu=4, priority=9)
+    small = p.service("small")
+    deployed = fleet_with(small).deploy(greedy)
+    for fleet in deployed, deployed.ignoring_timing(), fleet_with().deploy(greedy).deploy(small):
+        with pytest.raises(AssertionError, match="after the update, web lacks 3"):
+            fleet.assert_rolls_out(greedy, small)
+    large = p.service("new", replicas=3, reserve_cpu=2)
+    with pytest.raises(AssertionError, match="the scheduled job nightly could never run"):
+        fleet_with(nightly(3)).deploy(large).assert_rolls_out(large)
+
+
+def test_what_is_settled_or_outside_the_release_is_not_judged():
+    greedy = service_spec("new", image="new", replicas=3, reserve_cpu=4, priority=9)
+    deployed = fleet_with(p.service("api")).deploy(greedy)
+    deployed.settled().assert_rolls_out(greedy)
+    deployed.assert_rolls_out(service_spec("api", image="api:2"))
+
+
+def test_a_spec_that_a_later_one_hides_is_logged(caplog):
+    fleet = fleet_with()
+    fleet.assert_rolls_out(*fleet.services, web(image="web:2"))
+    assert not caplog.records
+    fleet.assert_rolls_out(web(cpus=9), web(image="web:2"))
+    assert "service web is given more than once" in caplog.text
+
+
+def test_accept_simulated_must_be_a_boolean(caplog):
+    fleet = fleet_with()
+    with pytest.raises(InvalidArgument, match="accept_simulated must be True or False"):
+        fleet.assert_survives(accept_simulated="no")
+    with pytest.raises(InvalidArgument, match="accept_simulated must be True or False"):
+        fleet.assert_rolls_out(web(), accept_simulated="no")
+    fleet.assert_drains(accept_simulated="no")  # earlier releases accept any value here
+    assert "accept_simulated='no' counts as True" in caplog.text
+
+
 @pytest.mark.parametrize(
     ("argument", "hint"),
     [([web()], r"\*specs"), (p.fleet([]), r"\*fleet.services"), ("web", "service_spec")],

@@ -8,6 +8,7 @@ change is one more step, which begins when the swarm is at rest. The plan shows 
 
 from __future__ import annotations
 
+import logging
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -20,6 +21,7 @@ from typing import TypedDict
 
 import attrs
 
+from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._core.node.base.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm._core.node.base.context import Context
@@ -82,6 +84,8 @@ NOT_OF_COPIES = (GANG, SCHEDULE, TIMEZONE, OVERLAP, TIME_LIMIT, *JOB_SETTINGS)
 """The labels that :meth:`Fleet.capacity` drops to fill the fleet with independent replicas."""
 ADDED_HINT = "if the release adds it, call fleet.deploy(added).assert_rolls_out(added, *changed)"
 
+logger: logging.Logger = logging.getLogger("pyswarm.placement")
+
 
 class FleetOptions(TypedDict, total=False):
     """The plug-ins of a fleet, as for ``Cluster.init``."""
@@ -134,6 +138,8 @@ class Fleet:
         self._wanted = Wanted(None, nodes, specs)
         self._base: Step | None = None  # the last step before the plan
         self._previous: Fleet | None = None  # the fleet before the last change in the plan
+        self._last_deployment: tuple[Fleet, Sequence[ServiceSpec]] | None = None
+        """If that change was :meth:`deploy`: the fleet before it, and the specs that it wrote."""
         vars(self).pop("_step", None)
 
     @cached_property
@@ -251,6 +257,7 @@ class Fleet:
         self._step.preview()
         settled = self._copy()
         settled._description, settled._base, settled._previous = None, self._step, None
+        settled._last_deployment = None
         return settled
 
     def ignoring_timing(self) -> Fleet:
@@ -292,7 +299,7 @@ class Fleet:
     def _after(self, actions: Sequence[Action], wanted: Wanted) -> Fleet:
         changed = self._copy()
         changed._step, changed._wanted = self._step.then(actions), wanted
-        changed._description, changed._previous = None, self
+        changed._description, changed._previous, changed._last_deployment = None, self, None
         return changed
 
     def _after_migrations(self) -> Fleet:
@@ -397,7 +404,7 @@ class Fleet:
     def deploy(self, *specs: ServiceSpec) -> Fleet:
         """Create services, or update them if they exist. An update that pauses for approval is
         resumed."""
-        given = {spec.name: spec for spec in map(_spec_of, specs)}
+        given = self._by_name(specs)
         present = self._wanted.inventory().services
         changed = [spec for name, spec in given.items() if present.get(name) != spec]
         # A service that has never run has no task to update, so it is created with the new spec.
@@ -423,7 +430,19 @@ class Fleet:
             if spec.name not in present or not _is_scaled(present[spec.name], spec)
         )
         actions = [self._deployment(spec) for spec in changed]
-        return fleet._then(actions, Wanted(fleet._wanted, services=wanted))
+        deployed = fleet._then(actions, Wanted(fleet._wanted, services=wanted))
+        deployed._last_deployment = fleet, wanted
+        return deployed
+
+    def _by_name(self, specs: Iterable[ServiceSpec]) -> dict[str, ServiceSpec]:
+        """Return the last spec of each name. Only a service's present spec is dropped silently."""
+        present, given = self._wanted.inventory().services, dict[str, ServiceSpec]()
+        for spec in map(_spec_of, specs):
+            if given.get(spec.name, spec) not in (spec, present.get(spec.name)):
+                text = "service %s is given more than once, and only its last spec is deployed"
+                logger.warning(text, spec.name)
+            given[spec.name] = spec
+        return given
 
     def scale(self, name: str, replicas: int) -> Fleet:
         """Change the number of replicas of a replicated service or job."""
@@ -524,6 +543,7 @@ class Fleet:
         the simulated orders pass. In a large fleet, that may be only one order for each case.
         """
         __tracebackhide__ = True
+        check_type("accept_simulated", accept_simulated, bool, "True or False")
         given = [services] if isinstance(services, str) else list(services)
         start = self._after_migrations()
         losses = start._losses(given, quorum=quorum, previews_all=accept_simulated)
@@ -589,6 +609,8 @@ class Fleet:
         the simulated orders pass. In a large fleet, that may be only one order.
         """
         __tracebackhide__ = True
+        if accept_simulated and not isinstance(accept_simulated, int):  # 1.3 accepts any value
+            logger.warning("accept_simulated=%r counts as True; pass a bool", accept_simulated)
         start = self._after_migrations().settled()
         nodes = {node.id: node for node in self.nodes}
         domains = {
@@ -652,14 +674,18 @@ class Fleet:
         other service loses tasks for good. A job that changes must find room for its new run.
 
         The services must exist, so that a misspelt name cannot pass. If a release adds a service,
-        call ``fleet.deploy(added).assert_rolls_out(added, *changed)``. ``accept_simulated`` is as
-        for :meth:`assert_survives`.
+        call ``fleet.deploy(added).assert_rolls_out(added, *changed)``. If the fleet's last changes
+        deployed only specs of the release, and were not :meth:`settled`, they are judged as part of
+        it. ``accept_simulated`` is as for :meth:`assert_survives`.
         """
         __tracebackhide__ = True
-        specs = [_spec_of(each) for each in (spec, *more)]
-        names = [self._service(each.name, hint=ADDED_HINT).name for each in specs]
+        check_type("accept_simulated", accept_simulated, bool, "True or False")
+        release = self._by_name((spec, *more))
+        names = [self._service(name, hint=ADDED_HINT).name for name in release]
+        earlier, specs = self._before_release(release)
         # A migration that the release leaves as it is does not run again.
-        start = self._after_migrations().settled()
+        start = earlier._after_migrations().settled()
+        start._ignores_timing = self._ignores_timing
         after, before = start.deploy(*specs), Counter(start.missing)
         deployed = after._step
         if after.unfinished_updates or Counter(after.missing) - before:
@@ -694,6 +720,18 @@ class Fleet:
             bounds = step.bounds()
             lacking = unproved(bounds) if bounds else step.unproved(names) or names
         start._conclude(lacking, accept_simulated=accept_simulated)
+
+    def _before_release(
+        self, release: Mapping[str, ServiceSpec]
+    ) -> tuple[Fleet, list[ServiceSpec]]:
+        """Return the fleet before any part of a release was deployed, and the specs in order."""
+        fleet, specs = self, dict(release)
+        while fleet._last_deployment is not None:
+            earlier, deployed = fleet._last_deployment
+            if any(release.get(spec.name) != spec for spec in deployed):
+                break
+            fleet, specs = earlier, {spec.name: spec for spec in deployed} | specs
+        return fleet, list(specs.values())
 
     def _assert_rolled_out(self, updated: Sequence[str], missing_before: Counter[str]) -> None:
         __tracebackhide__ = True
