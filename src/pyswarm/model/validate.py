@@ -127,8 +127,7 @@ def spec_errors(spec: ServiceSpec, *, expand: Expand) -> Iterator[tuple[str, Inv
         except InvalidArgument as error:
             yield "container", error
     name_servers: Rule = "dns", partial(check_name_servers, spec)
-    hosts: Rule = "hosts", partial(check_host_entries, spec)
-    for part, check in (*_service_rules(spec, None, None), name_servers, hosts):
+    for part, check in (*_service_rules(spec, None, None), name_servers):
         try:
             check()
         except InvalidArgument as error:
@@ -199,26 +198,6 @@ def check_name_servers(spec: ServiceSpec, stored: ServiceSpec | None = None) -> 
             raise InvalidArgument(
                 f"invalid name server {server!r}: expected an IP address without a port"
             )
-
-
-def check_host_entries(spec: ServiceSpec, stored: ServiceSpec | None = None) -> None:
-    """Raise ``InvalidArgument`` for a host name or an entry that would corrupt ``/etc/hosts``,
-    unless the ``stored`` spec already has it."""
-    known = () if stored is None else [*_host_problems(stored)]
-    for problem in _host_problems(spec):
-        if problem not in known:
-            raise InvalidArgument(problem)
-
-
-def _host_problems(spec: ServiceSpec) -> Iterator[str]:
-    if (container := spec.task.container) is None:
-        return
-    if "\n" in container.hostname and "{{" not in container.hostname:
-        yield f"invalid host name {shown(container.hostname)}: expected a single line"
-    for entry in container.hosts:
-        words = entry.split()
-        if len(words) > 1 and not (words[0] == "host-gateway" or is_ip_address(words[0])):
-            yield f"invalid host entry {shown(entry)}: expected an IP address, and then names"
 
 
 def _name_servers(spec: ServiceSpec) -> tuple[str, ...]:

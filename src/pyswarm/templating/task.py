@@ -107,8 +107,7 @@ def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
     env = tuple(_env(entry, values) for entry in container.env)
     mounts = tuple(_mount(mount, values) for mount in container.mounts)
     hostname = _expand_string(container.hostname, values, "expanding hostname failed")
-    if "{{" in container.hostname:  # a line break would add an entry to /etc/hosts
-        hostname = hostname.replace("\n", "")
+    hostname = hostname.replace("\n", "")  # a line break would add an entry to /etc/hosts
     if (env, mounts, hostname) == (container.env, container.mounts, container.hostname):
         return container
     return attrs.evolve(container, env=env, mounts=mounts, hostname=hostname)

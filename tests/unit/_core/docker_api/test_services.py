@@ -325,20 +325,6 @@ def test_a_name_server_must_be_an_address(
     api.post(f"/services/web/update?version={shown['Version']['Index']}", request)
 
 
-def test_a_stored_invalid_host_entry_does_not_block_updates(
-    api: InMemoryApi, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    request = body(container={"Hosts": ["db 10.0.0.2"]})
-    with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(
-            "pyswarm._core.node.handlers.services.check_host_entries", lambda *_: None
-        )
-        api.post("/services/create", request)
-    version = api.get("/services/web")["Version"]["Index"]
-    api.post(f"/services/web/update?version={version}", request | {"Labels": {"a": "b"}})
-    assert api.get("/services/web")["Spec"]["Labels"] == {"a": "b"}
-
-
 def test_a_share_of_a_generic_resource_is_a_label_that_survives_an_update() -> None:
     api = InMemoryApi(ControlHarness(format=FORMAT))
     labels = {"pyswarm.scheduling.share.gpu": "0.25"}

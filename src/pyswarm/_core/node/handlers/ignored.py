@@ -15,6 +15,7 @@ from pyswarm._core.orchestrator.address_usage import has_custom_ipam
 from pyswarm._core.orchestrator.global_ import wants_task_on
 from pyswarm._core.orchestrator.task import is_wanted
 from pyswarm._core.store import Reader
+from pyswarm.errors import shown
 from pyswarm.model import (
     Availability,
     ContainerSpec,
@@ -32,6 +33,7 @@ from pyswarm.model import (
 from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.resources import NANO
+from pyswarm.model.validate import is_ip_address
 from pyswarm.scheduler.matching.shape import level_of
 
 IMPLAUSIBLE_S = 10**8  # more than three years, but only 100 ms in Docker's nanoseconds
@@ -76,6 +78,8 @@ def _ignored_proxy_protocol(spec: ServiceSpec) -> Iterator[str]:
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each setting of a service that Docker's managers ignore too."""
     yield from _in_wrong_units(spec)
+    if spec.task.container is not None:
+        yield from _container_mistakes(spec, spec.task.container)
     yield from ignored_preferences(spec)
     for need in spec.task.resources.reservations.generic:
         if need.count < 0:
@@ -96,6 +100,24 @@ def ignored_preferences(spec: ServiceSpec) -> Iterator[str]:
             yield (
                 f"service {spec.name}: the placement preference {preference.spread!r} is ignored; "
                 "spread over node.labels.KEY or engine.labels.KEY"
+            )
+
+
+def _container_mistakes(spec: ServiceSpec, container: ContainerSpec) -> Iterator[str]:
+    for entry in container.hosts:
+        words = entry.split()
+        if len(words) > 1 and words[0] != "host-gateway" and not is_ip_address(words[0]):
+            yield (
+                f"service {spec.name}: the host entry {shown(entry)} {Mistake.NO_ADDRESS}; "
+                'write it like "192.0.2.7 db"'
+            )
+    if isinstance(spec.mode, ReplicatedJob):
+        paths = (path for mount in container.mounts for path in (mount.source, mount.target))
+        texts = (container.hostname, *container.env, *paths)
+        if any(".Task.Slot" in text and ".Node.ID" not in text for text in texts):
+            yield (
+                f"job {spec.name}: .Task.Slot {Mistake.SLOT_ZERO}, as in Docker; "
+                "read the variable PYSWARM_TASK_SLOT instead"
             )
 
 

@@ -94,7 +94,7 @@ from pyswarm.model.spec_history import (
     towards_last_good,
     towards_working,
 )
-from pyswarm.model.validate import check_host_entries, check_name_servers, validate_service_spec
+from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
 from pyswarm.secretstore import check_references
@@ -516,8 +516,7 @@ def _validate_spec(tx: Transaction, spec: ServiceSpec, context: Context) -> Serv
         spec, check_constraints=lambda _: check_constraints(tx, spec), expand=check_container
     )
     stored = tx.by_name("service", spec.name)
-    for check in (check_name_servers, check_host_entries):
-        check(spec, stored.spec if stored is not None else None)
+    check_name_servers(spec, stored.spec if stored is not None else None)
     spec = with_networks(spec, partial(_network_id, tx))  # specs are stored with ids
     if uses_ingress(spec.endpoint) and not context.leases.ingress(tx):
         raise FailedPrecondition("service needs ingress network, but no ingress network is present")

@@ -57,16 +57,26 @@ async def test_invalid_templates_are_rejected_on_submission() -> None:
             await cluster.configs.create("app", "{{", templating="golang")
 
 
-async def test_a_host_name_or_entry_cannot_corrupt_the_hosts_file() -> None:
+@pytest.mark.parametrize("hostname", ["web\n", "{{.Service.Name}}\n"])
+async def test_a_wrong_host_name_or_entry_does_not_stop_a_service(hostname: str) -> None:
     seen: list[TaskContext] = []
     async with one_node(executor=executor(seen)) as cluster:
-        for options in {"hostname": "web\n10.0.0.1 bank"}, {"hosts": ["notanip db"]}:
-            with pytest.raises(InvalidArgument, match="invalid host"):
-                await cluster.services.create("web", image="keep", **options)
-        options = {"hostname": "{{.Service.Name}}\n", "hosts": ["::1 a b", "c:host-gateway"]}
-        service = await cluster.services.create("web", image="keep", **options)
-        await service.wait_converged(timeout=WAIT_S)
+        hosts = ["::1 a b", "c:host-gateway", "notanip db"]
+        web = await cluster.services.create("web", image="keep", hostname=hostname, hosts=hosts)
+        (warning,) = (text for text in web.warnings if "host entry" in text)
+        assert "'notanip db' does not begin with an IP address" in warning
+        await web.wait_converged(timeout=WAIT_S)
         assert seen[0].container.hostname == "web"
+
+
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+async def test_a_job_is_warned_that_the_slot_of_index_0_is_not_0(mode: str) -> None:
+    async with one_node(executor=executor([])) as cluster:
+        options = {"image": "keep", "mode": mode, "replicas": 0}
+        plain = await cluster.services.create("a", env={"I": "{{.Task.Slot}}"}, **options)
+        assert ("PYSWARM_TASK_SLOT" in str(plain.warnings)) == (mode == "replicated-job")
+        index = "{{if eq .Task.Slot .Node.ID}}0{{else}}{{.Task.Slot}}{{end}}"
+        assert not (await cluster.services.create("b", env={"I": index}, **options)).warnings
 
 
 async def test_template_that_fails_on_the_node_rejects_the_task() -> None:
