@@ -34,11 +34,16 @@ def env_secrets_of(container: ContainerSpec | None) -> dict[str, SecretReference
     return {name: secret for secret in secrets if (name := variable_of(secret)) is not None}
 
 
+def secret_variables(container: Any) -> list[str]:
+    """Return the secret variables of a container, as an engine's inspection returns it."""
+    entries = (entry.partition("=") for entry in (container.get("Config") or {}).get("Env") or ())
+    return [name for key, _, names in entries if key == NAMES_VARIABLE for name in names.split(",")]
+
+
 def remove_secret_variables(container: Any) -> None:
-    """Remove the secret variables from a container, as an engine's inspection returns it."""
-    config = container.get("Config") or {}
-    entries = [entry.partition("=") for entry in config.get("Env") or ()]
-    for names in [value.split(",") for name, _, value in entries if name == NAMES_VARIABLE]:
+    """Remove the :func:`secret_variables` from a container."""
+    if names := secret_variables(container):
+        config = container["Config"]
         config["Env"] = [entry for entry in config["Env"] if entry.partition("=")[0] not in names]
 
 
