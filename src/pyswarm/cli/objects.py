@@ -71,8 +71,8 @@ def _collection(cluster: Cluster, kind: str, stale: bool = False) -> Objects[Any
 def _report_unknown(
     cluster: Cluster, kind: str, *, stale: bool = False, is_new: bool = False
 ) -> None:
-    """Warn if ``kind`` has no objects although other kinds have, because it may be misspelt. If the
-    command creates the kind, only a similar name is suspicious."""
+    """Warn if ``kind`` has no objects, because it may be misspelt. If the command creates the kind,
+    only a similar name is suspicious."""
     with suppress(PermissionDenied):  # the caller may not read the other kinds
         if _collection(cluster, kind, stale).list(limit=1, stale=stale):
             return
@@ -81,8 +81,9 @@ def _report_unknown(
         if near := closest_match(kind.lower(), by_lowercase, 0.8):
             similar = by_lowercase[near[0]]
             print_warning(f"no object has the kind {kind!r}; did you mean {similar!r}?")
-        elif kinds and not is_new:
-            print_warning(f"no object has the kind {kind!r}; `pyswarm object ls` lists all kinds")
+        elif not is_new:
+            hint = "`pyswarm object ls` lists all kinds" if kinds else "the swarm has no objects"
+            print_warning(f"no object has the kind {kind!r}; {hint}")
 
 
 @contextmanager

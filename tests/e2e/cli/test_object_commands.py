@@ -264,7 +264,7 @@ def test_an_import_reports_or_skips_what_was_held(cluster, run):
 
 
 def test_a_misspelt_kind_is_reported(cluster, run):
-    assert run("ls", "Database", "--json") == "[]\n"
+    assert "no object has the kind 'Database'; the swarm has no" in run("ls", "Database")
     cluster.objects(Database).create("orders", Database(1))
     assert "Warning" not in run("ls", "Database", "--prefix", "none")
     assert "Warning" not in run("apply", "-f", "-", input="{kind: Flag, name: a, spec: {}}")
