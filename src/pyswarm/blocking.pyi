@@ -435,9 +435,13 @@ class ServiceWrites(SyncProxy):
         self,
         service: ServiceHandle,
         spec: ServiceSpec | None = None,
+        *,
+        rerun: bool = True,
         **changes: Unpack[ServiceChanges],
     ) -> None:
-        """Give a service a new spec, or change keywords of the spec that the handle has read."""
+        """Give a service a new spec, or change keywords of the spec that the handle has read.
+        ``rerun`` is as for :meth:`ServiceHandle.update`.
+        """
     def remove(self, service: ServiceHandle) -> None:
         """Remove a service."""
 

@@ -52,8 +52,8 @@ def retries_every_exit_code(patch: Patch) -> None:
 
 @scenario("jobs")
 def a_job_runs_for_longer_than_it_is_kept(swarm: Swarm) -> None:
-    swarm.create_job("export", 5, remove_after=1)
-    swarm.world.run(7)
+    swarm.create_job("export", 8, remove_after=1)
+    swarm.world.run(10)
 
 
 @planted(a_job_runs_for_longer_than_it_is_kept, finds="job expiry")

@@ -213,6 +213,9 @@ class JobStatus:
     """The number of runs that were due and did not take place."""
     is_cancelled: bool = attrs.field(default=False, metadata=since(11))
     """Whether the current run was cancelled, so that it starts no further task."""
+    replicas: int | None = attrs.field(default=None, metadata=since(11))
+    """For a job on a schedule: the replicas with which the current run began, if an update has
+    changed them for future runs."""
 
 
 @value

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
         DeployedStack as DeployedStack,
         Payload as Payload,
     )
+    from pyswarm._core.node.machine import NOT_A_MANAGER as NOT_A_MANAGER
     from pyswarm._core.node.queries import convergence as convergence
     from pyswarm._core.node.queries.convergence import ConvergenceWatcher as ConvergenceWatcher
     from pyswarm._core.node.queries.convergence_results import (
@@ -95,6 +96,9 @@ if TYPE_CHECKING:
         load_of as load_of,
     )
     from pyswarm._core.orchestrator.budget import budget_waits as budget_waits
+    from pyswarm._core.orchestrator.conditions import (
+        check_run_may_continue as check_run_may_continue,
+    )
     from pyswarm._core.orchestrator.depends_on import awaited_services as awaited_services
     from pyswarm._core.orchestrator.event_messages import (
         describe_problem as describe_problem,
@@ -196,6 +200,7 @@ else:
             "pyswarm._core.network": "DnsClient Names NetworksView answer",
             "pyswarm._core.network.answers": "TASKS",
             "pyswarm._core.network.loopback": "loopback_of",
+            "pyswarm._core.node.machine": "NOT_A_MANAGER",
             "pyswarm._core.node.queries": "convergence",
             "pyswarm._core.node.coordination": "credentials locks objects work_records work_report",
             "pyswarm._core.node.handlers": "lookup rebalancing rotations stacks",
@@ -226,6 +231,7 @@ else:
             "pyswarm._core.orchestrator.autoscale": (
                 "AUTOSCALE_LOCK_PREFIX CpuRule Load Rule ScalingLimits ScalingPolicy by_cpu load_of"
             ),
+            "pyswarm._core.orchestrator.conditions": "check_run_may_continue",
             "pyswarm._core.orchestrator.depends_on": "awaited_services",
             "pyswarm._core.orchestrator.event_messages": "describe_problem short_task_name",
             "pyswarm._core.orchestrator.own_changes": "OwnChange replacement_warnings",

@@ -69,6 +69,12 @@ def is_cancelled(service: Service) -> bool:
     return service.job_status is not None and service.job_status.is_cancelled
 
 
+def slots_of_run(service: Service, mode: ReplicatedJob) -> int:
+    """Return the number of completions that the current run of a replicated job needs."""
+    status, total = service.job_status, total_completions(mode)
+    return total if status is None or status.replicas is None else min(status.replicas, total)
+
+
 def check_run_may_continue(service: Service, spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` unless a job can get ``spec`` and keep its run."""
     name, before, after = service.spec.name, service.spec.mode, spec.mode

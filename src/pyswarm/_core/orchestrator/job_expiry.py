@@ -18,6 +18,9 @@ from pyswarm.model.formats import JOB_SETTINGS_FORMAT
 from pyswarm.model.label_settings import REMOVE_AFTER, duration_of
 from pyswarm.model.objects import Service
 
+PERIOD_MIN_S = 5.0
+"""A job is kept at least this long, so that whoever has just started it can read its outcome."""
+
 
 class JobExpiry:
     """Removes the jobs that have been kept for long enough."""
@@ -69,7 +72,8 @@ class JobExpiry:
 
 
 def _period(service: Service) -> float:
-    return duration_of(service.spec.labels, REMOVE_AFTER) if service.job_status else 0.0
+    period = duration_of(service.spec.labels, REMOVE_AFTER) if service.job_status else 0.0
+    return max(period, PERIOD_MIN_S) if period else 0.0
 
 
 def _ended_at(view: Reader, service: Service) -> float:

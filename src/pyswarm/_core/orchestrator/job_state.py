@@ -29,7 +29,12 @@ from operator import attrgetter
 
 import attrs
 
-from pyswarm._core.orchestrator.conditions import has_never_run, is_cancelled, is_pinned
+from pyswarm._core.orchestrator.conditions import (
+    has_never_run,
+    is_cancelled,
+    is_pinned,
+    slots_of_run,
+)
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.orchestrator.runs import SlotState, slot_state
 from pyswarm._core.orchestrator.task import (
@@ -117,7 +122,7 @@ def run_status(
 
     skipped: list[str] = []
     if isinstance(mode, ReplicatedJob):
-        wanted = total_completions(mode)
+        wanted = slots_of_run(service, mode)
         given_up = sum(slot_state(history) is SlotState.OVER for history in slots.values())
     else:
         skipped = _match_nodes(service, slots, done, node_of, nodes)

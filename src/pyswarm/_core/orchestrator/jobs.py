@@ -23,7 +23,7 @@ from collections.abc import Iterator, Sequence
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog, ServiceBacklog
-from pyswarm._core.orchestrator.conditions import has_never_run, is_cancelled
+from pyswarm._core.orchestrator.conditions import has_never_run, is_cancelled, slots_of_run
 from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
 from pyswarm._core.orchestrator.global_ import placement_of
 from pyswarm._core.orchestrator.job_state import is_given_up_on_node
@@ -52,7 +52,7 @@ from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
-from pyswarm.model.specs import GlobalJob, ReplicatedJob, total_completions
+from pyswarm.model.specs import GlobalJob, ReplicatedJob
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 
@@ -241,7 +241,7 @@ def _has_finished(view: Reader, service: Service) -> bool:
             completed[task.slot] = None
         elif status.is_cancelled and is_live(task):
             return False
-    return len(completed) >= total_completions(mode)
+    return len(completed) >= slots_of_run(service, mode)
 
 
 def _may_free_slot(old: Task, new: Task | None) -> bool:
@@ -277,7 +277,7 @@ def _fill_slots(
     if run.under_way > mode.max_concurrent and not _throttle(tx, service, mode, run):
         return False
     run.touched.clear()
-    total = total_completions(mode)
+    total = slots_of_run(service, mode)
     missing = min(mode.max_concurrent - run.under_way, total - len(run))
     allowed = max(tx.writes_left // WRITES_PER_TASK, 1)
     while missing > 0 and (slot := run.next_free(total)) is not None:

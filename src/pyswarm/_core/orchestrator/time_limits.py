@@ -12,7 +12,7 @@ from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.formats import TIME_LIMIT_FORMAT
-from pyswarm.model.label_settings import TIME_LIMIT, duration_of
+from pyswarm.model.label_settings import RETRY_EXIT_CODES, TIME_LIMIT, duration_of
 from pyswarm.model.objects import Task, TaskStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
@@ -68,9 +68,11 @@ def begins_time_limit(task: Task, status: TaskStatus, format: int) -> bool:
 
 def timed_out_status(task: Task, status: TaskStatus) -> TaskStatus:
     """Return the status to record for a task that has stopped because of its time limit."""
+    # The program's own code can follow in a later report, when the retry has been decided.
+    decides_retry = RETRY_EXIT_CODES in task.service_labels
     return replace(
         status,
         state=TaskState.FAILED,
         err=f"the task exceeded its time limit of {task.service_labels[TIME_LIMIT]}",
-        exit_code=status.exit_code or TIMED_OUT,
+        exit_code=TIMED_OUT if decides_retry else status.exit_code or TIMED_OUT,
     )

@@ -611,7 +611,14 @@ class Controller(Singleton):
         log_event(self._backend.log_name, event, "warning", {**object_fields, **fields})
 
     async def _run_active(self, lease: Lease) -> None:
-        """Run the controller until a newer one waits for the lock."""
+        """Run the controller until a newer one waits for the lock, or its node is demoted."""
+        try:
+            await self._run_until_outranked(lease)
+        except FailedPrecondition as error:
+            if error.message != core.NOT_A_MANAGER:
+                raise
+
+    async def _run_until_outranked(self, lease: Lease) -> None:
         locks = lease._locks
         knows_ranks = self._backend.peer_format >= core.objects.RELEASES_FORMAT
 

@@ -31,6 +31,7 @@ from pyswarm._api.sdk.workloads.networks import NetworkHandle, network_spec
 from pyswarm._api.sdk.workloads.payloads import ConfigHandle, Configs, SecretHandle, Secrets
 from pyswarm._api.sdk.workloads.pinning import pin_image
 from pyswarm._api.sdk.workloads.services import ServiceHandle, spec_from_arguments
+from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import (
     FailedPrecondition,
@@ -42,6 +43,7 @@ from pyswarm.errors import (
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed
+from pyswarm.model.formats import JOB_SETTINGS_FORMAT, needs_newer_release
 from pyswarm.model.keyword_rules import uploaded_code
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.strings import trimmed
@@ -138,15 +140,21 @@ class ServiceWrites(ApiObject):
         self,
         service: ServiceHandle,
         spec: ServiceSpec | None = None,
+        *,
+        rerun: bool = True,
         **changes: Unpack[ServiceChanges],
     ) -> None:
-        """Give a service a new spec, or change keywords of the spec that the handle has read."""
+        """Give a service a new spec, or change keywords of the spec that the handle has read.
+        ``rerun`` is as for :meth:`ServiceHandle.update`."""
+        check_type("rerun", rerun, bool, "True or False")
+        if not rerun and self._tx._backend.peer_format < JOB_SETTINGS_FORMAT:
+            raise needs_newer_release("rerun=False", JOB_SETTINGS_FORMAT, "server")
         if spec is not None and changes:
             raise InvalidArgument("give a spec, or keywords to change, not both")
         uploaded_code(changes.get("code", ()))  # a module could not even be sent to a daemon
         current = service.spec if isinstance(service, ServiceHandle) else None
         wanted = resolved_in_caller(changes if spec is None else spec, current)
-        self._tx._add_for("update", "service", service, wanted)
+        self._tx._add_for("update" if rerun else "continue", "service", service, wanted)
 
     def remove(self, service: ServiceHandle) -> None:
         """Remove a service."""
@@ -302,6 +310,12 @@ class TransactionRequests(ApiObject, target="transactions"):
                 return create(spec, await collection(backend)._seal_payload(data, spec.templating))
             case "update", "service", seen, wanted:
                 return await self._service_update(await self._check_unchanged(seen), wanted)
+            case "continue", "service", seen, wanted:
+                update = await self._service_update(await self._check_unchanged(seen), wanted)
+                assert update.spec is not None
+                # A leader of the previous release does not check this.
+                core.check_run_may_continue(seen, update.spec)
+                return attrs.evolve(update, keeps_run=True)
             case "update", kind, seen, labels:
                 return _PAYLOADS[kind][3](
                     seen.id, seen.version, with_user_labels(seen.spec.labels, labels)

@@ -80,7 +80,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.change import changed as changed_spec
-from pyswarm.model.formats import check_within
+from pyswarm.model.formats import JOB_SETTINGS_FORMAT, check_within
 from pyswarm.model.label_settings import REMOVE_AFTER, fields_from_labels, pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
@@ -194,6 +194,8 @@ def _continued_run(old: Service, new: Service) -> JobStatus:
     check_run_may_continue(old, new.spec)
     run, schedule = old.job_status, new.job_status
     assert run is not None and schedule is not None
+    if new.replicas != old.replicas:
+        run = attrs.evolve(run, replicas=None)
     return attrs.evolve(run, scheduled_until=schedule.scheduled_until, missed=schedule.missed)
 
 
@@ -369,7 +371,11 @@ def _job_status(
     if schedule != schedule_of(service.spec):
         status = attrs.evolve(status, scheduled_until=context.wall(tx.now), missed=0)
     if not is_rollback and spec.task.force_update != service.spec.task.force_update:
-        status = JobStatus(status.iteration + 1, tx.now, status.scheduled_until, status.missed)
+        return JobStatus(status.iteration + 1, tx.now, status.scheduled_until, status.missed)
+    is_resized = replace(service, spec=spec).replicas != service.replicas
+    has_run_of_spec = bool(status.last_execution) and status.replicas is None
+    if is_resized and has_run_of_spec and tx.format >= JOB_SETTINGS_FORMAT:
+        status = attrs.evolve(status, replicas=service.replicas)
     return status
 
 

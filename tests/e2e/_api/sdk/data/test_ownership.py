@@ -201,3 +201,17 @@ async def test_a_job_of_an_object_cannot_expire_but_one_of_a_lease_can():
             await jobs.submit("leased", owner=lease, remove_after="1s")
             await jobs.advance(30)
             assert [service.name for service in await jobs.cluster.services.list()] == ["job"]
+
+
+async def test_a_controller_stands_by_without_an_error_when_its_node_is_demoted(caplog):
+    async def reconcile(tenant, cluster):
+        pass
+
+    async with job_swarm(managers=2) as jobs:
+        async with jobs.swarm["node-2"].controller(Tenant, reconcile) as controller:
+            await jobs.advance(1)
+            assert controller.is_active
+            await (await jobs.node("node-2")).demote()
+            await jobs.advance(3)
+            assert not controller.is_active and controller.last_error is None
+        assert not logged(caplog, "singleton.failed")

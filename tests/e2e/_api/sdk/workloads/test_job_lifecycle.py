@@ -229,6 +229,16 @@ async def test_a_job_without_retries_survives_what_is_not_its_fault(fault):
         assert (jobs.started(), jobs.finished()) == ([0, 0], [0])
 
 
+@pytest.mark.parametrize(("code", "attempts"), [(124, 2), (143, 1)])
+async def test_a_task_that_exceeds_its_time_limit_is_retried_as_124(code, attempts):
+    async with job_swarm() as jobs:
+        job = await jobs.submit(time_limit=1, retry_exit_codes=[code], restart_max_attempts=1)
+        assert isinstance(await job.wait_converged(timeout=30), Failed)
+        await jobs.advance(1)  # the signal's code arrives in a later report
+        assert [task.exit_code for task in await job.tasks()] == [124] * attempts
+        assert isinstance(await job.outcome(), Failed) and jobs.started() == [0] * attempts
+
+
 async def test_removing_the_failed_tasks_retries_their_indexes():
     async with job_swarm() as jobs:
         job = await jobs.submit(replicas=3, env={"CODE_1": "1,0"}, retry_exit_codes=[])
@@ -460,6 +470,38 @@ async def test_later_tasks_of_a_continued_run_get_the_new_spec():
         assert [(task.slot, task.exit_code) for task in outcome.tasks] == [(1, 9)]
 
 
+async def test_a_transaction_can_continue_a_run():
+    async with job_swarm() as jobs:
+        job = await jobs.submit(env={"SECONDS": "1"})
+        await job.wait_converged(check=True)
+        async with jobs.cluster.transaction() as tx:
+            tx.services.update(job, replicas=2, rerun=False)
+        await job.wait_converged(check=True)
+        assert jobs.started() == [0, 1]
+        with pytest.raises(InvalidArgument, match="cannot continue with 1 of its 2"):
+            async with jobs.cluster.transaction() as tx:
+                tx.services.update(job, replicas=1, rerun=False)
+
+
+@pytest.mark.parametrize("before", [0, 1])
+async def test_more_replicas_of_a_scheduled_job_apply_to_its_next_run(before):
+    async with job_swarm() as jobs:
+        job = await jobs.submit(
+            schedule="@yearly", replicas=before, max_concurrent=5, env={"SECONDS": "1"}
+        )
+        await job.force_update().wait_converged(check=True)
+        await job.update(replicas=2)
+        await job.scale(3)
+        await job.update(labels={"seen": "yes"}, rerun=False)
+        await job.wait_converged(check=True)
+        assert len(jobs.started()) == before
+        await job.update(replicas=4, rerun=False).wait_converged(check=True)
+        assert jobs.started() == [0, 1, 2, 3]
+        await job.update(replicas=5)
+        await job.force_update().wait_converged(check=True)
+        assert len(jobs.started()) == 4 + 5
+
+
 async def test_a_run_that_cannot_continue_is_refused():
     async with job_swarm() as jobs:
         job, web = await jobs.submit(replicas=2), await jobs.submit("web", mode="replicated")
@@ -512,6 +554,15 @@ async def test_a_job_that_waits_or_runs_again_is_not_removed():
         await job.update(remove_after=None, rerun=False)
         await jobs.advance(100)
         assert len(await jobs.cluster.services.list()) == 2
+
+
+async def test_a_short_period_leaves_time_to_read_the_outcome():
+    async with job_swarm() as jobs:
+        job = await jobs.submit(remove_after="100ms", env={"SECONDS": "0"})
+        await jobs.advance(4)
+        await job.wait_converged(check=True)
+        await jobs.advance(2)
+        assert await jobs.cluster.services.list() == []
 
 
 async def test_the_period_of_a_cancelled_job_begins_when_its_node_is_given_up():
