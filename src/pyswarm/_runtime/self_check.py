@@ -26,27 +26,21 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model.faults import (
     BACKUP_DIFFERS,
     CLONED,
-    LINK,
-    NODE_BEHIND,
     OUTAGE_CODE,
-    PORT,
     REJOINING,
-    SUBNET_OVERLAP,
     TASK_STUCK,
-    WARNING_FORMATS,
     fault_labels,
     reported_faults,
+    subject_labels,
 )
+from pyswarm.model.formats import FORMAT
+from pyswarm.model.problems import KINDS, Finding
 
 CHECK_EVERY_S = 2.0
 
 REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
-
-NOTICED_LATE = ("disk", "no-session")  # these follow a timeout, so they wait only half as long
-
-NETWORK_CODES = ("network", LINK, NODE_BEHIND, PORT, SUBNET_OVERLAP)
 
 ROLLOUT_S = 600.0
 """A disagreement about the backup that lasts longer than a rolling change becomes an error."""
@@ -79,12 +73,15 @@ class SelfCheck:
         faults = [*self._lasting_problems(now), *self.ports.faults()]
         self._log_network_faults(faults)
         faults += self._faults_of_other_checks()
-        if format := self._node.machine.agent.trust.format:
-            # An older manager would take a warning that it does not know for an error.
-            faults = [
-                (code, text) for code, text in faults if WARNING_FORMATS.get(code, 0) <= format
-            ]
-        return fault_labels({OUTAGE_CODE: self._outage(), **_by_code(faults)}) | self.ports.labels()
+        subjects: dict[str, list[str]] = {"plugin": [], TASK_STUCK: []}  # see `reported_sickness`
+        for code, text, subject in self._faults_of_calls():
+            faults.append((code, text))
+            if code in subjects:
+                subjects[code].append(subject)
+        format = self._node.machine.agent.trust.format or FORMAT  # 0 before its first session
+        messages = _by_code((code, text) for code, text in faults if KINDS[code].format <= format)
+        labels = fault_labels({OUTAGE_CODE: self._outage(), **messages})
+        return labels | subject_labels(subjects) | self.ports.labels()
 
     def _lasting_problems(self, now: float) -> Iterator[Fault]:
         """Yield the problems that have lasted long enough to be reported."""
@@ -98,23 +95,24 @@ class SelfCheck:
         # A rolling upgrade waits for health after each manager, and has the leader last.
         if code == BACKUP_DIFFERS and has_older_leader(self._node.machine.manager):
             return ROLLOUT_S
-        return REPORT_AFTER_S / 2 if code in NOTICED_LATE else REPORT_AFTER_S
+        return REPORT_AFTER_S / 2 if KINDS[code].follows_timeout else REPORT_AFTER_S
 
     def _faults_of_other_checks(self) -> Iterator[Fault]:
         """Yield the faults of the checks that decide themselves when to report."""
         yield from self._node.certificate_check.node_faults()
         yield from self.host.faults
         yield from self.disks.faults.values()
-        yield from self._task_faults()
         if isinstance(endpoint := self._node.endpoint, TlsEndpoint):
             yield from ((CLONED, problem) for problem in endpoint.clones.problems())
-        yield from (("plugin", problem) for problem in self._node.plugin_faults.problems())
 
-    def _task_faults(self) -> Iterator[Fault]:
+    def _faults_of_calls(self) -> Iterator[Finding]:
+        """Yield the faults of plug-ins, and of the executor's work for single tasks."""
+        for plugin, text in self._node.plugin_faults.failing().items():
+            yield Finding("plugin", text, plugin)
         yield from self._faults_of_tasks()
-        stuck = self._node.task_faults.problems()
-        if stuck and not self._outage():
-            yield from ((TASK_STUCK, problem) for problem in stuck)
+        stuck = self._node.task_faults.failing()
+        for task, text in stuck.items() if stuck and not self._outage() else ():
+            yield Finding(TASK_STUCK, text, task.removeprefix("task "))
 
     def _check_disk(self) -> None:
         node, earlier = self._node, self._node.disk.problem
@@ -136,7 +134,7 @@ class SelfCheck:
 
     def _log_network_faults(self, faults: Iterable[Fault]) -> None:
         """Log each once. A label holds only a few, and an incident shows only the first."""
-        current = [(code, message) for code, message in faults if code in NETWORK_CODES]
+        current = [(code, message) for code, message in faults if KINDS[code].is_of_network]
         for _, message in sorted(set(current).difference(self._logged)):
             self._node.observe("network.problem", "warning", {"problem": message})
         self._logged = current

@@ -7,12 +7,13 @@ other faults.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from pyswarm.model.limits import truncated
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, NodeDescription
 
 FAULT_LABEL_PREFIX = f"{PROBLEM_LABEL}."
+SUBJECTS_LABEL_PREFIX = "pyswarm.subjects."
 OUTAGE_CODE = "executor"
 REJOINING = "rejoining"  # accompanies "stopped" on a replica that replaces its node by itself
 BACKUP_DIFFERS = "backup-differs"  # only a warning, because a rolling change causes it
@@ -33,27 +34,6 @@ EXECUTOR_PLUGIN = "the executor"  # its name in the messages with the code "plug
 LINK = "link"
 PORT = "port"
 SUBNET_OVERLAP = "subnet-overlap"
-WARNINGS = frozenset(
-    {
-        LINK,
-        PORT,
-        SUBNET_OVERLAP,
-        DISK_FILLING,
-        OUTPUT_DROPPED,
-        PULL_STALLED,
-        NODE_BEHIND,
-        NODE_SICK,
-        FORWARDING_BLOCKED,
-        BACKUP_DIFFERS,
-        CERTIFICATE_EXPIRING,
-        ROTATION_STUCK,
-    }
-)
-WARNING_FORMATS = dict.fromkeys(
-    (LINK, PORT, SUBNET_OVERLAP, DISK_FILLING, OUTPUT_DROPPED, PULL_STALLED, NODE_BEHIND), 10
-)
-"""The format from which nodes report each newer warning. An older manager shows an unknown code as
-an error, which would stop a rolling upgrade."""
 
 BACKUP_LABEL = "pyswarm.backup"
 """Marks a node that has a backup location, so that a manager without one can report that."""
@@ -80,3 +60,24 @@ def reported_faults(description: NodeDescription | None) -> dict[str, str]:
         for name, text in labels.items()
         if name == OUTAGE_LABEL or name.startswith(FAULT_LABEL_PREFIX)
     }
+
+
+def subject_labels(subjects: Mapping[str, Sequence[str]]) -> dict[str, str]:
+    """Return the labels that name the plug-ins or tasks which the faults of each code concern."""
+    return {
+        SUBJECTS_LABEL_PREFIX + code: truncated(",".join(sorted(names)), LABEL_CHARACTERS_MAX)
+        for code, names in subjects.items()
+        if names
+    }
+
+
+def fault_subjects(description: NodeDescription, code: str) -> list[str]:
+    """Return the names of the failing plug-ins or stuck tasks that a node reports under a code."""
+    labels = description.engine_labels
+    if (names := labels.get(SUBJECTS_LABEL_PREFIX + code)) is not None:
+        return names.split(",")
+    # Releases before 1.4 send only their messages, whose wording is therefore fixed.
+    message = labels.get(FAULT_LABEL_PREFIX + code, "")
+    if code == TASK_STUCK:
+        return [rest.partition(" ")[0] for rest in message.split("task ")[1:]]
+    return [text.partition(" is failing")[0] for text in message.split("; ") if text]

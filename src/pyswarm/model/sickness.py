@@ -5,10 +5,15 @@ Such a node has the fewest tasks, so it would attract all new work. The schedule
 
 from __future__ import annotations
 
-import re
 from zlib import crc32
 
-from pyswarm.model.faults import DISK_FULL, EXECUTOR_PLUGIN, TASK_STUCK, reported_faults
+from pyswarm.model.faults import (
+    DISK_FULL,
+    EXECUTOR_PLUGIN,
+    TASK_STUCK,
+    fault_subjects,
+    reported_faults,
+)
 from pyswarm.model.objects import PROBLEM_LABEL, Node, NodeDescription
 from pyswarm.model.specs import TaskSpec
 from pyswarm.model.strings import abridged
@@ -34,9 +39,11 @@ def reported_sickness(description: NodeDescription | None) -> str:
     if description is None or PROBLEM_LABEL not in description.engine_labels:
         return ""
     faults = reported_faults(description)
-    if f"{EXECUTOR_PLUGIN} is failing" in faults.get("plugin", ""):
+    if "plugin" in faults and EXECUTOR_PLUGIN in fault_subjects(description, "plugin"):
         return faults["plugin"]
-    if len(set(re.findall(r"task ([\w-]+)\.", faults.get(TASK_STUCK, "")))) >= SERVICES_MIN:
+    tasks = fault_subjects(description, TASK_STUCK) if TASK_STUCK in faults else []
+    # A task's name begins with that of its service, whereas a mere id has no dot.
+    if len({name.partition(".")[0] for name in tasks if "." in name}) >= SERVICES_MIN:
         return faults[TASK_STUCK]
     return disk_fault(description)
 

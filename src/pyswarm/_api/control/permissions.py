@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from pyswarm._api.control.pacing import OBJECT_S, SCAN_S
-from pyswarm._api.sdk.admin.health import Health
+from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._api.sdk.events import Event
 from pyswarm._core.node.coordination.access import LEASE_SECONDS, STEPS, Access
 from pyswarm._core.node.coordination.locks import queue_of
@@ -24,6 +24,7 @@ from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, Ta
 from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
 from pyswarm.model.object_codec import check_payload
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
+from pyswarm.model.problems import kind_of
 from pyswarm.model.work import WORK_KIND, WorkRecord
 
 Arguments = dict[str, Any]
@@ -285,20 +286,12 @@ def _seen_events(access: Access, events: Sequence[Event]) -> list[Event]:
     return [attrs.evolve(event, is_last=last[event.version] is event) for event in kept]
 
 
-_HIDDEN_PROBLEMS = {
-    "object-stuck": "an object is stuck",
-    "work-failing": "a singleton, partition or controller keeps failing",
-    "work-stuck": "a singleton, partition or controller still runs after its cancellation, "
-    "or a scaling rule hangs",
-    "work-unowned": "nobody runs a singleton, partition or controller",
-}
-
-
 def _health(access: Access, health: Health) -> Health:
     """Hide the names and errors of objects and locks."""
+    advice = "a connection with full rights shows which"
     problems = [
-        attrs.evolve(problem, message=f"{hidden}; a connection with full rights shows which")
-        if (hidden := _HIDDEN_PROBLEMS.get(problem.code))
+        Problem(problem.code, problem.severity, f"{hidden}; {advice}")
+        if (hidden := kind_of(problem.code).hidden_as)
         else problem
         for problem in health.problems
     ]

@@ -41,6 +41,7 @@ from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.model.label_settings import SCHEDULE
+from pyswarm.model.problems import Finding
 from pyswarm.model.resources import UNIT
 from pyswarm.scheduler.matching.shape import generic_needs
 from pyswarm.scheduler.matching.units import units_of
@@ -146,8 +147,10 @@ async def fetch_contents(cluster: Cluster, status: Status) -> Contents | None:
     # Only health() tells a credential about all objects and locks. It hides their names, so a
     # number keeps the problems apart.
     codes = [problem.code for problem in (await cluster.health()).problems]
-    stuck = [str(number) for number in range(codes.count("object-stuck"))]
-    work = [(code, str(number)) for number, code in enumerate(codes) if code.startswith("work-")]
+    stuck = [Finding("object-stuck", str(number)) for number in range(codes.count("object-stuck"))]
+    work = [
+        Finding(code, str(number)) for number, code in enumerate(codes) if code.startswith("work-")
+    ]
     return attrs.evolve(contents, stuck_objects=stuck, work_problems=work)
 
 

@@ -71,6 +71,10 @@ class PluginFaults:
             del self._calls[key]
 
     def problems(self) -> list[str]:
+        """Return the messages of :meth:`failing`."""
+        return list(self.failing().values())
+
+    def failing(self) -> dict[str, str]:
         """Return a message for each plug-in whose failure lasts. Call this regularly."""
         now, reported = self.now(), {}
         for (plugin, subject), failure in list(self._failures.items()):
@@ -84,4 +88,4 @@ class PluginFaults:
             if now >= deadline:
                 reported.setdefault(plugin, (f"{call} hangs", now))
         self._reported = reported
-        return [f"{plugin} is failing: {error}" for plugin, (error, _) in reported.items()]
+        return {name: f"{name} is failing: {error}" for name, (error, _) in reported.items()}

@@ -195,10 +195,10 @@ def test_events_are_filtered_and_the_last_remaining_one_ends_its_entry():
 
 
 def test_health_hides_the_names_of_objects():
-    problems = Problem("disk", "error", "payroll"), Problem("object-stuck", "error", "payroll")
+    problems = [Problem(code, "error", "payroll", "payroll") for code in ("disk", "object-stuck")]
     disk, stuck = METHODS["cluster._health"].show(MONITOR, Health(True, problems)).problems
     assert "payroll" in disk.message
-    assert "payroll" not in stuck.message
+    assert "payroll" not in repr(stuck)
 
 
 def test_sealed_data_is_removed_from_every_place_that_has_it():

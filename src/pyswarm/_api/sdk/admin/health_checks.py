@@ -3,9 +3,7 @@
 This is the only place that decides what counts as a problem. ``cluster.health()``, ``pyswarm
 status``, the metrics and the dashboard all report the result of :func:`assess`. A node finds its
 own faults in :mod:`pyswarm._runtime.self_check`, and reports them to the others in engine labels.
-
-If several problems can have one code, each message begins with its subject, such as ``node a`` or a
-service's name. :mod:`pyswarm._api.sdk.backends.local.incidents` tells them apart by that.
+The severity and the remedy of each code are in :mod:`pyswarm.model.problems`.
 """
 
 from __future__ import annotations
@@ -21,9 +19,10 @@ from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, has_node, supports
 from pyswarm._api.sdk.leases.locks import Locks
-from pyswarm._api.sdk.object_requests import object_problems, stuck_objects
+from pyswarm._api.sdk.object_requests import object_problems
 from pyswarm._base.steps import SERVICE_COST, Steps, compute
-from pyswarm._core.node.coordination.work_report import work_problems
+from pyswarm._core.node.coordination.objects import describe_object, object_problem
+from pyswarm._core.node.coordination.work_report import work_findings
 from pyswarm._core.node.members.voters import wanted_voters
 from pyswarm._core.node.turns import quota
 from pyswarm._core.orchestrator.diagnosis import (
@@ -41,16 +40,9 @@ from pyswarm._core.orchestrator.schedules import blocks_schedule
 from pyswarm._core.store import Store
 from pyswarm._core.store.view import View
 from pyswarm.model import Lock, Node, NodeState, Resource, Role, Service, Task, TaskState
-from pyswarm.model.faults import (
-    CLONE_ADVICE,
-    LINK,
-    NODE_SICK,
-    OUTAGE_CODE,
-    REJOINING,
-    WARNINGS,
-    reported_faults,
-)
+from pyswarm.model.faults import LINK, NODE_SICK, OUTAGE_CODE, REJOINING, reported_faults
 from pyswarm.model.label_settings import affects_health
+from pyswarm.model.problems import SWARM, Finding, kind_of
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.work import WORK_FORMAT, WORK_KIND
@@ -58,53 +50,11 @@ from pyswarm.model.work import WORK_FORMAT, WORK_KIND
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
-NODE_ADVICE = "restart it, or remove it if it is gone for good"
-
-ADVICE: Mapping[str, str] = {
-    "no-leader": "an election is in progress; if it lasts, check the links between the managers",
-    "quorum-lost": (
-        "start or reconnect the others, and use `pyswarm swarm recover` only if they are gone for "
-        "good"
-    ),
-    "no-session": "check that the managers run, and that this node can reach them",
-    "stopped": "fix the cause, and start the node again",
-    "manager-unreachable": NODE_ADVICE,
-    "node-down": NODE_ADVICE,
-    "node": "see that node's log",
-    "executor": "repair or restart the engine that runs its tasks",
-    "plugin": "check the system behind the plug-in, and see that node's log",
-    "stalled": "check the managers' disks and links, since a majority must store each write",
-    "disk": "free some space, or repair its disk or storage and restart it",
-    "disk-filling": "free some space, for example by limiting logs and pruning images",
-    "disk-full": "free some space, or repair the disk",
-    "output-lost": "free some space, or repair the disk",
-    "pull-stalled": "check the registry; `pull_idle_timeout` gives up such pulls",
-    "node-cloned": CLONE_ADVICE,
-    "node-sick": "repair it; new tasks go to other nodes meanwhile",
-    "task-stuck": "check the devices, file servers and engine that the task uses",
-    "few-voters": "start more replicas, or lower `managers`",
-    "older-leader": "finish the upgrade, so that an upgraded manager leads",
-    "state-quota": quota.ADVICE,
-    "service": "`pyswarm explain` shows the details",
-    "job-overrun": "check its log, and bound it with `time_limit` and `restart_max_attempts`",
-    "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
-    "work-failing": "the log of that process has the traceback",
-    "work-stuck": (
-        "give its calls a timeout and make the function end when it is cancelled, or restart that "
-        "process"
-    ),
-}
-"""What to do about each kind of problem. A fault that is not listed here has its advice in its own
-message."""
-
 REPLACEMENT_ADVICE = "check that the platform starts another replica, which then takes its vote"
 
 QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
 """The shares of the state's quota from which it is a problem. Callers are refused before the last
 byte is used. The manager stays ready, because its callers need it to remove objects."""
-
-NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
-"""The faults with which a manager cannot answer requests, even if the swarm has a leader."""
 
 
 class ServiceReport(NamedTuple):
@@ -136,8 +86,8 @@ class Contents:
     services: Sequence[Service] = ()
     tasks: Sequence[Task] = ()
     now: float = 0.0
-    stuck_objects: Sequence[str] = ()
-    work_problems: Sequence[tuple[str, str]] = ()
+    stuck_objects: Sequence[Finding] = ()
+    work_problems: Sequence[Finding] = ()
 
     @cached_property
     def service_reports(self) -> list[ServiceReport]:
@@ -233,8 +183,14 @@ def _with_work(
     return attrs.evolve(
         contents,
         stuck_objects=stuck_objects(objects, contents.now),
-        work_problems=work_problems(view, contents.now, locks, objects),
+        work_problems=work_findings(view, contents.now, locks, objects),
     )
+
+
+def stuck_objects(objects: Sequence[Resource], now: float) -> list[Finding]:
+    """Return the problems of the objects that make the swarm unhealthy."""
+    found = ((one, object_problem(one, now)) for one in objects)
+    return [Finding("object-stuck", text, describe_object(one)) for one, text in found if text]
 
 
 def stored_contents(backend: StoreBackend) -> Contents | None:
@@ -258,9 +214,9 @@ async def listed_contents(cluster: Cluster, status: Status) -> Contents | None:
         return None
     contents = await listed_objects(cluster)
     backend = cluster._backend
-    stuck = await object_problems(backend, stale=True)
+    stuck = [Finding("object-stuck", text) for text in await object_problems(backend, stale=True)]
     has_records = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
-    work = await Locks(backend)._problems() if has_records else []
+    work = [Finding(*pair) for pair in await Locks(backend)._problems()] if has_records else []
     return attrs.evolve(contents, stuck_objects=stuck, work_problems=work)
 
 
@@ -289,15 +245,17 @@ def assess(
     those of services that ``contents`` lacks."""
     # An earlier release reports its own fault without a code.
     faults = status.faults or ({"node": status.problem} if status.problem else {})
+    own = f"node {status.hostname}"
     if REJOINING in faults:
-        message = f"node {status.hostname}: {faults[REJOINING]}"
-        return Health(False, (Problem("stopped", "error", message),))
+        message = f"{own}: {faults[REJOINING]}"
+        return Health(False, (Problem("stopped", "error", message, own),))
     problems = list(_fault_problems(status.hostname, faults))
     if "stopped" in faults:
         return Health(False, tuple(problems))
     if status.role is Role.WORKER or contents is None:
         if not status.has_session:
-            problems.append(_problem("no-session", f"no session with a manager: {status.reason}"))
+            text = f"no session with a manager: {status.reason}"
+            problems.append(_problem("no-session", own, text))
         return Health(False, tuple(problems))
     problems = [
         *_leader_problems(status),
@@ -305,31 +263,32 @@ def assess(
         *_node_problems(status, contents.nodes),
         *_service_problems(contents),
         *service_problems,
-        *(_problem("object-stuck", text) for text in contents.stuck_objects),
-        *(_work_problem(code, text) for code, text in contents.work_problems),
+        *map(_work_problem, (*contents.stuck_objects, *contents.work_problems)),
         *_quota_problems(status),
         *_voter_warnings(contents.nodes),
         *_option_warnings(status),
     ]
-    is_ready = bool(status.leader_id) and NOT_SERVING.isdisjoint(faults)
+    is_ready = bool(status.leader_id) and not any(kind_of(code).stops_serving for code in faults)
     problems.sort(key=lambda problem: problem.severity != "error")
     return Health(is_ready and not status.is_catching_up, tuple(dict.fromkeys(problems)))
 
 
-def _problem(code: str, *parts: str, advice: str = "") -> Problem:
-    message, advice = ": ".join(filter(None, parts)), advice or ADVICE.get(code, "")
-    message = f"{message}; {advice}" if advice else message
-    return Problem(code, "warning" if code in WARNINGS else "error", message)
+def _problem(code: str, subject: str, *parts: str, advice: str = "") -> Problem:
+    kind = kind_of(code)
+    message, advice = ": ".join(filter(None, parts)), advice or kind.remedy
+    return Problem(code, kind.severity, f"{message}; {advice}" if advice else message, subject)
 
 
-def _work_problem(code: str, text: str) -> Problem:
+def _work_problem(finding: Finding) -> Problem:
+    code, text, subject = finding
     is_rule = code == "work-stuck" and text.startswith("autoscaler ")  # it is never cancelled
     advice = "give the rule's calls a timeout, or restart that process" if is_rule else ""
-    return _problem(code, text, advice=advice)
+    return _problem(code, subject, text, advice=advice)
 
 
 def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:
-    return (_problem(code, f"node {name}", text) for code, text in faults.items())
+    subject = f"node {name}"
+    return (_problem(code, subject, subject, text) for code, text in faults.items())
 
 
 def _leader_problems(status: Status) -> Iterator[Problem]:
@@ -342,14 +301,14 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
     if voters and 2 * answering <= len(voters):
         reachable = f"it reaches only {answering} of {len(voters)} voters"
         cause = f"{reachable}, and the others may have a leader if they are only cut off"
-        yield _problem("quorum-lost", "this manager has no leader and no quorum", cause)
+        yield _problem("quorum-lost", SWARM, "this manager has no leader and no quorum", cause)
     elif "disk" in status.faults:
         advice = "a manager cannot vote or lead while its disk or storage fails"
-        yield _problem("no-leader", text, status.faults["disk"], advice=advice)
+        yield _problem("no-leader", SWARM, text, status.faults["disk"], advice=advice)
     elif LINK in status.faults:
-        yield _problem("no-leader", text, advice=status.faults[LINK])
+        yield _problem("no-leader", SWARM, text, advice=status.faults[LINK])
     else:
-        yield _problem("no-leader", text)
+        yield _problem("no-leader", SWARM, text)
 
 
 def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
@@ -359,19 +318,19 @@ def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
         text = node_problem(node, is_unreachable=node.id in unreachable, name=names[node.id])
         if not text:
             continue
-        faults = reported_faults(node.description)
+        faults, subject = reported_faults(node.description), f"node {names[node.id]}"
         policy = replica_policy(node.description)
         advice = REPLACEMENT_ADVICE if policy is not None and policy.is_elastic else ""
         if node.state is NodeState.READY and (cause := observed_sickness(node)):
-            yield _problem(NODE_SICK, f"node {names[node.id]}", cause)
+            yield _problem(NODE_SICK, subject, subject, cause)
         if node.id in unreachable:
-            yield _problem("manager-unreachable", text, advice=advice)
+            yield _problem("manager-unreachable", subject, text, advice=advice)
         elif node.state is not NodeState.READY:
             is_outage = node.message == faults.get(OUTAGE_CODE)
             if not is_outage:
-                yield _problem("node-down", text, advice=advice)
+                yield _problem("node-down", subject, text, advice=advice)
             elif node.id != status.node_id:
-                yield _problem(OUTAGE_CODE, text)
+                yield _problem(OUTAGE_CODE, subject, text)
         elif node.message and (node.id != status.node_id or not status.problem):
             # Its own status is more recent than the store.
             yield from _fault_problems(node.hostname or node.id, faults or {"node": node.message})
@@ -388,16 +347,17 @@ def problems_of_service(report: ServiceReport, nodes: Mapping[str, Node]) -> Ite
     service, tasks, summary, state = report
     if not affects_health(service.spec):
         return
+    name = service.spec.name
     if state in UNHEALTHY_STATES:
         # A service in a crash loop has all its tasks between two crashes.
         shows_count = summary.wanted and (summary.running < summary.wanted or not summary.problem)
         count = f"{summary.running} of {summary.wanted} tasks run" if shows_count else ""
         activity = describe_activity(tasks, nodes) if state == "incomplete" else ""
         problem = summary.problem and summary.problem + _failing_node(tasks, summary, nodes)
-        yield _problem("service", service.spec.name, count, problem, activity)
+        yield _problem("service", name, name, count, problem, activity)
     if report.blocks_schedule:
         text = "scheduled runs are being skipped, because an earlier run has not ended"
-        yield attrs.evolve(_problem("job-overrun", service.spec.name, text), severity="warning")
+        yield _problem("job-overrun", name, name, text)
 
 
 def _failing_node(tasks: Sequence[Task], summary: ServiceSummary, nodes: Mapping[str, Node]) -> str:
@@ -414,19 +374,19 @@ def _failing_node(tasks: Sequence[Task], summary: ServiceSummary, nodes: Mapping
 def _quota_problems(status: Status) -> Iterator[Problem]:
     size, limit = status.state_bytes, status.state_quota
     if limit and size >= QUOTA_WARNING * limit:
-        problem = _problem("state-quota", quota.describe_usage(size, limit))
-        yield problem if size >= QUOTA_ERROR * limit else attrs.evolve(problem, severity="warning")
+        problem = _problem("state-quota", SWARM, quota.describe_usage(size, limit))
+        yield attrs.evolve(problem, severity="error") if size >= QUOTA_ERROR * limit else problem
 
 
 def _option_warnings(status: Status) -> Iterator[Problem]:
-    """These are only warnings, because a rolling upgrade waits for health after each manager."""
+    subject = f"node {status.hostname}"
     for option in status.ineffective_options:
-        text = f"node {status.hostname} has `{option}=`, which the leader's older release ignores"
-        yield attrs.evolve(_problem("older-leader", text), severity="warning")
+        text = f"{subject} has `{option}=`, which the leader's older release ignores"
+        yield _problem("older-leader", subject, text)
 
 
 def _voter_warnings(nodes: Sequence[Node]) -> Iterator[Problem]:
     running = sum(node.manager is not None and not has_stopped(node) for node in nodes)
     if (wanted := wanted_voters(nodes)) is not None and running < wanted:
         text = f"only {running} of {wanted} voters are running, and there is no spare"
-        yield attrs.evolve(_problem("few-voters", text), severity="warning")
+        yield _problem("few-voters", SWARM, text)

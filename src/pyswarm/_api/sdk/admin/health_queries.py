@@ -10,6 +10,7 @@ from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._io.ioutil.internals import missing_safeguards
 from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
 from pyswarm.errors import Cancelled
+from pyswarm.model.problems import KINDS
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -27,8 +28,12 @@ async def health(cluster: Cluster) -> Health:
         except Cancelled:  # a node's own thread ends with its block
             if not cluster._closed.is_set():
                 raise
-            return Health(False, (Problem("stopped", "error", "this node's cluster was closed"),))
+            return Health(False, (_problem("stopped", "this node's cluster was closed"),))
     return Health(found.is_ready, (*found.problems, *_safeguard_warnings()))
+
+
+def _problem(code: str, message: str, subject: str = "this node") -> Problem:
+    return Problem(code, KINDS[code].severity, message, subject)
 
 
 def _safeguard_warnings() -> list[Problem]:
@@ -39,7 +44,7 @@ def _safeguard_warnings() -> list[Problem]:
     except RuntimeError:  # a blocking caller has no loop
         return []
     return [
-        Problem("safeguard-off", "warning", f"{error.message}; {error.hint}")
+        _problem("safeguard-off", f"{error.message}; {error.hint}", "this process")
         for error in missing_safeguards()
     ]
 
@@ -59,4 +64,4 @@ async def _health_within(cluster: Cluster, timeout_s: float) -> Health:
     )
     if not cluster._backend.forwards:
         message += ", and whether the engine's swarm has a leader"
-    return Health(False, (Problem("unresponsive", "error", message),))
+    return Health(False, (_problem("unresponsive", message),))

@@ -15,7 +15,7 @@ from pyswarm._core.docker_api.convert.parts import (
 )
 from pyswarm._core.docker_api.convert.tasks import PLATFORM, show_resources
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
-from pyswarm.model.faults import FAULT_LABEL_PREFIX
+from pyswarm.model.faults import FAULT_LABEL_PREFIX, SUBJECTS_LABEL_PREFIX
 from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
 from pyswarm.model.node_addresses import PORT_LABEL_PREFIX, PUBLISH_LABEL, SITES_LABEL
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
@@ -87,7 +87,7 @@ def _show_description(description: NodeDescription) -> dict[str, Any]:
         key: text
         for key, text in description.engine_labels.items()
         if key not in INTERNAL_LABELS
-        and not key.startswith((FAULT_LABEL_PREFIX, PORT_LABEL_PREFIX))
+        and not key.startswith((FAULT_LABEL_PREFIX, SUBJECTS_LABEL_PREFIX, PORT_LABEL_PREFIX))
     }
     return {
         **omitempty(Hostname=description.hostname),

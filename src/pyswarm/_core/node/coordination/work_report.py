@@ -1,6 +1,6 @@
 """Describes locks, singletons, partitions and controllers for operators.
 
-:func:`work_problems` is their part of a swarm's health, and :func:`lock_rows` is the table that
+:func:`work_findings` is their part of a swarm's health, and :func:`lock_rows` is the table that
 ``pyswarm lock ls`` and the dashboard show.
 """
 
@@ -19,6 +19,7 @@ from pyswarm._core.orchestrator.autoscale import AUTOSCALE_LOCK_PREFIX
 from pyswarm._core.store import Reader, Store
 from pyswarm.model import Lock, Resource
 from pyswarm.model.limits import truncated
+from pyswarm.model.problems import Finding
 from pyswarm.model.work import WHOLE, WorkFailure, WorkRecord
 
 FAILING_COUNT, FAILING_S = 3, 5.0
@@ -80,10 +81,17 @@ def lock_rows(locks: Sequence[Lock], records: Sequence[WorkRecord], now: float) 
 def work_problems(
     view: Store, now: float, locks: Iterable[Lock], suspects: Iterable[Resource]
 ) -> list[tuple[str, str]]:
-    """Return the code and the message of each problem. ``locks`` and ``suspects`` must include the
-    locks and objects that :class:`~pyswarm._core.node.queries.suspects.Suspects` returns."""
+    """Return :func:`work_findings` as the control protocol has them: as codes and messages."""
+    return [(one.code, one.text) for one in work_findings(view, now, locks, suspects)]
+
+
+def work_findings(
+    view: Store, now: float, locks: Iterable[Lock], suspects: Iterable[Resource]
+) -> list[Finding]:
+    """Return the problems of the swarm's work. ``locks`` and ``suspects`` must include the locks
+    and objects that :class:`~pyswarm._core.node.queries.suspects.Suspects` returns."""
     problems = [
-        ("work-stuck", f"{_subject(lock.name, lock.partitions)}: {text} {_where(view, lock)}")
+        _finding("work-stuck", _subject(lock.name, lock.partitions), f"{text} {_where(view, lock)}")
         for lock in locks
         if (text := _overdue(lock))
     ]
@@ -103,13 +111,17 @@ def work_problems(
     return problems
 
 
+def _finding(code: str, subject: str, text: str) -> Finding:
+    return Finding(code, f"{subject}: {text}", subject)
+
+
 def _holders(view: Reader, name: str) -> list[Lock]:
     return [lock for lock in view.select("lock", "queue", name) if lock.is_held]
 
 
 def _record_problems(
     view: Reader, record: WorkRecord, holders: Sequence[Lock], now: float
-) -> Iterator[tuple[str, str]]:
+) -> Iterator[Finding]:
     subject = _subject(record.name, record.partitions)
     failing = {one.partition: one for one in record.failures if _keeps_failing(one, now)}
     if failing:
@@ -117,16 +129,17 @@ def _record_problems(
         what = "its function" if WHOLE in failing else _named(list(failing))
         verb = "keep" if what.startswith("partitions") else "keeps"
         text = f"{what} {verb} failing, last on {_node_name(view, last.node_id)}"
-        yield "work-failing", f"{subject}: {text}: {last.error.rstrip('.')}"
+        yield _finding("work-failing", subject, f"{text}: {last.error.rstrip('.')}")
     if not _is_vacant(record, holders, now) or now - record.vacant_since < VACANT_S:
         return
     if not holders and not failing:
         command = f"pyswarm lock release {shlex.quote(record.name)}"
         text = "no process has run it since the last one died or failed; start one"
-        yield "work-unowned", f"{subject}: {text}, or run `{command}` if it is no longer needed"
+        text += f", or run `{command}` if it is no longer needed"
+        yield _finding("work-unowned", subject, text)
     elif holders and (unowned := [one for one in _unowned(record, holders) if one not in failing]):
         text = f"no process accepts {_named(unowned)}; see their logs"
-        yield "work-unowned", f"{subject}: {text}"
+        yield _finding("work-unowned", subject, text)
 
 
 def _keeps_failing(failure: WorkFailure, now: float) -> bool:
@@ -145,18 +158,16 @@ def _unowned(record: WorkRecord, holders: Sequence[Lock]) -> list[int]:
 
 def _failing_controller(
     view: Reader, holder: Lock, objects: Sequence[Resource], now: float
-) -> Iterator[tuple[str, str]]:
+) -> Iterator[Finding]:
     if all(one.error for one in objects) and any(
         now - (one.unsettled_since or one.updated_at) >= CONTROLLER_FAILING_S for one in objects
     ):
         text = f"its calls keep failing for every object {_where(view, holder)}"
         error = truncated(objects[0].error, FAILURE_CHARACTERS_MAX)
-        yield "work-failing", f"{_subject(holder.name, 0)}: {text}: {error}"
+        yield _finding("work-failing", _subject(holder.name, 0), f"{text}: {error}")
 
 
-def _absent_controller(
-    name: str, objects: Sequence[Resource], now: float
-) -> Iterator[tuple[str, str]]:
+def _absent_controller(name: str, objects: Sequence[Resource], now: float) -> Iterator[Finding]:
     if not any(one.observed_generation for one in objects):
         return  # this kind may need no controller
     waiting = sum(
@@ -166,7 +177,7 @@ def _absent_controller(
     )
     if waiting:
         text = f"no process runs it, and objects wait for it ({waiting}); start it, or remove them"
-        yield "work-unowned", f"{_subject(name, 0)}: {text}"
+        yield _finding("work-unowned", _subject(name, 0), text)
 
 
 def _subject(name: str, partitions: int) -> str:

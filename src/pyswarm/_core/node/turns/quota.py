@@ -19,6 +19,7 @@ from pyswarm._core.store.sizes import STATE_SIZES, replicas_size
 from pyswarm.errors import ResourceExhausted
 from pyswarm.model.kinds import RESERVED_PREFIX
 from pyswarm.model.limits import MIB
+from pyswarm.model.problems import KINDS
 
 DEFAULT_BYTES = 512 * MIB
 """A manager needs up to five times the state's size, for its log and its snapshots."""
@@ -30,11 +31,6 @@ still announce themselves."""
 RESERVE_SHARE, RESERVE_MIN_BYTES = 0.25, 64 * MIB
 """How far finalizers may exceed the quota. Held objects may use half of this reserve, so that they
 cannot keep a full swarm from being emptied."""
-
-ADVICE = (
-    "remove what is no longer needed, or raise the swarm's state quota if every manager has the "
-    "memory for it"
-)
 
 
 def first_quota(store: Store) -> int:
@@ -67,7 +63,7 @@ def check_growth(
     if is_above and size + growth > quota + _reserve(tx, changes, owner):
         raise ResourceExhausted(
             f"{describe_usage(size, quota)}, and has no room for {growth:,} more bytes",
-            hint=ADVICE,
+            hint=KINDS["state-quota"].remedy,
             details={"limit": "state_quota", "maximum": quota},
         )
     return growth

@@ -150,7 +150,7 @@ def events_of(*assessments):
 
 
 def test_the_loss_of_many_nodes_takes_one_line_and_so_does_their_return():
-    down = [Problem("node-down", "error", f"node n{index} is down") for index in range(300)]
+    down = [Problem("node-down", "error", "it is down", f"node n{index}") for index in range(300)]
     events = events_of(*[down] * 5, *[[]] * 5)
     assert [(name, fields["count"]) for name, _, fields in events] == [
         ("problem.began", 300),

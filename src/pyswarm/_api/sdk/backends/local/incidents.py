@@ -7,7 +7,6 @@ also across elections and without a quorum. A check reads only the suspects
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -36,20 +35,14 @@ shorter ones, which are no incidents."""
 LINES_MAX = 3  # if more problems of one kind change in one check, they share a line
 NAMES_MAX = 10  # the subjects that such a line names
 
-_SWARM_CODES = ("no-leader", "quorum-lost", "few-voters", "state-quota")
-_SUBJECT = re.compile(r".*?(?=[:;] | is | has |$)")
-
 Key = tuple[str, str]  # a code and a subject
 LogEvent = tuple[str, str, dict[str, object]]  # a name, a level and fields
 
 
 def key_of(problem: Problem) -> Key:
     """Return what identifies a problem, whose message can change while it lasts."""
-    match = _SUBJECT.match(problem.message)
-    subject = match[0] if match and problem.code not in _SWARM_CODES else "the swarm"
-    if problem.code == "manager-unreachable":  # only a leader uses this code for a lost manager
-        return "node-down", subject.replace("manager", "node", 1)
-    return problem.code, subject
+    # Only a leader uses "manager-unreachable" for a lost manager.
+    return "node-down" if problem.code == "manager-unreachable" else problem.code, problem.subject
 
 
 @attrs.define
@@ -155,7 +148,7 @@ def _check(member: Member, incidents: Incidents) -> Steps[list[LogEvent]]:
         yield None
     for first in queued:
         message = f"the job queue has jobs that wait for a node, such as {first.message}"
-        problems.append(attrs.evolve(first, message=message))
+        problems.append(attrs.evolve(first, message=message, subject="the job queue"))
     size, now = len(problems) + len(starting), trio.current_time()
     return (yield from compute(size, incidents.update, now, problems, starting))
 
