@@ -7,6 +7,7 @@ on, such as a daemon or other members, so the same code works for every release.
 from __future__ import annotations
 
 import ast
+import asyncio
 import inspect
 import re
 import subprocess
@@ -30,9 +31,10 @@ from pyswarm import Cluster, Daemon, Event, blocking, new_secret
 from pyswarm.ca import RootCA
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.storage import FileDirectory
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
 from released.releases import FORMATS, OLDER
 from support.pytest_setup import copy_setup
-from support.swarms import free_ports, one_node, until
+from support.swarms import failer, finisher, free_ports, one_node, until
 
 ROOT = Path(__file__).parents[2]
 RELEASED = [ROOT / "tests" / "released" / commit for commit in reversed(FORMATS)]
@@ -137,8 +139,12 @@ def run(program: Program, directory: Path) -> str:
         return _run_tests(text, directory)
     with redirect_stdout(StringIO()) as out:
         around = next((one for marker, one in AROUND.items() if marker in text), None)
-        if around is None:
-            _step_by_step(text, program.place, out)
+        if around is None and awaits(text):
+            _in_a_local_swarm(text, program.place, out)
+        elif around is None:
+            # Nothing awaits, so the steps need no loop, and the program can start its own.
+            with suppress(StopIteration):
+                _step_by_step(text, program.place, out, {}).send(None)
         else:
             around(text, out)
     return out.getvalue()
@@ -176,8 +182,30 @@ def _run_tests(text: str, directory: Path) -> str:
     return done.stdout
 
 
-def _step_by_step(text: str, place: str, out: StringIO) -> None:
-    names: dict[str, Any] = {"__name__": "__main__"}
+def awaits(program: str) -> bool:
+    """Return whether a program has a top-level ``await``, as at a prompt or in a notebook."""
+    code = compile(program, "example", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    return bool(code.co_flags & inspect.CO_COROUTINE)
+
+
+def _in_a_local_swarm(text: str, place: str, out: StringIO) -> None:
+    """Run a fragment in the swarm that ``docs/reference/api.md`` describes."""
+
+    async def serve(task: object) -> None:
+        await asyncio.Event().wait()
+
+    images = {"web": serve, "web:2": serve, "broken": failer, "work": finisher}
+
+    async def main() -> None:
+        async with LocalSwarm(1, 2, images=images, seed=1) as swarm:
+            await _step_by_step(text, place, out, {"swarm": swarm, "cluster": swarm.managers[0]})
+
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())
+
+
+async def _step_by_step(text: str, place: str, out: StringIO, given: dict[str, Any]) -> None:
+    names: dict[str, Any] = {"__name__": "__main__", **given}
     lines = text.splitlines()
     for node in ast.parse(text).body:
         comment = lines[node.end_lineno - 1].partition("  # ")[2].strip()
@@ -185,16 +213,19 @@ def _step_by_step(text: str, place: str, out: StringIO) -> None:
         before = len(out.getvalue())
         value = None
         try:
-            if isinstance(node, ast.Expr):
-                value = eval(compile(ast.Expression(node.value), place, "eval"), names)
-            else:
-                exec(compile(ast.Module([node], []), place, "exec"), names)
+            is_expression = isinstance(node, ast.Expr)
+            tree = ast.Expression(node.value) if is_expression else ast.Module([node], [])
+            mode = "eval" if is_expression else "exec"
+            code = compile(tree, place, mode, ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+            value = eval(code, names)
+            if code.co_flags & inspect.CO_COROUTINE:
+                value = await value
         except pyswarm.errors.SwarmError as problem:
             assert error and isinstance(problem, error), f"{place}: {problem!r}"
             continue
         assert error is None, f"{place}: no {comment}"
         if isinstance(node, ast.Expr) and _is_value(comment):
-            assert comment in (repr(value), out.getvalue()[before:].strip()), place
+            assert comment in (repr(value), out.getvalue()[before:].strip()), (place, value)
 
 
 def _is_value(comment: str) -> bool:

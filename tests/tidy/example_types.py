@@ -7,8 +7,6 @@ functions without annotations, but without demanding any.
 
 from __future__ import annotations
 
-import ast
-import inspect
 import json
 import re
 import shutil
@@ -18,20 +16,15 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
-from support.documented import BLOCK, CONTINUED, ONE_PROGRAM, ROOT
+from support.documented import BLOCK, CONTINUED, ONE_PROGRAM, ROOT, awaits
 
 WORK = ROOT / "build" / "ci" / "example-types"
 CONTINUES = re.compile(r"<!-- continued -->\n+$")
 
 GIVEN = "import pyswarm, typing; cluster = typing.cast(pyswarm.Cluster, ...)"
+GIVEN += "; import pyswarm.testing; swarm = typing.cast(pyswarm.testing.LocalSwarm, ...)"
 GIVEN += "; my_authority = typing.cast(typing.Any, ...)"
 """Defines the names that an example may take for granted."""
-
-
-def awaits(program: str) -> bool:
-    """Return whether a program has a top-level ``await``, as at a prompt or in a notebook."""
-    code = compile(program, "example", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    return bool(code.co_flags & inspect.CO_COROUTINE)
 
 
 def as_module(program: str) -> str:
