@@ -76,7 +76,8 @@ class Judge:
             self.counts["placements"] += 1
             need, layout = world.need(task), world.layout()
             others = (other for other in layout[task.node_id] if other.id != task.id)
-            later = self._preempted[preempted_before:]
+            # A task that one call places and preempts is written once, where it was placed.
+            later = [*self._preempted[preempted_before:], *(one for one, _ in placed)]
             layout[task.node_id] = [self._as_found_by(task, other, later) for other in others]
             if rule := world.refusal(task, task.node_id, layout):
                 self.report("rule", f"{show(task)} was placed against {rule}")
