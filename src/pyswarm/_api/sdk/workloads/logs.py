@@ -296,8 +296,10 @@ class _LogStreamSource:
                 )
                 return
             except Unavailable:
-                if not keeps_trying or self._backend.store.task(task.id) is None:
+                if not keeps_trying:
                     raise
+                if self._backend.store.task(task.id) is None:
+                    return  # its log is gone, but the node's other logs must still be read
             await trio.sleep(RETRY_S)
 
     def _line(self, task: Task, line: core.LogLine) -> TaskLine:

@@ -138,6 +138,28 @@ async def test_a_follower_of_a_service_misses_no_line_while_a_node_fails_to_answ
                 assert (await anext(lines)).text == "begun"
 
 
+async def test_a_follower_gets_the_logs_that_wait_behind_that_of_a_deleted_task(monkeypatch):
+    monkeypatch.setattr("pyswarm._api.sdk.workloads.logs.READS_PER_NODE", 1)
+    async with manager_and_worker() as (swarm, cluster, worker):
+        worker.may_end.set()
+        web = await cluster.services.create("web", image="work", restart_delay=1, **ON_WORKER)
+        await swarm.advance(10)
+        worker.is_down = True
+        async with web.logs(follow=True) as lines:
+            begun = {task.id for task in await web.tasks()}
+            while begun <= {task.id for task in await web.tasks()}:
+                with trio.move_on_after(0.5):
+                    await anext(lines)
+            await web.update(restart_delay=3600)
+            await swarm.advance(5)
+            worker.is_down = False
+            missing = begun & {task.id for task in await web.tasks()} & {*worker.started}
+            assert len(missing) > 1
+            with trio.fail_after(30):
+                while missing:
+                    missing.discard((await anext(lines)).task_id)
+
+
 async def test_a_limit_is_counted_each_time_and_logged_once_a_minute(monkeypatch, caplog):
     lower(monkeypatch, limit := log_places.REMOTE_FOLLOWERS, 0)
     async with manager_and_worker() as (swarm, cluster, _):
