@@ -35,6 +35,25 @@ def finish(steps: Steps[T]) -> T:
             step()
 
 
+def begin(steps: Steps[T]) -> tuple[T] | Steps[T]:
+    """Run the first step. Return the result in a tuple if that was all, or else the other steps."""
+    objects = 0
+    while True:
+        try:
+            step = next(steps)
+        except StopIteration as end:
+            return (end.value,)
+        if callable(step):
+            return _resume(step, steps)
+        if (objects := objects + (step or 1)) >= STEP_OBJECTS:
+            return _resume(objects, steps)
+
+
+def _resume(step: int | Callable[[], None], steps: Steps[T]) -> Steps[T]:
+    yield step
+    return (yield from steps)
+
+
 def compute(objects: int, function: Callable[[*Ts], T], *args: *Ts) -> Steps[T]:
     """Return ``function(*args)``, which handles this many objects and cannot pause. If that is more
     than one step, it may run in another thread. It must therefore read only immutable values and
@@ -57,17 +76,17 @@ def select(accepts: Callable[[T], object], items: Iterable[T]) -> Steps[list[T]]
     return selected
 
 
-def convert(function: Callable[[T], R], items: Iterable[T]) -> Steps[list[R]]:
-    """Return ``list(map(function, items))``."""
+def convert(function: Callable[[T], R], items: Iterable[T], cost: int = 1) -> Steps[list[R]]:
+    """Return ``list(map(function, items))``. Each item takes as long as ``cost`` objects."""
     converted: list[R] = []
-    for batch in batches(items):
+    for batch in batches(items, cost):
         converted += map(function, batch)
-        yield len(batch)
+        yield cost * len(batch)
     return converted
 
 
-def batches(items: Iterable[T]) -> Iterator[list[T]]:
+def batches(items: Iterable[T], cost: int = 1) -> Iterator[list[T]]:
     """Split the items into lists of one step each."""
     remaining = iter(items)
-    while batch := list(islice(remaining, STEP_OBJECTS)):
+    while batch := list(islice(remaining, STEP_OBJECTS // cost)):
         yield batch

@@ -14,6 +14,7 @@ import trio
 
 from pyswarm._api.sdk import Member
 from pyswarm._base.env import Clock
+from pyswarm._base.steps import STEP_OBJECTS
 from pyswarm._core.docker_api.operations import FollowCommits
 from pyswarm._core.node.coordination.listeners import interest_in_kinds
 from pyswarm._core.store import Commit
@@ -45,13 +46,13 @@ async def follow_commits(
                 if manager.node.store is not store:
                     hint = "list the objects and start a new watch"
                     raise Compacted("a snapshot replaced the store", hint=hint)
-                commits = watch.take()
-                for commit in commits:
+                commits = watch.take_part(STEP_OBJECTS)
+                for commit in commits or ():
                     if commit.stamp > until:
                         return
                     if since is None or commit.stamp >= since:
                         yield commit
-                if commits:
+                if commits is not None:
                     await trio.lowlevel.checkpoint()  # skipping a long history must not block
                 elif (left := until - clock.realtime()) > 0:
                     with trio.move_on_after(left):

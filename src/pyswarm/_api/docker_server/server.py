@@ -43,6 +43,7 @@ from pyswarm._core.docker_api.versions import MAX_VERSION, format_version
 from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.node.manager import NO_LEADER
 from pyswarm._core.orchestrator.task import Outdated
+from pyswarm._core.store.view import View
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.net.httpserver import (
     CONNECTIONS_MAX,
@@ -178,12 +179,15 @@ class Engine:
         match operation:
             case operations.Read():
                 return await self._read(operation)
+            case operations.ReadInSteps():
+                return await self._read_in_steps(operation)
             case operations.Submit():
                 # The node runs in this event loop, so it can be called directly.
                 return await host.member().node.request(operation.body)
             case operations.SealPayload():
                 return await host.member().seal(operation.data)
             case operations.OpenSealed():
+                await trio.lowlevel.checkpoint()  # a list opens every config
                 return await host.member().open_sealed(operation.sealed)
             case operations.CheckDriver():
                 return host.member().node.drivers.check(operation.name)
@@ -240,6 +244,14 @@ class Engine:
             return operation.query(store, live)
         except SwarmError as error:
             raise _LocalError(error) from None
+
+    async def _read_in_steps(self, operation: operations.ReadInSteps) -> Any:
+        member = self.host.member()
+        with View(member.node.store if operation.stale else await member.node.barrier()) as view:
+            try:
+                return await member.pacer.run(operation.query(view, self._live_state(member)))
+            except SwarmError as error:
+                raise _LocalError(error) from None
 
     def _live_state(self, member: sdk.Member) -> operations.LiveState:
         manager = member.node.machine.manager

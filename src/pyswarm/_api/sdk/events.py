@@ -13,10 +13,12 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
+import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, has_node
 from pyswarm._api.sdk.streams import Stream
+from pyswarm._base import steps
 from pyswarm._base.arguments import as_strings, check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import Caller, Reason
@@ -264,7 +266,7 @@ def _without_keys(root: RootCAState) -> RootCAState:
 def _oldest_stamp(store: Store) -> float:
     """Return the time of the oldest commit in the store's history, or else of its last change."""
     with closing(store.watch(store.compacted)) as watch:
-        commits = watch.take()
+        commits = watch.take(1)
     return commits[0].stamp if commits else store.stamp
 
 
@@ -290,6 +292,7 @@ class _EventSource:
         self._store: Any = None
         self._epoch = 0
         self._wait_reason = ""
+        self._is_behind = False  # whether the last part has left commits in the watch
 
     async def open(self) -> None:
         """Start the watch. Raises ``Compacted`` if the history does not reach back far enough."""
@@ -342,7 +345,7 @@ class _EventSource:
                     return None
                 self._log_wait(error)
                 await backend.wait_changed()
-        while not (commits := self._take_new(watch)):
+        while not (commits := await self._take_new(watch)):
             if backend.has_stopped:
                 return None
             if backend.store is not self._store:
@@ -353,11 +356,14 @@ class _EventSource:
             watch.skip_to(await backend.wait_changed(interest) - 1)
         return [event for commit in commits for event in events_of(commit, self._epoch)]
 
-    def _take_new(self, watch: core.Watch) -> list[Commit]:
-        while batch := watch.take():
-            if commits := list(filter(self._is_new, batch)):
+    async def _take_new(self, watch: core.Watch) -> list[Commit]:
+        while True:
+            if self._is_behind:
+                await trio.lowlevel.checkpoint()
+            part = watch.take_part(steps.STEP_OBJECTS)
+            self._is_behind = part is not None and watch.version < self._store.version
+            if (commits := list(filter(self._is_new, part or ()))) or not self._is_behind:
                 return commits
-        return []
 
     def close(self) -> None:
         """End the watch."""

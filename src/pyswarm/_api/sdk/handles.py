@@ -33,6 +33,7 @@ from pyswarm._api.sdk.options import ListFilters
 from pyswarm._base.exports import exported_by
 from pyswarm._base.hints import add_hint
 from pyswarm._base.notebook import table
+from pyswarm._base.steps import convert
 from pyswarm.errors import OutOfSequence, SwarmError, shown
 from pyswarm.model import StoreObject
 from pyswarm.model.serializable import Json
@@ -249,7 +250,7 @@ class Collection(ApiObject, Generic[H]):
 
     async def _list(self, filters: Mapping[str, object], stale: bool) -> builtins.list[H]:
         objects = await self._store_backend.list(self.handle.kind, dict(filters), stale=stale)
-        return Handles(self._wrap(value) for value in objects)
+        return Handles(await self._backend.run_steps(convert(self._wrap, objects)))
 
     @reads(in_any_loop=True)
     async def list(

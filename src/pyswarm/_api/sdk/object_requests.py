@@ -19,6 +19,7 @@ from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, forwards,
 from pyswarm._api.sdk.handles import is_final
 from pyswarm._api.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm._api.sdk.streams import PushingSource, Stream
+from pyswarm._base import steps
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import (
@@ -166,7 +167,9 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _select(self, kind: str, where: ObjectFilter, stale: bool = False) -> list[Resource]:
         """Return the objects that ``where`` selects, from a server of any release."""
         listed = await self._filtered(self._list, kind, where.coarse_labels, stale, where=where)
-        return where.select(listed)
+        return await self._backend.compute(
+            len(listed) * (where != EVERYTHING), where.select, listed
+        )
 
     @reads(in_any_loop=True)
     async def _list(
@@ -180,13 +183,22 @@ class ObjectRequests(ApiObject, target="objects"):
             where = where if coarse.selectors else coarse  # the client filters again
         search = core.ObjectSearch(kind, where, self._access())
 
-        def read(store: Store) -> list[Resource] | None:
+        def read(store: Store) -> list[Resource] | int | None:
+            """Return the result of a short search, or else its size once its index is ready."""
             core.objects.check_case_rule(store, kind, where.case_sensitive)
-            return search.run(store, member.cluster_time()) if search.prepare(store) else None
+            if not search.prepare(store):
+                return None
+            size = 0 if search.is_whole else sum(search.size(store))
+            return size if size > steps.STEP_OBJECTS else search.run(store, member.cluster_time())
 
         while (found := await member.read(read, stale=stale)) is None:
             await member.loop.run(trio.lowlevel.checkpoint)
-        return found
+        if isinstance(found, list):
+            return found
+        return await member.read_in_steps(
+            lambda store: steps.compute(found, search.run, store, member.cluster_time()),
+            stale=stale,
+        )
 
     @reads(in_any_loop=True)
     async def _list_all(self, stale: bool = False) -> list[Resource]:
@@ -383,9 +395,8 @@ class ObjectRequests(ApiObject, target="objects"):
     @reads
     async def _problems(self, stale: bool = False) -> list[str]:
         member = self._store_backend
-        return await member.read(
-            lambda store: stuck_objects(store.all("resource"), member.cluster_time()), stale=stale
-        )
+        objects = await member.read(lambda store: list(store.all("resource")), stale=stale)
+        return await member.compute(len(objects), stuck_objects, objects, member.cluster_time())
 
     @writes
     async def _record(self, outcomes: Sequence[tuple[str, int, bytes, str]]) -> None:
@@ -509,6 +520,11 @@ class _StoreUpdates(PushingSource["core.Update"]):
                 self._is_rule_checked = core.objects.check_case_rule(store, kind, declared)
             if not cursor.search.prepare(store):
                 await trio.lowlevel.checkpoint()
+            elif (size := cursor.listing_size(store, member.epoch)) > steps.STEP_OBJECTS:
+                with core.View(store) as view:
+                    found = await member.compute(size, cursor.search.run, view)
+                if member.store is store and self._origin == self._current_origin():
+                    return cursor.start_with(store, member.epoch, view.version, found)
             elif updates := cursor.take(store, member.epoch):
                 return updates
             elif interest := cursor.interest(store):

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from pyswarm._api.sdk.backends.protocols import Backend, supports
 from pyswarm._api.sdk.events import Event
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._api.web.overview import is_current
-from pyswarm._core.node.queries.whatif import Drain, Hypothesis, Lose, Scale
+from pyswarm._base.steps import select
+from pyswarm._core.node.queries.whatif import Drain, Hypothesis, Lose, Scale, WhatIf
 from pyswarm._core.orchestrator.diagnosis import (
     FAILED,
     has_problem,
@@ -54,11 +56,10 @@ async def task_details(
     service_tasks = [
         handle.value for handle in await cluster.tasks.list(service=task.service_id, stale=stale)
     ]
-    earlier = [
-        other
-        for other in service_tasks
-        if slot_identity(other) == slot_identity(task) and other.id != task.id
-    ]
+    backend = cluster._backend
+    slot = slot_identity(task)
+    in_slot = await backend.run_steps(select(lambda one: slot_identity(one) == slot, service_tasks))
+    earlier = [other for other in in_slot if other.id != task.id]
     earlier.sort(key=lambda task: task.created_at, reverse=True)
     task_with_error = task if task.err or task.state >= TaskState.RUNNING else _last_failed(earlier)
     explanation = None if stale else cast("Explanation", await cluster.explain(task.id))
@@ -76,7 +77,7 @@ async def task_details(
         "earlier": [
             {"id": task.id, **_task_status(task, node_names, stale_nodes)} for task in earlier
         ],
-        "events": _events(history, task.id, node_names),
+        "events": await _events(backend, history, task.id, node_names),
     }
 
 
@@ -90,26 +91,22 @@ async def service_details(
         handle.value for handle in await cluster.tasks.list(service=id, stale=stale)
     ]
     explanations: Sequence[Explanation] = ()
-    if not stale and any(map(is_unplaced, tasks)):
+    backend = cluster._backend
+    unplaced = await backend.run_steps(select(is_unplaced, tasks))
+    if unplaced and not stale:
         explanations = cast("Sequence[Explanation]", await cluster.explain(id))
     # Keep one explanation for each reason.
     waiting = {
         explanation.reason: explanation for explanation in explanations if explanation.reason
     }
-    failed = _last_failed(tasks)
-    newest = {
-        slot_identity(task): task for task in sorted(tasks, key=lambda other: other.created_at)
-    }
-    current = [task for task in tasks if is_current(task) or newest[slot_identity(task)] is task]
-    current.sort(
-        key=lambda task: (not has_problem(task), task.slot, node_names.get(task.node_id, ""))
-    )
+    failed = await backend.compute(len(tasks), _last_failed, tasks)
+    current = await backend.compute(len(tasks), _current_tasks, tasks, node_names)
     return {
         "id": service.id,
         "name": service.spec.name,
         "settings": [
             *_settings(service),
-            *_enforced_settings(service, cluster._backend),
+            *_enforced_settings(service, backend),
             *([("Owner", [await _owner(cluster, service.owner)])] if service.owner else []),
         ],
         "failed": None
@@ -125,8 +122,20 @@ async def service_details(
             for task in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
-        "events": _events(history, service.id, node_names),
+        "events": await _events(backend, history, service.id, node_names),
     }
+
+
+def _current_tasks(tasks: list[Task], node_names: Mapping[str, str]) -> list[Task]:
+    """Return the current tasks and the newest of each slot, those with a problem first."""
+    newest = {
+        slot_identity(task): task for task in sorted(tasks, key=lambda other: other.created_at)
+    }
+    current = [task for task in tasks if is_current(task) or newest[slot_identity(task)] is task]
+    return sorted(
+        current,
+        key=lambda task: (not has_problem(task), task.slot, node_names.get(task.node_id, "")),
+    )
 
 
 def _settings(service: Service) -> list[tuple[str, list[str]]]:
@@ -175,7 +184,7 @@ async def _owner(cluster: Cluster, id: str) -> str:
         if lock.id == id:
             return f"lock {lock.name}"
     objects = await ObjectRequests(cluster._backend)._list_all(stale=True)
-    return next((resource.spec.name for resource in objects if resource.id == id), id)
+    return {resource.id: resource.spec.name for resource in objects}.get(id, id)
 
 
 def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:
@@ -218,15 +227,22 @@ def _task_status(
     return {"state": state, "text": text, "last_known": last_known, "at": at, "error": error}
 
 
-def _events(history: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:
+async def _events(
+    backend: Backend, history: Iterable[Event], id: str, nodes: Mapping[str, str]
+) -> list[dict[str, Any]]:
     """Return the events of an object, and of the tasks of a service, newest first."""
-    events = [
-        {"at": event.time, "text": text}
-        for event in history
-        if id in (event.id, getattr(event.new or event.old, "service_id", ""))
-        and (text := describe_change(event.old, event.new, event.because, nodes))
-    ]
-    return events[: -EVENTS_MAX - 1 : -1]
+    events = list(history)
+
+    def describe() -> list[dict[str, Any]]:
+        rows = (
+            {"at": event.time, "text": text}
+            for event in reversed(events)
+            if id in (event.id, getattr(event.new or event.old, "service_id", ""))
+            and (text := describe_change(event.old, event.new, event.because, nodes))
+        )
+        return list(islice(rows, EVENTS_MAX))
+
+    return await backend.compute(len(events), describe)
 
 
 def explanation_dict(explanation: Explanation) -> dict[str, Any]:
@@ -281,6 +297,10 @@ async def what_if(cluster: Cluster, query: Mapping[str, Sequence[str]]) -> dict[
     if not changes:
         raise InvalidArgument("nothing would change", hint="drain=NODE, lose=NODE or scale=web=9")
     prediction = await cluster.plan(changes)
+    return await cluster._backend.compute(len(prediction.changes), _prediction_dict, prediction)
+
+
+def _prediction_dict(prediction: WhatIf) -> dict[str, Any]:
     return {
         "warning": prediction.warning,
         "stops": [task.id for task in prediction.stopped],

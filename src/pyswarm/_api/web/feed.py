@@ -25,6 +25,7 @@ from pyswarm._api.sdk.admin.health import Health
 from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.events import Event
 from pyswarm._api.web.overview import KINDS, Overview
+from pyswarm._base import steps
 from pyswarm._core.docker_api.errors import BUG
 from pyswarm._core.orchestrator.diagnosis import specific_reason
 from pyswarm._core.store import Change
@@ -197,11 +198,13 @@ class Feed:
             self._trim_history(0)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._flush_loop)
-                nursery.start_soon(self._summarize_loop)
+                nursery.start_soon(self._summarize_loop, cluster)
                 nursery.start_soon(self._explain_loop, cluster)
                 nursery.start_soon(self._poll_loop, cluster)
-                async for event in events:
-                    self._handle_event(event, is_new=event.version > status.version)
+                while (batch := await events.take(steps.STEP_OBJECTS)) is not None:
+                    for event in batch:
+                        self._handle_event(event, is_new=event.version > status.version)
+                    await trio.lowlevel.checkpoint()
                 nursery.cancel_scope.cancel()
 
     async def _load(self, cluster: Cluster, *, stale: bool) -> None:
@@ -214,7 +217,9 @@ class Feed:
         self._health_due = 0.0
         await self._read_status(cluster)
         now = self._status["stale_since"] or self._status["at"]
-        self._overview = Overview((handle.value for handle in handles), now)
+        overview = Overview()
+        await cluster._backend.run_steps(overview.load([handle.value for handle in handles], now))
+        self._overview = overview
         self._is_loaded, self._problem = True, ""
         self._send(self._snapshot_message())
 
@@ -241,12 +246,13 @@ class Feed:
             await trio.sleep(FLUSH_INTERVAL_S)
             self._flush()
 
-    async def _summarize_loop(self) -> None:
+    async def _summarize_loop(self, cluster: Cluster) -> None:
         while True:
-            began = time.thread_time()
+            began = time.process_time()  # a large service is summarized in another thread
             # Without a leader, failures are not recorded, so old failures must not expire.
-            self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
-            await trio.sleep(max(FLUSH_INTERVAL_S, SLEEP_FACTOR * (time.thread_time() - began)))
+            now = self._status["stale_since"] or self._clock.realtime()
+            await cluster._backend.run_steps(self._overview.summarize(now))
+            await trio.sleep(max(FLUSH_INTERVAL_S, SLEEP_FACTOR * (time.process_time() - began)))
 
     async def _explain_loop(self, cluster: Cluster) -> None:
         """Keep the reasons of pending tasks up to date, starting with the task whose reason is

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from pyswarm._api.sdk.backends.protocols import supports
 from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._base.steps import convert, select
 from pyswarm._core.node.coordination.objects import object_name
 from pyswarm._core.node.coordination.work_report import LockRow
 from pyswarm.errors import NotFound, PermissionDenied
@@ -42,7 +44,8 @@ async def table(cluster: Cluster, kind: str, search: str, *, stale: bool) -> dic
         text = " ".join(cell for cell in row if isinstance(cell, str)).lower()
         return all(word in text for word in words)
 
-    rows = sorted(filter(matches, await read(cluster, stale)), key=lambda row: row[:2])
+    rows = await cluster._backend.run_steps(select(matches, await read(cluster, stale)))
+    rows.sort(key=itemgetter(0, 1))
     return {"columns": columns, "rows": rows[:ROWS_MAX], "total": len(rows)}
 
 
@@ -52,10 +55,14 @@ async def _list(cluster: Cluster, collection: Any) -> Any:
     return await collection.list(stale=supports(cluster._backend, "own_store"))
 
 
+async def _rows(cluster: Cluster, row: Callable[[Any], Row], items: Iterable[Any]) -> list[Row]:
+    return await cluster._backend.run_steps(convert(row, items))
+
+
 async def _networks(cluster: Cluster, stale: bool) -> list[Row]:
     users = await _users(cluster, lambda spec: (network.target for network in spec.networks))
-    rows: list[Row] = []
-    for handle in await _list(cluster, cluster.networks):
+
+    def row(handle: Any) -> Row:
         network, spec = handle.value, handle.spec
         flags = {
             "ingress": spec.ingress,
@@ -65,8 +72,9 @@ async def _networks(cluster: Cluster, stale: bool) -> list[Row]:
         }
         driver = ", ".join([spec.driver, *(name for name, is_set in flags.items() if is_set)])
         subnets = ", ".join(handle.subnets) or network.ipam_error
-        rows.append([spec.name, driver, subnets, users.get(network.id, "")])
-    return rows
+        return [spec.name, driver, subnets, users.get(network.id, "")]
+
+    return await _rows(cluster, row, await _list(cluster, cluster.networks))
 
 
 async def _payloads(collection: str, cluster: Cluster, stale: bool) -> list[Row]:
@@ -74,28 +82,37 @@ async def _payloads(collection: str, cluster: Cluster, stale: bool) -> list[Row]
     users = await _users(
         cluster, lambda spec: (reference_parts(reference).id for reference in references(spec))
     )
-    return [[handle.name, users.get(handle.id, ""), handle.created_at] for handle in handles]
+    return await _rows(
+        cluster, lambda one: [one.name, users.get(one.id, ""), one.created_at], handles
+    )
 
 
 async def _users(cluster: Cluster, uses: Callable[[TaskSpec], Iterable[str]]) -> dict[str, str]:
     """Return the names of the services that use each object, by the object's id."""
-    users: dict[str, list[str]] = {}
-    for service in await _list(cluster, cluster.services):
-        for id in dict.fromkeys(uses(service.spec.task)):
-            users.setdefault(id, []).append(service.name)
-    return {id: abridged(sorted(names), USERS_MAX) for id, names in users.items()}
+    services = await _list(cluster, cluster.services)
+
+    def find_users() -> dict[str, str]:
+        users: dict[str, list[str]] = {}
+        for service in services:
+            for id in dict.fromkeys(uses(service.spec.task)):
+                users.setdefault(id, []).append(service.name)
+        return {id: abridged(sorted(names), USERS_MAX) for id, names in users.items()}
+
+    return await cluster._backend.compute(len(services), find_users)
 
 
 async def _objects(cluster: Cluster, stale: bool) -> list[Row]:
+    resources = await ObjectRequests(cluster._backend)._list_all(stale=True)
+    return await _rows(cluster, _object_row, resources)
+
+
+def _object_row(resource: Resource) -> Row:
     return [
-        [
-            object_name(resource) or resource.spec.name,
-            resource.spec.kind,
-            _object_state(resource),
-            ", ".join(f"{key}={value}" for key, value in resource.spec.labels.items()),
-            resource.updated_at,
-        ]
-        for resource in await ObjectRequests(cluster._backend)._list_all(stale=True)
+        object_name(resource) or resource.spec.name,
+        resource.spec.kind,
+        _object_state(resource),
+        ", ".join(f"{key}={value}" for key, value in resource.spec.labels.items()),
+        resource.updated_at,
     ]
 
 
@@ -115,8 +132,11 @@ async def _locks(cluster: Cluster, stale: bool) -> list[Row]:
     rows: list[LockRow] = await cluster.locks._rows(None, stale=True)
     hostnames = {}
     with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
-        hostnames = {node.id: node.hostname for node in await _list(cluster, cluster.nodes)}
-    return [_lock_row(row, hostnames.get(row.lock.node_id), stale) for row in rows]
+        nodes = [handle.value for handle in await _list(cluster, cluster.nodes)]
+        hostnames = {node.id: node.hostname for node in nodes}
+    return await _rows(
+        cluster, lambda row: _lock_row(row, hostnames.get(row.lock.node_id), stale), rows
+    )
 
 
 def _lock_row(row: LockRow, hostname: str | None, stale: bool) -> Row:
@@ -130,10 +150,10 @@ def _lock_row(row: LockRow, hostname: str | None, stale: bool) -> Row:
 
 
 async def _credentials(cluster: Cluster, stale: bool) -> list[Row]:
-    return [
-        [credential.name, str(credential.grants) or "none", credential.created_at]
-        for credential in await _list(cluster, cluster.credentials)
-    ]
+    credentials = await _list(cluster, cluster.credentials)
+    return await _rows(
+        cluster, lambda one: [one.name, str(one.grants) or "none", one.created_at], credentials
+    )
 
 
 TABLES: dict[str, tuple[tuple[str, ...], Callable[[Cluster, bool], Awaitable[list[Row]]]]] = {

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, convert, finish
 from pyswarm._core.node.queries.explain import service_note
 from pyswarm._core.orchestrator.budget import budget_waits, service_budget
 from pyswarm._core.orchestrator.diagnosis import (
@@ -20,7 +21,7 @@ from pyswarm._core.orchestrator.diagnosis import (
 )
 from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm._core.orchestrator.task import is_job, may_hold_node
-from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState
+from pyswarm.model import Node, NodeState, Replicated, Resources, Service, Task, TaskState
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
 from pyswarm.model.label_settings import affects_health
@@ -51,10 +52,14 @@ class Overview:
         self._nodes: dict[str, Node] = {}
         self._outdated: dict[str, None] = {}  # services whose rows must be rebuilt
         self._summaries: dict[str, ServiceSummary] = {}
+        self._unwanted: dict[str, None] = {}  # services whose summary may want no task
         self._reasons: dict[str, str] = {}  # by service: why its pending task has no node
-        for obj in objects:
-            self.put(obj)
-        self.summarize(now)
+        finish(self.load(objects, now))
+
+    def load(self, objects: Iterable[Node | Service | Task], now: float) -> Steps[None]:
+        """Add the objects of a listing, whose rows do not count as changes."""
+        yield from convert(self.put, objects)
+        yield from self.summarize(now)
         self.take()
 
     def put(self, obj: Node | Service | Task) -> None:
@@ -87,7 +92,7 @@ class Overview:
             self._outdated[obj.service_id] = None
             self._set("task", obj.id, None)
         elif isinstance(obj, Service):
-            for table in (self._services, self._summaries, self._reasons):
+            for table in (self._services, self._summaries, self._reasons, self._unwanted):
                 table.pop(obj.id, None)
             self._set("service", obj.id, None)
         else:
@@ -103,27 +108,31 @@ class Overview:
         if was_absent != is_absent or is_drain:
             self._outdated = dict.fromkeys(self._services)
         else:  # a global service without tasks has a summary that says why no node fits
-            self._outdated |= {
-                id: None for id, summary in self._summaries.items() if not summary.wanted
-            }
+            self._outdated |= dict.fromkeys(self._unwanted)
 
-    def summarize(self, now: float) -> None:
-        """Rebuild the rows of the services that changed, or whose summary has expired."""
-        expired = [id for id, summary in self._summaries.items() if 0.0 < summary.until <= now]
-        for id in (*self._outdated, *expired):
+    def summarize(self, now: float) -> Steps[None]:
+        """Rebuild the rows of the services that changed, or whose summary has expired. Objects may
+        be put and removed between the steps."""
+        expired = {id: None for id, summary in self._summaries.items() if 0 < summary.until <= now}
+        nodes = self._nodes.copy()
+        outdated, self._outdated = self._outdated | expired, {}
+        # A node may change meanwhile, and no summary is known to be independent of it yet.
+        self._unwanted |= {id: None for id in outdated if id in self._services}
+        for id in outdated:
             if (service := self._services.get(id)) is None:
                 continue
-            tasks = self._tasks.get(id, {}).values()
-            summary = self._summaries[id] = summarize(service, tasks, now, self._nodes)
-            if not summary.pending_task:
-                self._reasons.pop(id, None)
-            row = service_row(service, tasks, summary, self._reasons.get(id))
-            if waits := budget_waits(service, tasks, self._nodes.get):
-                row["note"] = row["note"] or next(iter(waits.values()))
-            if MAX_UNAVAILABLE in service.spec.labels:
-                row["budget"] = str(service_budget(service, tasks, self._nodes.get) or "")
-            self._set("service", id, row)
-        self._outdated.clear()
+            tasks = list(self._tasks.get(id, {}).values())
+            size, reason = SERVICE_COST + len(tasks), self._reasons.get(id)
+            if not isinstance(service.spec.mode, Replicated):
+                size += len(nodes)
+            summary, row = yield from compute(size, _summary, service, tasks, nodes, now, reason)
+            if id in self._services:
+                self._summaries[id] = summary
+                if summary.wanted:
+                    self._unwanted.pop(id, None)
+                if not summary.pending_task:
+                    self._reasons.pop(id, None)
+                self._set("service", id, row)
 
     def pending_tasks(self) -> dict[str, str]:
         """Return the id of one task without a node for each service that has this problem."""
@@ -165,6 +174,18 @@ class Overview:
         else:
             rows[id] = row
         self._changed[kind][id] = row
+
+
+def _summary(
+    service: Service, tasks: list[Task], nodes: Mapping[str, Node], now: float, reason: str | None
+) -> tuple[ServiceSummary, Row]:
+    summary = summarize(service, tasks, now, nodes)
+    row = service_row(service, tasks, summary, reason if summary.pending_task else None)
+    if waits := budget_waits(service, tasks, nodes.get):
+        row["note"] = row["note"] or next(iter(waits.values()))
+    if MAX_UNAVAILABLE in service.spec.labels:
+        row["budget"] = str(service_budget(service, tasks, nodes.get) or "")
+    return summary, row
 
 
 def node_row(node: Node) -> Row:

@@ -34,6 +34,7 @@ from pyswarm._api.web.feed import Feed, FindCluster, message
 from pyswarm._api.web.lists import table
 from pyswarm._base.env import system_entropy
 from pyswarm._base.machine import Caller
+from pyswarm._base.steps import SERVICE_COST
 from pyswarm._core.docker_api.errors import answer_to, failure
 from pyswarm._core.docker_api.messages import Response, Streamed
 from pyswarm._core.docker_api.rendering import document
@@ -200,7 +201,13 @@ class WebServer:
         cluster = self._find_cluster()
         status = await cluster.status()
         contents = await fetch_contents(cluster, status)
-        return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
+        size = (
+            0
+            if contents is None
+            else len(contents.tasks) + SERVICE_COST * (len(contents.nodes) + len(contents.services))
+        )
+        render = partial(exposition, status, contents, [*cluster._controllers])
+        return Response(200, await cluster._backend.compute(size, render), CONTENT_TYPE)
 
     async def _log(self, id: str, *, of_service: bool) -> AsyncGenerator[bytes, None]:
         """Yield the log of a task or service as server-sent events. The last event gives the reason

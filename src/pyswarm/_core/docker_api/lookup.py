@@ -7,6 +7,7 @@ it before it calls the managers, so these errors lack the prefix ``rpc error: â€
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any
 
 from pyswarm._core.docker_api.errors import Refused
@@ -54,7 +55,7 @@ def lookup_query(kind: str, reference: str) -> Query:
 
 def sorted_by_id(objects: Iterable[Any]) -> list[Any]:
     """Sort objects by id, as Docker does."""
-    return sorted(objects, key=lambda obj: obj.id)
+    return sorted(objects, key=attrgetter("id"))
 
 
 def _matches_prefix(values: Sequence[str], text: str) -> bool:

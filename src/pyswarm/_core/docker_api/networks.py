@@ -19,6 +19,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, convert, select
 from pyswarm._core.docker_api.bodies import decode
 from pyswarm._core.docker_api.convert import GoStruct, network_spec_of, show_network
 from pyswarm._core.docker_api.convert.networks import SCOPE
@@ -49,8 +50,9 @@ from pyswarm._core.docker_api.operations import (
     HostOperation,
     LiveState,
     LocalOperation,
-    Query,
     Read,
+    ReadInSteps,
+    SteppedQuery,
     Submit,
 )
 from pyswarm._core.docker_api.rendering import array, fragment, json_response
@@ -155,9 +157,12 @@ def _all_networks(
     network (``--network host``).
     """
     try:
-        swarm_networks: list[ListedNetwork] = yield Read(_swarm_networks(version, predefined))
+        swarm_networks: list[ListedNetwork] = yield ReadInSteps(
+            _swarm_networks(version, predefined)
+        )
     except Unavailable:  # there is no leader
-        swarm_networks = yield Read(_swarm_networks(version, False, only_attached=True), stale=True)
+        query = _swarm_networks(version, False, only_attached=True)
+        swarm_networks = yield ReadInSteps(query, stale=True)
     except SwarmError:  # this node is not a manager
         attached: AttachedNetworks = yield LocalOperation("networks")
         swarm_networks = []
@@ -172,24 +177,28 @@ def _all_networks(
     return swarm_networks + [_listed_local_network(spec, status.node_id, version) for spec in local]
 
 
-def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: bool = False) -> Query:
+def _swarm_networks(
+    version: ApiVersion, predefined: bool, *, only_attached: bool = False
+) -> SteppedQuery:
     """Return all networks of the swarm, or only those that this node is attached to."""
     show = show_attached_network_row if only_attached else show_network
 
-    def query(reader: Reader, live: LiveState) -> list[ListedNetwork]:
+    def query(reader: Reader, live: LiveState) -> Steps[list[ListedNetwork]]:
         node = reader.node(live.node_id)
-        return [
-            ListedNetwork(
-                network.id,
-                network.spec,
-                SCOPE,
-                is_used=bool(reader.tasks_using_network(network.id)),
-                json=live.rendered.of(network, show, version),
-            )
-            for network in sorted_by_id(reader.networks())
-            if (predefined or PREDEFINED_LABEL not in network.spec.labels)
-            and (not only_attached or is_attached(network, node))
-        ]
+
+        def is_listed(network: Network) -> bool:
+            is_shown = predefined or PREDEFINED_LABEL not in network.spec.labels
+            return is_shown and (not only_attached or is_attached(network, node))
+
+        def listed(network: Network) -> ListedNetwork:
+            is_used = bool(reader.tasks_using_network(network.id))
+            json = live.rendered.of(network, show, version)
+            return ListedNetwork(network.id, network.spec, SCOPE, is_used, json)
+
+        # The first question about a network builds the index of all tasks.
+        yield from compute(reader.count("task"), reader.tasks_using_network, "")
+        chosen = yield from select(is_listed, sorted_by_id(reader.networks()))
+        return (yield from convert(listed, chosen, SERVICE_COST))
 
     return query
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm._base.steps import SERVICE_COST, Steps, convert, select
 from pyswarm._core.docker_api.bodies import decode
 from pyswarm._core.docker_api.convert import GoStruct, node_spec_of, show_node
 from pyswarm._core.docker_api.convert.shapes import NODE_SPEC
@@ -17,7 +18,7 @@ from pyswarm._core.docker_api.lookup import (
     sorted_by_id,
 )
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import LiveState, Read, Submit
+from pyswarm._core.docker_api.operations import LiveState, Read, ReadInSteps, Submit
 from pyswarm._core.docker_api.rendering import array
 from pyswarm._core.store import Reader
 from pyswarm.model import Membership, Node, NodeState, Role
@@ -43,13 +44,15 @@ def render_node(node: Node, live: LiveState) -> bytes:
 def list_nodes(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
 
-    def query(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> Steps[bytes]:
         _check_enum_filter(filters, "role", Role)
         _check_enum_filter(filters, "membership", Membership)
-        chosen = [node for node in sorted_by_id(reader.nodes()) if _matches_filters(node, filters)]
-        return array(render_node(node, live) for node in chosen)
+        nodes = sorted_by_id(reader.nodes())
+        chosen = yield from select(lambda node: _matches_filters(node, filters), nodes)
+        rows = yield from convert(lambda node: render_node(node, live), chosen, SERVICE_COST)
+        return array(rows)
 
-    return Response(200, (yield Read(query)))
+    return Response(200, (yield ReadInSteps(query)))
 
 
 def _check_enum_filter(filters: Filters, name: str, enum: type[Role] | type[Membership]) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Literal, TypeAlias
 import attrs
 
 from pyswarm._base.machine import frozen
+from pyswarm._base.steps import Steps
 from pyswarm._core.docker_api.local import ContainerLogOptions
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.store import Reader
@@ -45,6 +46,7 @@ class LiveState:
 
 
 Query: TypeAlias = Callable[[Reader, LiveState], Any]
+SteppedQuery: TypeAlias = Callable[[Reader, LiveState], Steps[Any]]
 
 
 # -- operations of the swarm
@@ -58,6 +60,15 @@ class Read:
     """
 
     query: Query
+    stale: bool = False
+
+
+@frozen
+class ReadInSteps:
+    """Like :class:`Read`, for a query whose cost grows with the swarm. It returns
+    :mod:`~pyswarm._base.steps`, which see one version of the store."""
+
+    query: SteppedQuery
     stale: bool = False
 
 

@@ -7,12 +7,13 @@ payload. Payloads are encrypted before they enter a request.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 import attrs
 
+from pyswarm._base.steps import SERVICE_COST, Steps, convert, select
 from pyswarm._core.docker_api.bodies import Struct, decode
 from pyswarm._core.docker_api.convert import (
     GoStruct,
@@ -39,6 +40,7 @@ from pyswarm._core.docker_api.operations import (
     LiveState,
     OpenSealed,
     Read,
+    ReadInSteps,
     SealPayload,
     Submit,
 )
@@ -94,11 +96,12 @@ def _check_driver(driver: Driver) -> Generator[Any, Any, None]:
 def list_secrets(request: HttpRequest) -> Conversation:
     filters = filters_of(request, SECRET_FILTERS)
 
-    def query(reader: Reader, live: LiveState) -> bytes:
-        chosen = _select_matching(reader, "secret", filters)
-        return array(live.rendered.of(secret, show_secret) for secret in chosen)
+    def query(reader: Reader, live: LiveState) -> Steps[bytes]:
+        chosen = yield from _select_matching(reader, "secret", filters)
+        render = partial(live.rendered.of, render=show_secret)
+        return array((yield from convert(render, chosen, SERVICE_COST)))
 
-    return Response(200, (yield Read(query)))
+    return Response(200, (yield ReadInSteps(query)))
 
 
 def inspect_secret(request: HttpRequest, reference: str) -> Conversation:
@@ -114,7 +117,7 @@ def inspect_secret(request: HttpRequest, reference: str) -> Conversation:
 
 def list_configs(request: HttpRequest) -> Conversation:
     filters = filters_of(request, CONFIG_FILTERS)
-    configs: list[Config] = yield Read(
+    configs: list[Config] = yield ReadInSteps(
         lambda reader, _: _select_matching(reader, "config", filters)
     )
     items = []
@@ -141,14 +144,15 @@ def _seal_payload(data: bytes) -> Generator[Any, Any, Sealed | None]:
     return (yield SealPayload(data)) if data else None
 
 
-def _select_matching(reader: Reader, kind: Kind, filters: Filters) -> Sequence[Any]:
-    return [
-        obj
-        for obj in sorted_by_id(reader.all(kind))
-        if not getattr(obj, "internal", False)
-        and _matches_name(obj, filters)
-        and labels_match(filters.get("label", ()), obj.spec.labels)
-    ]
+def _select_matching(reader: Reader, kind: Kind, filters: Filters) -> Steps[list[Any]]:
+    def matches(obj: Secret | Config) -> bool:
+        return (
+            not getattr(obj, "internal", False)
+            and _matches_name(obj, filters)
+            and labels_match(filters.get("label", ()), obj.spec.labels)
+        )
+
+    return select(matches, sorted_by_id(reader.all(kind)))
 
 
 def _matches_name(obj: Secret | Config, filters: Filters) -> bool:

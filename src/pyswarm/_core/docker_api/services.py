@@ -13,6 +13,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, select
 from pyswarm._core.docker_api.bodies import decode
 from pyswarm._core.docker_api.convert import (
     GoStruct,
@@ -34,13 +35,20 @@ from pyswarm._core.docker_api.lookup import (
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm._core.docker_api.names import free_name
 from pyswarm._core.docker_api.networks import LOCAL_ONLY, local_network_name
-from pyswarm._core.docker_api.operations import ListWarnings, LiveState, PrepareSpec, Read, Submit
+from pyswarm._core.docker_api.operations import (
+    ListWarnings,
+    LiveState,
+    PrepareSpec,
+    Read,
+    ReadInSteps,
+    Submit,
+)
 from pyswarm._core.docker_api.rendering import array, created_response, fragment, json_response
 from pyswarm._core.docker_api.tasks import runtime_of
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import NodeState, Service, ServiceSpec, limits
+from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
 from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
@@ -171,17 +179,19 @@ def list_services(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS, malformed=400)
     with_status = parse_flag(request, "status")
 
-    def query(reader: Reader, live: LiveState) -> bytes:
-        chosen = [
-            service
-            for service in sorted_by_id(reader.services())
-            if _matches_filters(service, filters)
-        ]
-        if not with_status:
-            return array(live.rendered.of(service, show_service) for service in chosen)
-        return array(_with_status(service, reader, live) for service in chosen)
+    def query(reader: Reader, live: LiveState) -> Steps[bytes]:
+        services, rows = sorted_by_id(reader.services()), []
+        for service in (yield from select(lambda one: _matches_filters(one, filters), services)):
+            row = live.rendered.of(service, show_service)
+            if with_status:
+                tasks = reader.tasks_of_service(service.id)
+                status = yield from compute(len(tasks), _status, service, tasks, reader)
+                row = row[:-1] + b',"ServiceStatus":' + status + b"}"
+            rows.append(row)
+            yield SERVICE_COST
+        return array(rows)
 
-    return Response(200, (yield Read(query)))
+    return Response(200, (yield ReadInSteps(query)))
 
 
 def _matches_filters(service: Service, filters: Filters) -> bool:
@@ -194,13 +204,10 @@ def _matches_filters(service: Service, filters: Filters) -> bool:
     )
 
 
-def _with_status(service: Service, reader: Reader, live: LiveState) -> bytes:
-    tasks = reader.tasks_of_service(service.id)
+def _status(service: Service, tasks: list[Task], reader: Reader) -> bytes:
     nodes = (reader.node(task.node_id) for task in tasks)
     down = {node.id for node in nodes if node is not None and node.state is NodeState.DOWN}
-    status = show_service_status(service, tasks, down=down)
-    document = live.rendered.of(service, show_service)
-    return document[:-1] + b',"ServiceStatus":' + fragment(status) + b"}"
+    return fragment(show_service_status(service, tasks, down=down))
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:

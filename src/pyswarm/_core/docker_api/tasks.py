@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
+from pyswarm._base.steps import SERVICE_COST, Steps, convert, select
 from pyswarm._core.docker_api.convert import show_attached_network, show_task, show_task_end
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import Filters, filters_of
 from pyswarm._core.docker_api.lookup import find, matches_common_filters, sorted_by_id
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import LiveState, Read
+from pyswarm._core.docker_api.operations import LiveState, Read, ReadInSteps
 from pyswarm._core.docker_api.rendering import array, fragment
 from pyswarm._core.store import Reader
 from pyswarm.model import Task, TaskSpec, TaskState
@@ -45,22 +47,25 @@ def list_tasks(request: HttpRequest) -> Conversation:
     """List the tasks, ended ones included."""
     filters = filters_of(request, FILTERS)
 
-    def query(reader: Reader, live: LiveState) -> bytes:
+    def query(reader: Reader, live: LiveState) -> Steps[bytes]:
         _check_states(filters)
         services = _resolve_ids(reader, filters, "service")
         nodes = _resolve_ids(reader, filters, "node")
         is_current = _up_to_date_check(reader, live)
-        chosen = [
-            task
-            for task in sorted_by_id(_candidates(reader, services, nodes))
-            if _matches_filters(task, filters)
-            and (not services or task.service_id in services)
-            and (not nodes or task.node_id in nodes)
-            and ("_up-to-date" not in filters or is_current(task))
-        ]
-        return array(render_task(task, reader, live) for task in chosen)
 
-    return Response(200, (yield Read(query)))
+        def is_chosen(task: Task) -> bool:
+            return (
+                _matches_filters(task, filters)
+                and (not services or task.service_id in services)
+                and (not nodes or task.node_id in nodes)
+                and ("_up-to-date" not in filters or is_current(task))
+            )
+
+        chosen = yield from select(is_chosen, sorted_by_id(_candidates(reader, services, nodes)))
+        render = partial(render_task, reader=reader, live=live)
+        return array((yield from convert(render, chosen, SERVICE_COST)))
+
+    return Response(200, (yield ReadInSteps(query)))
 
 
 def _check_states(filters: Filters) -> None:

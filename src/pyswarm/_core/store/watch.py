@@ -12,8 +12,9 @@ objects. They lose the changes of request records, which only matter as long as 
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterator
+from itertools import accumulate
 from math import inf
 
 from pyswarm._core.store.change import Commit
@@ -163,6 +164,12 @@ class CommitHistory:
             return None
         return list(self._read(position, position + count, kinds))
 
+    def count_within(self, cursor: int, changes_max: int) -> int:
+        """Return how many commits from ``cursor`` on it takes to reach this many changes."""
+        start = max(cursor - self._dropped, self._first)
+        sums = list(accumulate(self._changes_of[start : start + changes_max]))
+        return bisect_left(sums, changes_max) + 1
+
     def after(self, version: int, kinds: frozenset[str] | None = None) -> Iterator[Commit]:
         """Yield the commits after ``version`` that are still kept, oldest first. Changes that are
         not of ``kinds`` may be left out."""
@@ -215,16 +222,23 @@ class Watch:
         kinds. Raises :class:`~pyswarm.errors.Compacted`, and closes the watch, if it has fallen too
         far behind.
         """
-        while True:
-            commits = None if self._ended else self._history.since(self._cursor, count, self.kinds)
-            if commits is None:
-                self.close()
-                raise self._history.compacted_error(self.version)
-            if not commits:
-                return []
-            self._cursor += len(commits)
-            if (taken := self._selected(commits)) or len(commits) < count:
+        while (taken := self._take_once(count)) is not None:
+            if taken:
                 return taken
+        return []
+
+    def take_part(self, changes_max: int) -> list[Commit] | None:
+        """Like :meth:`take`, but read only about this many changes, so that the caller can pause.
+        The result is empty if none was of the watch's kinds, and None if no commit is left."""
+        return self._take_once(self._history.count_within(self._cursor, changes_max))
+
+    def _take_once(self, count: int) -> list[Commit] | None:
+        commits = None if self._ended else self._history.since(self._cursor, count, self.kinds)
+        if commits is None:
+            self.close()
+            raise self._history.compacted_error(self.version)
+        self._cursor += len(commits)
+        return self._selected(commits) if commits else None
 
     def skip_to(self, version: int) -> None:
         """Leave out the commits up to ``version``, even if the history no longer has them."""

@@ -1,6 +1,7 @@
 """A commit wakes only the callers that it concerns, and the others miss nothing."""
 
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 import trio
@@ -9,10 +10,12 @@ from pyswarm import Cluster, Grants, new_secret
 from pyswarm._api.control import server
 from pyswarm._api.sdk.leases import locks
 from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._base import steps
 from pyswarm._core.node.coordination.listeners import BOOKMARK_EVERY, Interest, Listeners
 from pyswarm._core.store import watch
 from pyswarm._runtime.node import RunningNode
 from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.testing import LocalSwarm
 from support.credentials import Report, limited_to, manager
 from support.locks import queued
 from support.object_caches import Flag, virtual
@@ -106,6 +109,98 @@ async def test_writes_neither_examine_nor_wake_the_watches_of_other_prefixes(wai
             await flag.update(Flag(number + 1))
         await cache.sync()
         assert not any(waits)
+
+
+async def idle(task):
+    await trio.sleep_forever()
+
+
+def with_idle_tasks():
+    return LocalSwarm(1, 0, images={"idle": idle}, virtual_time=True)
+
+
+async def test_objects_and_locks_wake_nobody_who_waits_for_workloads(waits):
+    async def reconcile(obj, cluster):
+        pass
+
+    async def read(stream):
+        async for _ in stream:
+            pass
+
+    async with with_idle_tasks() as swarm, trio.open_nursery() as nursery:
+        cluster = await swarm.leader()
+        job = await cluster.services.create("job", image="idle", mode="replicated-job")
+        nursery.start_soon(job.wait_converged)
+        nursery.start_soon(partial(cluster.run, ["idle"], image="idle"))
+        watch = ObjectRequests(cluster._backend)._builtin_updates("node")
+        for stream in job.logs(follow=True), cluster.events(kinds=["secret"]), watch:
+            nursery.start_soon(read, stream)
+        async with cluster.controller(Report, reconcile):
+            await swarm.advance("1s")
+            waits.clear()
+            async with cluster.lock("migrate"):
+                await cluster.objects(Flag).create("on", Flag())
+            await swarm.advance("10ms")
+            assert not any(waits)
+            assert len(waits) <= 3  # the node's own task, once for each commit
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_wait_for_a_service_is_not_woken_by_other_services(waits):
+    async with with_idle_tasks() as swarm, trio.open_nursery() as nursery:
+        cluster = await swarm.leader()
+        job = await cluster.services.create("job", image="idle", mode="replicated-job")
+        nursery.start_soon(job.wait_converged)
+        await swarm.advance("1s")
+        waits.clear()
+        await cluster.services.create("other", image="idle", replicas=3)
+        await swarm.advance("1s")
+        assert not any(waits)
+        await job.cancel()  # the nursery ends with the wait
+
+
+async def test_a_wait_misses_no_commit_that_arrives_while_its_query_pauses():
+    async with virtual() as (_, cluster, flags), trio.open_nursery() as nursery:
+        backend, flag = cluster._backend, await flags.create("on", Flag())
+
+        def is_removed(view):
+            found = view.get("resource", flag.id)
+            if found is not None:
+                nursery.start_soon(flag.remove)
+            while backend.store.get("resource", flag.id) is not None:
+                yield lambda: None
+            return found is None or None
+
+        async def after_a_pause(function):
+            await trio.sleep(0.01)
+
+        backend.pacer._call = after_a_pause
+        assert await backend.wait_in_steps(is_removed, timeout=1)
+
+
+async def test_a_timeout_of_zero_finds_a_service_whose_check_pauses(monkeypatch):
+    async with with_idle_tasks() as swarm:
+        web = await (await swarm.leader()).services.create("web", image="idle", replicas=3)
+        await web.wait_converged()
+        monkeypatch.setattr(steps, "STEP_OBJECTS", 1)
+        await web.wait_converged(timeout=0, check=True)
+
+
+async def test_a_sleeping_stream_of_events_does_not_fall_out_of_the_history():
+    async with virtual() as (swarm, cluster, flags), trio.open_nursery() as nursery:
+        cluster._backend.store._history.changes_max = 10
+        events, names = cluster.events(kinds=["secret"]), []
+
+        async def read():
+            names.append((await anext(events)).name)
+
+        nursery.start_soon(read)
+        await swarm.advance("10ms")
+        for number in range(20):
+            await flags.apply("count", Flag(number))
+        await cluster.update(task_history_retention_limit=3)  # this wakes every listener
+        await cluster.secrets.create("key", b"1")
+    assert names == ["key"]
 
 
 async def test_only_a_waiting_watch_of_the_same_query_proves_that_nothing_has_changed():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from pyswarm._api.web.overview import Overview
+from pyswarm._base.steps import finish
 from pyswarm.model import Node, NodeState, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import Service, Task
 
@@ -36,7 +37,7 @@ def test_only_changes_are_sent_and_only_once() -> None:
 
 
 def _row(overview: Overview, now: float = 0.0) -> dict:
-    overview.summarize(now)
+    finish(overview.summarize(now))
     return overview.full()["service"][0]
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.steps import finish
 from pyswarm._core.docker_api import operations
 from pyswarm._core.docker_api.errors import answer_to
 from pyswarm._core.docker_api.host_info import HostInfo
@@ -26,6 +27,8 @@ SELF = "h7x8vzgl1229e6lmu406qc7km"
 ACTIVE = HostStatus(
     state=HostState.ACTIVE, node_id=SELF, node_addr="10.99.0.11", control_available=True
 )
+
+READS = (operations.Read, operations.ReadInSteps)
 
 
 class InMemoryApi:
@@ -67,7 +70,7 @@ class InMemoryApi:
                 try:
                     answer = self._answer(operation)
                 except SwarmError as error:
-                    is_own = isinstance(operation, operations.Read) and error is not self.refusal
+                    is_own = isinstance(operation, READS) and error is not self.refusal
                     is_own = is_own or isinstance(error, HostRefusal)
                     relayed = None if is_own else error
                     operation = conversation.throw(error)
@@ -102,12 +105,14 @@ class InMemoryApi:
             return self.status if operation.verb == "status" else HostInfo(now=self.desk.now)
         if isinstance(operation, operations.LocalOperation):
             return self._local(operation.verb)
-        is_stale = isinstance(operation, operations.Read) and operation.stale
+        is_stale = isinstance(operation, READS) and operation.stale
         if self.refusal is not None and not (is_stale and self.is_manager):
             raise self.refusal
         match operation:
             case operations.Read(query=query):
                 return query(self.desk.store, self.live())
+            case operations.ReadInSteps(query=query):
+                return finish(query(self.desk.store, self.live()))
             case operations.Submit(body=body):
                 self.commands.append(body)
                 return self.desk.ask(body)

@@ -12,6 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from pyswarm import CallableExecutor
 from pyswarm._api.web.overview import Overview
+from pyswarm._base.steps import finish
 from pyswarm.model import Healthcheck, UpdateState
 from pyswarm.testing import LocalSwarm
 
@@ -73,7 +74,7 @@ class Monitors:
         for one in current.values():
             self._overview.put(one)
         self._known = current
-        self._overview.summarize(cluster._store_backend.now())
+        finish(self._overview.summarize(cluster._store_backend.now()))
         [row] = [one for one in self._overview.full()["service"] if one["name"] == name]
         is_starting = row["state"] == "starting" and not row["mode"].endswith("job")
         is_healthy = not row["problem"] and not is_starting

@@ -13,6 +13,7 @@ from pyswarm._api.sdk.operations import ApiObject, local, reads, writes
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import system_entropy
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import SERVICE_COST, convert
 from pyswarm._io.ioutil.net.shared_secret import CREDENTIAL_PREFIX
 from pyswarm.model import Grants, Resource
 from pyswarm.model.requests import CreateCredential, RemoveCredential
@@ -69,7 +70,7 @@ class Credentials(ApiObject, target="credentials"):
         require(self._backend, "credentials")
         check_not_worker(self._store_backend, "credentials")
         resources = await self._store_backend.read(core.credentials.all_credentials, stale=stale)
-        return [_described(resource) for resource in resources]
+        return await self._backend.run_steps(convert(_described, resources, SERVICE_COST))
 
     @writes(in_any_loop=True)
     async def remove(self, name: str) -> None:

@@ -20,7 +20,7 @@ from pyswarm._api.sdk.admin.status import Status
 from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, has_node, supports
 from pyswarm._api.sdk.leases.locks import Locks
 from pyswarm._api.sdk.object_requests import object_problems
-from pyswarm._base.steps import SERVICE_COST, Steps, compute
+from pyswarm._base.steps import SERVICE_COST, Steps, begin, compute
 from pyswarm._core.node.coordination.objects import describe_object, object_problem
 from pyswarm._core.node.coordination.work_report import work_findings
 from pyswarm._core.node.members.voters import wanted_voters
@@ -120,7 +120,8 @@ async def stored_health(backend: StoreBackend) -> Health:
     if not has_node(backend):
         status = await backend.status()
         return assess(status, await backend.loop.evaluate(partial(stored_contents, backend)))
-    return await backend.loop.run(backend.pacer.run, _node_health(backend))
+    begun = await backend.loop.evaluate(lambda: begin(_node_health(backend)))
+    return await backend.complete_steps(begun)
 
 
 def _node_health(backend: NodeBackend) -> Steps[Health]:

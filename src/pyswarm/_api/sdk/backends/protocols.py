@@ -28,6 +28,7 @@ from typing import (
     Self,
     TypeGuard,
     TypeVar,
+    TypeVarTuple,
     runtime_checkable,
 )
 
@@ -37,7 +38,7 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.support import Feature, Unsupported
 from pyswarm._base.env import system_entropy
-from pyswarm._base.steps import Steps, finish
+from pyswarm._base.steps import Steps, compute, finish, select
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.loops import TrioLoop
 from pyswarm._io.ioutil.pacer import Pacer
@@ -67,6 +68,7 @@ if TYPE_CHECKING:
     from pyswarm.model.requests import RequestScope
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 Prepare = Callable[[Any, dict[str, Any]], Awaitable[None]]
 """``await prepare(self, arguments)`` replaces arguments that only have a meaning in the client's
@@ -225,6 +227,15 @@ class Backend(Protocol):
         for which it must pause."""
         return await self.pacer.run(steps) if self.loop.is_current else finish(steps)
 
+    async def complete_steps(self, begun: tuple[T] | Steps[T]) -> T:
+        """Return the result of what :func:`~pyswarm._base.steps.begin` has begun in the backend's
+        loop. The caller may be in any loop, and a short computation needs no task there."""
+        return begun[0] if isinstance(begun, tuple) else await self.loop.run(self.pacer.run, begun)
+
+    async def compute(self, objects: int, function: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Return ``function(*args)``, in any loop; see :func:`pyswarm._base.steps.compute`."""
+        return await self.run_steps(compute(objects, function, *args))
+
     def clean_up_later(self, function: Callable[[], Awaitable[object]]) -> None:
         """Run ``function`` in the background. Later API calls and the end of the cluster's block
         wait for it to finish, so the application never sees the objects that ``function`` is about
@@ -340,10 +351,11 @@ class StoreBackend(Backend, Protocol):
             key: value if key.endswith("label") else core.trimmed(getattr(value, "id", value))
             for key, value in filters.items()
         }
-        return await self.read(
-            lambda store: core.lookup.list_objects(store, kind, normalized, self_id=self.node_id),
+        candidates, matches = await self.read(
+            lambda store: core.lookup.search(store, kind, normalized, self_id=self.node_id),
             stale=stale,
         )
+        return await self.run_steps(select(matches, candidates)) if matches else candidates
 
     # -- waiting
 

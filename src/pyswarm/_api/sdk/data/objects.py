@@ -59,6 +59,7 @@ from pyswarm._api.sdk.ownership import notes_applied
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import Caller
+from pyswarm._base.steps import convert
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.stop_signal import StopSignal
@@ -844,7 +845,8 @@ class Objects(ApiObject, Generic[S]):
         Each page is a separate read, so use :meth:`cache` for a consistent view.
         """
         where = self._filter(label, prefix=prefix, limit=limit, after=after)
-        return Handles(map(self._wrap, await self._requests._select(self.kind, where, stale)))
+        resources = await self._requests._select(self.kind, where, stale)
+        return Handles(await self._backend.run_steps(convert(self._wrap, resources)))
 
     @local_stream
     def watch(

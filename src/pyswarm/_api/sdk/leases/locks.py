@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from functools import cached_property, partial
 from math import inf
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -27,6 +28,7 @@ from pyswarm._api.sdk.object_requests import check_not_worker, has_format
 from pyswarm._api.sdk.operations import ApiObject, in_caller, local, reads, writes
 from pyswarm._base.backoff import backoffs
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import Steps, compute
 from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import lease_clock, simulated_clock
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
@@ -94,7 +96,7 @@ class Locks(ApiObject, target="locks"):
 
         def read_locks(store: Store) -> builtins.list[Lock]:
             if name is None:
-                return sorted(store.all("lock"), key=lambda lock: lock.name)
+                return sorted(store.all("lock"), key=attrgetter("name"))
             return store.select("lock", "queue", name)
 
         return await self._store_backend.read(read_locks, stale=stale)
@@ -119,7 +121,8 @@ class Locks(ApiObject, target="locks"):
         locks = await self.list(name, stale=stale)
         has_records = self._backend.peer_format >= WORK_FORMAT
         records = await self._records(name, stale) if has_records else []
-        return core.work_report.lock_rows(locks, records, self._backend.cluster_time())
+        size, now = len(locks) + len(records), self._backend.cluster_time()
+        return await self._backend.compute(size, core.work_report.lock_rows, locks, records, now)
 
     @reads(in_any_loop=True)
     async def _records(self, name: str | None, stale: bool) -> builtins.list[WorkRecord]:
@@ -129,12 +132,13 @@ class Locks(ApiObject, target="locks"):
     @reads(in_any_loop=True)
     async def _problems(self) -> builtins.list[tuple[str, str]]:
         backend = self._store_backend
-        return await backend.read(
-            lambda store: core.work_report.work_problems(
-                store, backend.cluster_time(), store.all("lock"), store.all("resource")
-            ),
-            stale=True,
-        )
+
+        def read(store: Store) -> Steps[builtins.list[tuple[str, str]]]:
+            size, now = store.count("lock") + store.count("resource"), backend.cluster_time()
+            locks, objects = store.all("lock"), store.all("resource")
+            return compute(size, core.work_report.work_problems, store, now, locks, objects)
+
+        return await backend.read_in_steps(read, stale=True)
 
     @reads
     async def _check_grant(self, name: str, ttl: float) -> None:

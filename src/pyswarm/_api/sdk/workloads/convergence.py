@@ -30,7 +30,7 @@ from pyswarm._base.exports import exported_by
 from pyswarm._base.steps import Steps, compute
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import NotConverged, SwarmError
-from pyswarm.model import FailureAction, Service, Task, TaskState
+from pyswarm.model import FailureAction, GlobalJob, Service, Task, TaskState
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.strings import printable_lines
 
@@ -134,17 +134,27 @@ async def with_replacement_warnings(
     backend: StoreBackend, warnings: tuple[str, ...], changes: Sequence[core.OwnChange]
 ) -> tuple[str, ...]:
     """Log which of a handle's ``changes`` others have replaced, and add that to its warnings."""
-    found = await backend.read(lambda view: core.replacement_warnings(view, changes), stale=True)
+    found = await backend.read_in_steps(
+        lambda view: compute(len(changes), core.replacement_warnings, view, changes), stale=True
+    )
     log_mistakes(found)
     return (*warnings, *(one for one in found if one not in warnings))
 
 
-def with_skipped_nodes(
+async def with_skipped_nodes(
     backend: StoreBackend, warnings: tuple[str, ...], outcomes: Outcomes
 ) -> tuple[str, ...]:
     """Log on which nodes global jobs have not completed, and put that in a handle's warnings."""
-    skipped = core.convergence.skipped_node_warnings
-    found = [text for outcome in outcomes for text in skipped(backend.store, outcome)]
+    jobs = [outcome for outcome in outcomes if isinstance(outcome.service.spec.mode, GlobalJob)]
+
+    def find(view: Store) -> Steps[list[str]]:
+        found: list[str] = []
+        for job in jobs:
+            size = view.count("node")
+            found += yield from compute(size, core.convergence.skipped_node_warnings, view, job)
+        return found
+
+    found = await backend.read_in_steps(find, stale=True) if jobs else []
     log_mistakes(found)
     return (*(text for text in warnings if Mistake.SKIPPED_NODES not in text), *found)
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import hmac
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Any, Literal, cast, get_args
+from typing import Any, Literal, TypeVar, cast, get_args
 
 import attrs
 import trio
@@ -21,6 +21,7 @@ from pyswarm import compose
 from pyswarm._api.sdk.backends.protocols import ComparesSecrets, StoreBackend, supports
 from pyswarm._api.sdk.workloads.pinning import pin_image
 from pyswarm._base.arguments import check_type
+from pyswarm._base.steps import SERVICE_COST, STEP_OBJECTS, Steps, compute
 from pyswarm._core.node.handlers import stack_rules
 from pyswarm._core.node.handlers.batch import PAYLOADS_BYTES_MAX
 from pyswarm._core.node.handlers.control import payload_size
@@ -57,6 +58,8 @@ from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateConfig, CreateSecret, Step, Together
 from pyswarm.secretstore import Kind, Sealer
 
+T = TypeVar("T")
+
 REGISTRY_LOOKUPS_MAX = 8  # concurrent registry lookups
 ONE_FILE = (str, os.PathLike)
 Files = str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | Stack
@@ -81,7 +84,10 @@ async def read_stack(
                 "the stack has been read already, so dialect and profiles cannot be applied",
                 hint="pass them to load_stack",
             )
-        compose.check_stack(files, stack_rules.RULES)
+        if _cost(files) > STEP_OBJECTS:
+            await run_blocking(compose.check_stack, files, stack_rules.RULES)
+        else:
+            compose.check_stack(files, stack_rules.RULES)
         return files
     is_many = isinstance(files, Iterable) and not isinstance(files, ONE_FILE)
     listed: list[Any] = list(cast("Iterable[Any]", files)) if is_many else [files]
@@ -102,6 +108,22 @@ async def read_stack(
         )
 
     return await run_blocking(load)
+
+
+def _cost(stack: Stack) -> int:
+    """Return the cost in objects of comparing or checking a stack."""
+    parts = stack.services, stack.networks, stack.secrets, stack.configs
+    return SERVICE_COST * sum(map(len, parts))
+
+
+async def _ask(backend: StoreBackend, stack: Stack, question: Callable[[Reader], T]) -> T:
+    """Run a query that compares a stack with the swarm, whose other objects it may read too."""
+
+    def read(view: Reader) -> Steps[T]:
+        others = backend.store.count("service")  # a question to a mirror would fetch them all
+        return compute(_cost(stack) + others, question, view)
+
+    return await backend.read_in_steps(read)
 
 
 @attrs.frozen
@@ -203,7 +225,7 @@ async def draft_deployment(
         )
     chosen = await _choose_versions(backend, stack, is_preview)
     if stack.docker_services:
-        stack = await backend.read(partial(_keep_docker_deployed_services, stack, chosen))
+        stack = await _ask(backend, stack, partial(_keep_docker_deployed_services, stack, chosen))
     warnings = [*stack.warnings, *_start_order_warnings(backend, stack)]
     warnings += [
         f"{kind} {name} keeps its rotated version {version.name}, because the files have content "
@@ -227,11 +249,12 @@ async def draft_deployment(
         return pairs
 
     pinned: dict[str, ServiceSpec] = {}
-    spec_pairs = await backend.read(read_current)
-    limiter = trio.CapacityLimiter(REGISTRY_LOOKUPS_MAX)
+    spec_pairs = await _ask(backend, stack, read_current)
+    unprepared = iter(spec_pairs)
 
-    async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
-        async with limiter:
+    async def prepare() -> None:
+        for spec, current in unprepared:
+            await trio.lowlevel.checkpoint()
             pinned[spec.name], image_warnings = await pin_image(
                 backend,
                 spec,
@@ -243,8 +266,8 @@ async def draft_deployment(
 
     with first_error():
         async with trio.open_nursery() as nursery:
-            for spec, current in spec_pairs:
-                nursery.start_soon(prepare, spec, current)
+            for _ in spec_pairs[:REGISTRY_LOOKUPS_MAX]:
+                nursery.start_soon(prepare)
     services = {name: pinned[name] for name in stack.services}
 
     def decide(view: Reader) -> StackDraft:
@@ -257,7 +280,7 @@ async def draft_deployment(
         draft = StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
         return draft.within_limit()
 
-    return await backend.read(decide)
+    return await _ask(backend, stack, decide)
 
 
 def _keep_replicas(view: Reader, stack: Stack, spec: ServiceSpec) -> ServiceSpec:

@@ -17,6 +17,7 @@ from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, requi
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._base.spelling import closest_match
+from pyswarm._base.steps import Steps, compute, finish
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.model import Service
 from pyswarm.model.deferred_updates import in_force
@@ -66,19 +67,28 @@ async def resolve(backend: StoreBackend, name: str) -> Resolved:
     check_type("name", name, str, "a string")
     normalized = trimmed(name).rstrip(".").lower()
     if backend.is_manager:
-        return await backend.read(
-            lambda store: _look_up(candidate_names(store, normalized), backend, normalized, store)
-        )
+
+        def read(store: Reader) -> Steps[Resolved]:
+            is_service = store.by_name("service", normalized.removeprefix(core.TASKS)) is not None
+            size = 0 if is_service else store.count("service")
+            services = yield from compute(size, _candidates, store, normalized)
+            size = sum([len(store.tasks_of_service(service.id)) for service in services])
+            names = yield from compute(size, _names_on_networks, store, services)
+            return (yield from _look_up(names, backend, normalized, store, size))
+
+        return await backend.read_in_steps(read)
     backend.check_alive()
     # A worker has no store to read.
-    return await backend.loop.evaluate(lambda: _look_up(backend.names, backend, normalized, None))
+    return await backend.loop.evaluate(
+        lambda: finish(_look_up(backend.names, backend, normalized, None, 0))
+    )
 
 
-def candidate_names(store: Reader, name: str) -> core.Names:
-    """Return the names of the services that ``name`` may mean, on all their networks."""
+def _names_on_networks(store: Reader, services: list[Service]) -> core.Names:
+    """Return the names of these services, on all their networks."""
     view = core.NetworksView()
     updates: dict[str, NetworkNews] = {}
-    for service in map(in_force, _candidates(store, name)):
+    for service in map(in_force, services):
         for id in dict.fromkeys([network.target for network in service.spec.task.networks]):
             before = updates.get(id) or NetworkNews(id, store.network(id))
             entry = core.service_on(id, service)
@@ -93,6 +103,7 @@ def candidate_names(store: Reader, name: str) -> core.Names:
 
 
 def _candidates(store: Reader, name: str) -> list[Service]:
+    """Return the services that ``name`` may mean."""
     base = name.removeprefix(core.TASKS)
     if (named := store.by_name("service", base)) is not None:
         return [named]
@@ -114,26 +125,38 @@ def _names_of(service: Service) -> Iterator[str]:
         yield from [alias.lower() for alias in config.aliases]
 
 
-def _look_up(names: core.Names, backend: NodeBackend, name: str, store: Reader | None) -> Resolved:
+def _look_up(
+    names: core.Names, backend: NodeBackend, name: str, store: Reader | None, size: int
+) -> Steps[Resolved]:
     local_names, node_id = backend.names, backend.node_id
-    for id, network in names.view.networks.items():
+    for id in names.view.networks:
         local_network = local_names.view.networks.get(id)
         node = local_network.members.get(node_id) if local_network is not None else None
         # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
         is_reachable = local_network is not None and (node is None or not node.host)
-        result = core.answer(names, core.DnsClient((id,), on_loopback=is_reachable), name)
-        if result is not None and result.exists:
-            records = result.more or result.records
-            addresses = tuple([record.value for record in records if record.is_address])
-            if is_reachable and not backend.mesh.is_on:  # nothing forwards connections
-                is_reachable = set(addresses) <= {
-                    core.loopback_of(network.network, address)
-                    for member in network.members.values()
-                    if member.node_id == node_id
-                    for address in member.addresses
-                }
-            return Resolved(name, addresses, is_reachable)
+        only_on = "" if backend.mesh.is_on else node_id  # without a mesh, nothing is forwarded
+        if found := (yield from compute(size, _on_network, names, id, name, is_reachable, only_on)):
+            return found
     raise _not_found_error(name, local_names, store)
+
+
+def _on_network(
+    names: core.Names, id: str, name: str, is_reachable: bool, only_on: str
+) -> Resolved | None:
+    """Look a name up on one network. With ``only_on``, only that node's tasks are reachable."""
+    result = core.answer(names, core.DnsClient((id,), on_loopback=is_reachable), name)
+    if result is None or not result.exists:
+        return None
+    records, network = result.more or result.records, names.view.networks[id]
+    addresses = tuple([record.value for record in records if record.is_address])
+    if is_reachable and only_on:
+        is_reachable = set(addresses) <= {
+            core.loopback_of(network.network, address)
+            for member in network.members.values()
+            if member.node_id == only_on
+            for address in member.addresses
+        }
+    return Resolved(name, addresses, is_reachable)
 
 
 def _not_found_error(name: str, local_names: core.Names, store: Reader | None) -> NotFound:
@@ -145,8 +168,10 @@ def _not_found_error(name: str, local_names: core.Names, store: Reader | None) -
         if published:
             hint += f"; its published port {', '.join(published)} is open on every node"
         return NotFound(f"service {name} is on no network, so it has no address", hint=hint)
-    known: Iterable[str] = local_names.all_of(local_names.view.networks)
-    if store is not None:
+    known: Iterable[str]
+    if store is None:
+        known = local_names.all_of(local_names.view.networks)
+    else:
         known = (
             service_name for service in store.services() for service_name in _names_of(service)
         )

@@ -359,7 +359,7 @@ class ServiceHandle(Handle[Service], target="service"):
     @reads(in_any_loop=True)
     async def running(self) -> list[TaskHandle]:
         """Return the service's tasks that are running and are not being shut down."""
-        return [task for task in await self.tasks() if task.is_running]
+        return await Tasks(self._store_backend).running(service=self.id)
 
     @reads
     async def usage(self) -> list[core.TaskUsage]:
@@ -461,7 +461,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def _report(self, outcome: core.Outcome) -> core.Outcome:
         """Note an outcome in this handle, and return it with the output of a failed task."""
         backend, self.value = self._store_backend, outcome.service
-        self.warnings = with_skipped_nodes(backend, self.warnings, (outcome,))
+        self.warnings = await with_skipped_nodes(backend, self.warnings, (outcome,))
         return (await outcomes_with_last_lines(backend, (outcome,)))[0]
 
     @reads(in_any_loop=True)

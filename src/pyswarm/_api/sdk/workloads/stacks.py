@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack, overload
 
@@ -49,7 +50,7 @@ from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
-from pyswarm._base.steps import SERVICE_COST, Steps, convert
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, convert
 from pyswarm._core.node.handlers.stack_undo import (
     identify_deployment,
     own_rollback_request,
@@ -57,7 +58,7 @@ from pyswarm._core.node.handlers.stack_undo import (
     rollback_request,
     undone_creations,
 )
-from pyswarm._core.node.handlers.stacks import deployed_stack, deployed_stacks
+from pyswarm._core.node.handlers.stacks import STACK_KINDS, deployed_stack, deployed_stacks
 from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.compose import Dialect, ExportedStack, Stack
@@ -174,20 +175,19 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     async def services(self) -> list[ServiceHandle]:
         """Return the stack's services, in order of creation."""
         stack = await self.refresh()
-        return [ServiceHandle(self._store_backend, service) for service in stack.services]
+        backend = self._store_backend
+        return await backend.run_steps(convert(partial(ServiceHandle, backend), stack.services))
 
     @reads(in_any_loop=True)
     async def tasks(self) -> list[TaskHandle]:
         """Return the tasks of the stack's services, ended ones included."""
 
-        def read_tasks(store: Store) -> list[Any]:
-            services = self._current(store).services
-            return [task for service in services for task in store.tasks_of_service(service.id)]
+        def read_tasks(store: Store) -> Steps[list[TaskHandle]]:
+            ids = [service.id for service in self._current(store).services]
+            tasks = chain.from_iterable((yield from convert(store.tasks_of_service, ids)))
+            return (yield from convert(partial(TaskHandle, self._store_backend), tasks))
 
-        return [
-            TaskHandle(self._store_backend, task)
-            for task in await self._store_backend.read(read_tasks)
-        ]
+        return await self._store_backend.read_in_steps(read_tasks)
 
     @takes_check
     @reads
@@ -214,12 +214,12 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         seen = {service.id: service for service in self.value.services}
         stack = await self._refresh_first(timeout)
         # An automatic rollback leaves no previous spec, and may be over before this call.
-        services = tuple(
-            one if one.previous_spec else seen.get(one.id, one) for one in stack.services
-        )
+        services = [one if one.previous_spec else seen.get(one.id, one) for one in stack.services]
         patience = CRASH_PATIENCE_S if check else PLAIN_CRASH_PATIENCE_S
+        watch = partial(self._store_backend.convergence_watcher, monitored=monitored)
+        watchers = await self._backend.run_steps(convert(watch, services))
         stack_watcher = _StackWatcher(
-            services,
+            dict(zip([service.spec.name for service in services], watchers, strict=True)),
             self._store_backend,
             monitored=monitored,
             crash_patience=patience if timeout is None else inf,
@@ -240,7 +240,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             find_removed = partial(undone_creations, stack=self.name, changes=own)
             for service in await backend.read(find_removed, stale=True):
                 outcomes += (core.Failed(service, "a rollback or deployment has removed it"),)
-        self.warnings = with_skipped_nodes(backend, self.warnings, outcomes)
+        self.warnings = await with_skipped_nodes(backend, self.warnings, outcomes)
         return StackOutcome(
             self.name, await outcomes_with_last_lines(self._store_backend, outcomes)
         )
@@ -314,16 +314,13 @@ class _StackWatcher:
 
     def __init__(
         self,
-        services: tuple[Service, ...],
+        watchers: Mapping[str, core.ConvergenceWatcher],
         backend: StoreBackend,
         *,
         monitored: bool,
         crash_patience: float,
     ) -> None:
-        self._watchers = {
-            service.spec.name: backend.convergence_watcher(service, monitored=monitored)
-            for service in services
-        }
+        self._watchers = watchers
         self._backend = backend
         self._monitored = monitored
         self._crash_patience = crash_patience
@@ -591,9 +588,11 @@ class Stacks(Collection[StackHandle], target="stacks"):
             for config in configs
             if config.id in used and config.payload is not None
         }
-        return compose.export_stack(
-            name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
+        export = partial(
+            compose.export_stack, networks=networks, configs=configs, contents=contents, nodes=nodes
         )
+        size = SERVICE_COST * len(services) + len(networks) + len(configs) + len(nodes)
+        return await self._backend.compute(size, export, name, services)
 
     @overload
     async def get(self, reference: str, *, stale: bool = False) -> StackHandle: ...
@@ -617,8 +616,12 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return all stacks, sorted by name, including those that the docker CLI deployed."""
         if filters:
             raise InvalidArgument("stacks have no filters")
-        stacks = await self._store_backend.read(deployed_stacks, stale=stale)
-        return [self._wrap(value) for value in stacks]
+
+        def read_stacks(store: Store) -> Steps[list[StackHandle]]:
+            stacks = yield from compute(sum(map(store.count, STACK_KINDS)), deployed_stacks, store)
+            return (yield from convert(self._wrap, stacks))
+
+        return await self._store_backend.read_in_steps(read_stacks, stale=stale)
 
 
 def _find_deployed(name: str, store: Store) -> core.DeployedStack:

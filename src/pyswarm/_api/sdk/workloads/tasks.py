@@ -6,6 +6,7 @@ import builtins
 import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
+from operator import attrgetter
 from typing import TYPE_CHECKING, ClassVar, Unpack
 
 from pyswarm._api.sdk import core
@@ -18,6 +19,7 @@ from pyswarm._api.sdk.workloads.last_lines import with_last_lines
 from pyswarm._api.sdk.workloads.logs import LogOptions, TaskLine, read_logs
 from pyswarm._api.sdk.workloads.task_commands import TaskCommands
 from pyswarm._base.exports import exported_by
+from pyswarm._base.steps import select
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.model import (
     Endpoint,
@@ -172,7 +174,7 @@ class Tasks(Collection[TaskHandle], target="tasks"):
     ) -> builtins.list[TaskHandle]:
         """Return the tasks that are running and are not being shut down."""
         tasks = await self._list(filters, stale)
-        return [task for task in tasks if task.is_running]
+        return await self._backend.run_steps(select(attrgetter("is_running"), tasks))
 
     @reads(in_any_loop=True)
     async def list(

@@ -17,7 +17,13 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
 from pyswarm._core.node.base.history import Position, Relation, compare
-from pyswarm._core.node.coordination.listeners import Interest, Topic, is_report_due, prefix_topic
+from pyswarm._core.node.coordination.listeners import (
+    Interest,
+    Topic,
+    interest_in_kinds,
+    is_report_due,
+    prefix_topic,
+)
 from pyswarm._core.node.coordination.locks import RENEWED
 from pyswarm._core.node.coordination.object_search import ObjectSearch
 from pyswarm._core.node.coordination.objects import stored_name
@@ -81,6 +87,7 @@ class ObjectCursor:
         self.search: ObjectSearch = ObjectSearch(kind, where, access)
         self._table = kind if is_builtin else "resource"
         self._owned = owned
+        self._kinds = (*OWNABLE_KINDS, "task") if owned else (self._table,)
         self._topic = _topic_of(kind, where)
         readable = access and sorted(access.readable_names(kind))
         self._query = repr((kind, owned, is_builtin, where, readable))
@@ -109,6 +116,21 @@ class ObjectCursor:
         assert self._store is not None
         return self._resume(store, _position_of(self._store, self._watch.version))
 
+    def listing_size(self, store: Store, epoch: int) -> int:
+        """Return how many objects the next :meth:`take` would compare with the filter."""
+        is_listing = self._watch is None and store.has_swarm and _log_of(store, epoch) != self._log
+        return sum(self.search.size(store)) if is_listing and not self.search.is_whole else 0
+
+    def start_with(
+        self, store: Store, epoch: int, version: int, objects: Sequence[Resource]
+    ) -> Sequence[Update]:
+        """Return the first updates, given what the search has found at an earlier ``version``."""
+        if version < store.compacted:
+            return self.take(store, epoch)
+        self._log = _log_of(store, epoch)
+        self._open(store, version)
+        return [*_listing({obj.id: obj for obj in objects}), self._bookmark(version)]
+
     def last_change(
         self, store: Store, epoch: int = 0, is_idle: Callable[[Interest, Store], bool] | None = None
     ) -> Bookmark:
@@ -131,8 +153,11 @@ class ObjectCursor:
     def interest(self, store: Store) -> Interest | None:
         """Return the commits of ``store`` for which a cursor without updates must be woken, or None
         for all of them."""
-        if self._owned or self._table != "resource" or store is not self._store:
+        if store is not self._store:
             return None
+        if self._owned or self._table != "resource":
+            interest = interest_in_kinds(self._kinds, self._reported)
+            return interest._replace(accepts=lambda change: any(self._updates(store, change)))
         accepts = None if self.search.is_whole else self._is_reported
         return Interest(self._topic, accepts, self._reported, self._query)
 
@@ -172,8 +197,7 @@ class ObjectCursor:
 
     def _open(self, store: Store, after: int) -> Watch:
         self.close()
-        kinds = (*OWNABLE_KINDS, "task") if self._owned else (self._table,)
-        self._store, self._watch = store, store.watch(after, kinds)
+        self._store, self._watch = store, store.watch(after, self._kinds)
         return self._watch
 
     def _follow(self, store: Store) -> Sequence[Update]:
@@ -206,7 +230,7 @@ class ObjectCursor:
                 objects.pop(change.id, None)
             else:
                 objects[change.id] = change.old
-        listing = [("list", tuple(objects)), *[("put", obj) for obj in objects.values()]]
+        listing = _listing(objects)
         later_updates = [update for change in changes for update in self._updates(store, change)]
         return [*listing, self._bookmark(version), *later_updates, self._bookmark(watch.version)]
 
@@ -239,6 +263,10 @@ class ObjectCursor:
                 yield "owned", subject.owner
                 if change.new is None and change.kind != "task":
                     yield "gone", subject.id
+
+
+def _listing(objects: dict[str, Any]) -> list[Update]:
+    return [("list", tuple(objects)), *[("put", obj) for obj in objects.values()]]
 
 
 def _topic_of(kind: str, where: ObjectFilter) -> Topic:

@@ -7,7 +7,7 @@ enough. ``self`` refers to the node that received the call.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from operator import attrgetter
 from typing import Any
 
@@ -92,6 +92,15 @@ def list_objects(
     ``state``, ``node_label``. Networks: ``driver``. Raises ``InvalidArgument`` for an unknown
     filter.
     """
+    candidates, matches = search(reader, kind, filters, self_id=self_id)
+    return list(filter(matches, candidates))
+
+
+def search(
+    reader: Reader, kind: str, filters: Mapping[str, Any] | None = None, *, self_id: str = ""
+) -> tuple[list[Any], Callable[[Any], bool] | None]:
+    """Return the candidates of :func:`list_objects`, and the test that they must pass, if there is
+    one. It needs no store, so the caller can apply it at any pace."""
     given = {key: value for key, value in (filters or {}).items() if value is not None}
     wanted, tests = {}, []
     for key, value in given.items():
@@ -100,11 +109,11 @@ def list_objects(
             raise InvalidArgument(f"invalid filter '{key}' for {kind}s")
         wanted[key] = _alternatives(reader, kind, key, value, self_id)
         tests.append((test, wanted[key]))
-    return [
-        item
-        for item in _candidates(reader, kind, wanted)
-        if all(any(test(item, value) for value in values) for test, values in tests)
-    ]
+
+    def matches(item: Any) -> bool:
+        return all(any(test(item, value) for value in values) for test, values in tests)
+
+    return list(_candidates(reader, kind, wanted)), matches if tests else None
 
 
 def _alternatives(reader: Reader, kind: str, key: str, value: Any, self_id: str) -> list[Any]:

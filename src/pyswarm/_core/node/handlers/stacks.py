@@ -70,6 +70,7 @@ from pyswarm.model.validate import NAME_MAX
 from pyswarm.secretstore import Kind, version_of
 
 PAYLOAD_KINDS: tuple[Kind, Kind] = ("secret", "config")
+STACK_KINDS = ("service", "network", "secret", "config")  # in the order of `DeployedStack`
 SERVICE_STEPS = (CreateService, UpdateService, RemoveService)
 
 
@@ -98,7 +99,7 @@ def stack_name(obj: Any) -> str:
 def deployed_stacks(view: Reader) -> list[DeployedStack]:
     """Return all stacks, sorted by name."""
     by_stack: dict[str, dict[str, list[Any]]] = {}
-    for kind in ("service", "network", "secret", "config"):
+    for kind in STACK_KINDS:
         for obj in view.all(kind):
             if name := stack_name(obj):
                 by_stack.setdefault(name, {}).setdefault(f"{kind}s", []).append(obj)
@@ -110,10 +111,13 @@ def deployed_stacks(view: Reader) -> list[DeployedStack]:
 
 def deployed_stack(view: Reader, name: str) -> DeployedStack:
     """Return the stack of that name. Raises ``NotFound``."""
-    for stack in deployed_stacks(view):
-        if stack.name == name:
-            return stack
-    raise NotFound(f"stack {name} not found", hint="list the stacks to see their names")
+    parts = [
+        tuple([obj for obj in view.all(kind) if obj.spec.labels.get(NAMESPACE) == name])
+        for kind in STACK_KINDS
+    ]
+    if not (name and any(parts)):
+        raise NotFound(f"stack {name} not found", hint="list the stacks to see their names")
+    return DeployedStack(name, *parts)
 
 
 # -- versions of secrets and configs

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.computes]
 
 
 @asynccontextmanager
-async def stack_that_crashes(seconds):
+async def stack_that_crashes(seconds, **settings):
     """Yield a stack whose application exits until its database has had that long to start."""
 
     async def app(task):
@@ -23,7 +23,7 @@ async def stack_that_crashes(seconds):
             raise ConnectionRefusedError("the database is starting")
         await trio.sleep_forever()
 
-    file = json.dumps({"services": {"app": {"image": "app"}}}).encode()
+    file = json.dumps({"services": {"app": {"image": "app", **settings}}}).encode()
     stack = load_stack("shop", ["/shop.yml"], env={}, read=lambda _: file)
     options = {"virtual_time": True, "heartbeat_period": 30, "seed": 1}
     async with LocalSwarm(1, 0, images={"app": app}, **options) as swarm:
@@ -41,7 +41,16 @@ async def test_a_wait_with_check_gives_up_after_a_minute():
         began = trio.current_time()
         with pytest.raises(NotConverged, match="the database is starting"):
             await shop.wait_converged(check=True)
-        assert 60 <= trio.current_time() - began < 120
+        assert 60 <= trio.current_time() - began < 62  # no commit is needed to end it
+
+
+async def test_a_wait_for_one_job_gives_up_after_a_minute_too():
+    deploy = {"mode": "replicated-job", "restart_policy": {"condition": "on-failure"}}
+    async with stack_that_crashes(inf, deploy=deploy) as shop:
+        began, (app,) = trio.current_time(), await shop.services()
+        with pytest.raises(NotConverged, match="the database is starting"):
+            await app.wait_converged(check=True)
+        assert trio.current_time() - began == pytest.approx(60, abs=1)
 
 
 def test_a_plain_wait_gives_up_after_15_minutes():

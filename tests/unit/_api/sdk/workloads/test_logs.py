@@ -56,7 +56,7 @@ async def read(
         tx.create(Node(id=id, state=state), Reason("test"))
     store.install(tx)
 
-    async def done() -> None:
+    async def done(*_: Any) -> None:
         await trio.lowlevel.checkpoint()
 
     async def run(function: Any) -> Any:
@@ -75,7 +75,7 @@ async def read(
         member: Any = SimpleNamespace(
             log_broker=broker, nursery=nursery, loop=loop, check_alive=lambda: None
         )
-        vars(member).update(store=store, barrier=done, wait_changed=done, now=lambda: 9.0)
+        vars(member).update(store=store, barrier=done, wait_outdated=done, now=lambda: 9.0)
         query: LogOptions = {**options}  # type: ignore[typeddict-item]
         try:
             async for line in read_logs(member, which, query, task_id=task_id):

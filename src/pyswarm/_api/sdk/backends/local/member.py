@@ -19,7 +19,7 @@ from pyswarm._api.sdk.backends.local.rescue import Rescuer
 from pyswarm._api.sdk.backends.local.status import status_of
 from pyswarm._api.sdk.backends.protocols import NodeBackend, with_timeout
 from pyswarm._api.sdk.core import ImageResolver
-from pyswarm._base.steps import Steps
+from pyswarm._base.steps import Steps, begin
 from pyswarm._core.agent import Executor
 from pyswarm._core.network import Names
 from pyswarm._core.node.base.admission import Admission
@@ -348,11 +348,12 @@ class Member(NodeBackend):
     async def read_in_steps(
         self, question: Callable[[Store], Steps[T]], *, stale: bool = False
     ) -> T:
-        async def read() -> T:
-            with await self.read(View, stale=stale) as view:
-                return await self.pacer.run(question(view))
+        def on_view(store: Store) -> Steps[T]:
+            with View(store) as view:
+                return (yield from question(view))
 
-        return await self.loop.run(read)
+        begun = await self.read(lambda store: begin(on_view(store)), stale=stale)
+        return await self.complete_steps(begun)
 
     async def wait_changed(self, interest: Interest | None = None) -> int:
         if self.replaced is not None and self.is_rejoining:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from operator import attrgetter
 
 from pyswarm._api.sdk.admin.raft_status import Follower, LogStatus
 from pyswarm._api.sdk.admin.status import ManagerState, Status
@@ -32,7 +33,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
         store = manager.store
         version, services = store.version, store.count("service")
         for kind in counts if counts_tasks else ():
-            states = Counter(obj.state for obj in store.all(kind))
+            states = Counter(map(attrgetter("state"), store.all(kind)))
             counts[kind] = {str(state): count for state, count in states.items()}
         objects = {kind: store.count(kind) for kind in ("network", "secret", "config")}
         times = manager.times.histograms()
