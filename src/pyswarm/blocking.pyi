@@ -1817,8 +1817,9 @@ class ServiceHandle(Handle[Service]):
         """Return to the previous spec, with a logged warning if that has failed before.
 
         With ``last_good``, return to the last spec that worked, with the current number of
-        replicas. If the service has that spec already, it keeps it. Raises ``FailedPrecondition``
-        if there is no such spec, and ``Unimplemented`` for ``last_good`` on a Docker swarm.
+        replicas. If the service has that spec already, it keeps it and logs a warning. Raises
+        ``FailedPrecondition`` if there is no such spec, and ``Unimplemented`` for ``last_good`` on
+        a Docker swarm.
         """
     def resume(self) -> None:
         """Let a paused update or rollback continue, whether it paused by its settings

@@ -238,9 +238,14 @@ def update(
 @CONNECTING
 def rollback(name: str, last_good: bool, waiting: Waiting) -> None:
     """Return a service to its previous spec."""
+    from pyswarm.model.spec_history import idle_rollback_warnings
+
     with connected(write=True) as cluster:
         handle = cluster.services.get(name)
+        before = handle.value
         handle.rollback(last_good=last_good)
+        idle = idle_rollback_warnings(before, handle.value) if last_good else ()
+        print_warning(*(text for text in idle if text not in handle.warnings))
         _wait_and_report(cluster, [handle], "rolled back", waiting)
 
 

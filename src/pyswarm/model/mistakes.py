@@ -11,6 +11,7 @@ class Mistake(StrEnum):
     NANOSECONDS = "durations are seconds, not nanoseconds"
     NANO_CPUS = "the unit is CPUs, not nano-CPUs"
     FAILED_SPEC = "was rolled back to a spec that has failed before"
+    ALREADY_GOOD = "already has the last spec that is known to have worked"
     REPLACED = "was replaced by a later change"
     REPEATED_JOBS = "runs these jobs again"
     SKIPPED_NODES = "has not completed on nodes that were lost, drained or excluded"

@@ -87,3 +87,19 @@ def rollback_warnings(service: Service) -> tuple[str, ...]:
     if towards_last_good(service) is not None:
         warning += "; roll it back with last_good=True or --last-good for the last one that worked"
     return (warning,)
+
+
+def idle_rollback_warnings(before: Service, after: Service) -> tuple[str, ...]:
+    """Return a warning if a rollback to the last good spec has changed nothing."""
+    resumed_at = [one.update_status and one.update_status.resumed_at for one in (before, after)]
+    if before.spec_written != after.spec_written or resumed_at[0] != resumed_at[1]:
+        return ()
+    return (
+        f"service {after.spec.name} {Mistake.ALREADY_GOOD} (version {after.spec_version}), so "
+        "nothing was rolled back; if that spec fails, update the service to one that works",
+    )
+
+
+def has_returned_to_last_good(service: Service) -> bool:
+    """Return whether the service's last rollback was one to the last good spec."""
+    return service.rolled_back is not None and service.rolled_back.reason == LAST_GOOD_ROLLBACK

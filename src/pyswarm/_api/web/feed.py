@@ -34,6 +34,7 @@ from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.errorgroups import leaves
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import Node, Service, Task
+from pyswarm.model.problems import kind_of
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -60,8 +61,6 @@ KEEPALIVE_S = 15.0
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
 PROBLEMS_MAX = 100  # a swarm in which everything fails must not flood the viewers
-SHOWN_ELSEWHERE = ("no-leader", "node-down", "service")
-"""The problems that the banner, a node or a service shows. They must not crowd out the others."""
 QUEUED_MAX = 100
 """The number of messages that may be queued for a slow viewer (10 s of changes). Beyond that, the
 viewer is disconnected, and its browser reconnects."""
@@ -302,7 +301,8 @@ async def _oldest_version(cluster: Cluster) -> int:
 def status_row(status: Status, health: Health, now: float) -> dict[str, Any]:
     """Return the part of the dashboard's content that must be polled, because no events report
     it."""
-    problems = [problem for problem in health.problems if problem.code not in SHOWN_ELSEWHERE]
+    # Those that the banner, a node or a service shows must not crowd out the others.
+    problems = [one for one in health.problems if not kind_of(one.code).is_shown_elsewhere]
     return {
         "at": now,
         "stale_since": status.stale_since,

@@ -79,7 +79,11 @@ from pyswarm.model.references import (
     with_networks,
     with_references,
 )
-from pyswarm.model.spec_history import rollback_warnings
+from pyswarm.model.spec_history import (
+    has_returned_to_last_good,
+    idle_rollback_warnings,
+    rollback_warnings,
+)
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
@@ -273,17 +277,26 @@ class ServiceHandle(Handle[Service], target="service"):
         """Return to the previous spec, with a logged warning if that has failed before.
 
         With ``last_good``, return to the last spec that worked, with the current number of
-        replicas. If the service has that spec already, it keeps it. Raises ``FailedPrecondition``
-        if there is no such spec, and ``Unimplemented`` for ``last_good`` on a Docker swarm.
+        replicas. If the service has that spec already, it keeps it and logs a warning. Raises
+        ``FailedPrecondition`` if there is no such spec, and ``Unimplemented`` for ``last_good`` on
+        a Docker swarm.
         """
         check_type("last_good", last_good, bool, "True or False")
-        await self._change(
-            lambda current: core.requests.UpdateService(
+        before = self.value
+
+        def request(current: Service) -> object:
+            nonlocal before
+            before = current
+            return core.requests.UpdateService(
                 current.id, current.version, rollback=True, last_good=last_good
             )
-        )
+
+        await self._change(request)
+        idle = idle_rollback_warnings(before, self.value) if last_good else ()
         self.warnings = rollback_warnings(self.value)
-        log_mistakes(self.warnings)
+        log_mistakes((*self.warnings, *idle))
+        if not has_returned_to_last_good(before):  # a repeated call has the result of the first
+            self.warnings += idle
 
     @chained
     @writes(in_any_loop=True)

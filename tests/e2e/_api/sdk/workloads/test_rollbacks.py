@@ -92,9 +92,19 @@ async def test_a_rollback_to_a_failed_spec_warns_and_pauses_and_last_good_recove
         assert web.value.spec_history.older and redacted(web.value).spec_history is None
         await trio.sleep(20)
         assert world.working == {"v1": 3}
-        for _ in range(2):
+        for is_repeated in False, True:
             await web.rollback(last_good=True).wait_converged(monitored=True, check=True)
             assert world.working == {"v1": 4} and not web.warnings
+            assert ("nothing was rolled back" in caplog.text) is is_repeated
+
+
+async def test_last_good_warns_if_the_service_has_that_spec_already():
+    async with open_world(1) as world:
+        web = await create(world)
+        await release(web, "bad1")
+        await web.rollback().wait_converged(monitored=True, check=True)
+        await web.rollback(last_good=True)
+        assert ["nothing was rolled back" in text for text in web.warnings] == [True]
 
 
 async def test_last_good_is_refused_if_no_spec_has_worked():
