@@ -85,6 +85,10 @@ async def test_jobs_are_controlled_beside_nodes_of_format_10(release: Path, tmp_
         await done.wait_converged(timeout=WAIT_S, check=True)
         await done.update(replicas=2, rerun=False).wait_converged(timeout=WAIT_S, check=True)
         assert len(await done.tasks()) == len((await done.outcome()).tasks) == 2
+        async with cluster.transaction() as tx:
+            tx.services.update(done, replicas=3, rerun=False)
+        assert len((await done.wait_converged(timeout=WAIT_S, check=True)).tasks) == 3
+        assert len(await done.tasks()) == 3
         job = await cluster.services.create("job", image="reader", **on_old_worker)
         with pytest.raises(FailedPrecondition, match="cancel is not known to all managers"):
             await job.cancel()

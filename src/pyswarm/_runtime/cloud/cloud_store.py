@@ -295,5 +295,7 @@ def _plain_text(error: BaseException | str) -> str:
     """Return a message without the debugging dump that obstore appends, and without the user
     information and queries of URLs, which can hold a password or a signature."""
     message, _ = _split_debug_dump(error)
+    # The JSON parser quotes the whole of a key that was encoded twice.
+    message = re.sub(r'(invalid type: string) "(?:[^"\\]|\\.)*"', r"\1", message)
     text = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", re.sub(r"://\S*@", "://", message))
     return " ".join(text.split())[:ERROR_CHARACTERS_MAX] or type(error).__name__

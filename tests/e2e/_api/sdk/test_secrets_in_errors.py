@@ -1,5 +1,6 @@
 """No error quotes a secret: each test plants ``SECRET``, and searches what is written."""
 
+import json
 import logging
 import subprocess
 import sys
@@ -96,6 +97,17 @@ async def test_a_backup_that_cannot_be_used_shows_no_password(tmp_path, caplog, 
         async with Cluster.form(tmp_path, backup=backup, timeout=4, **own):
             pass
     assert SECRET not in whole_text(refused.value) + caplog.text
+
+
+async def test_a_key_that_was_encoded_twice_is_not_quoted(tmp_path):
+    pytest.importorskip("obstore")
+    key = json.dumps(json.dumps({"private_key": SECRET}))
+    options = {"service_account_key": key, "base_url": "http://127.0.0.1:1"}
+    backup = BackupPolicy("gs://b/p", options=options, secret=new_secret())
+    with pytest.raises(InvalidArgument, match="invalid type: string, expected") as refused:
+        async with Cluster.open_or_init(tmp_path, backup=backup):
+            pass
+    assert SECRET not in whole_text(refused.value)
 
 
 FAILING_TESTS = """
