@@ -31,6 +31,7 @@ OTHER_DIRECTORIES = {
     "_api.sdk.backends.local.task_credentials": "root, root / task.id",
     "storage.directory": "raft",
     "storage.filestorage": "self.directory",
+    "storage.snapshots": "self.directory",
     "storage.staging": "path, target",
     "storage.wal": "self.directory",
 }

@@ -24,7 +24,7 @@ class _Backends:
     """The addresses of one family that a service's tasks have, sorted, by each task's condition."""
 
     reached: list[str] = attrs.field(factory=list)
-    lost: list[str] = attrs.field(factory=list)
+    cut_off: list[str] = attrs.field(factory=list)  # of tasks on unreachable nodes
     idle: list[str] = attrs.field(factory=list)  # of tasks that take no traffic
 
 
@@ -60,8 +60,8 @@ class NetworkView:
         :meth:`reached`, and those of its other tasks."""
         backends = self._backends.get((service_id, is_v6)) or _Backends()
         if backends.reached:
-            return tuple(backends.reached), tuple(sorted(backends.idle + backends.lost))
-        return tuple(backends.lost), tuple(backends.idle)
+            return tuple(backends.reached), tuple(sorted(backends.idle + backends.cut_off))
+        return tuple(backends.cut_off), tuple(backends.idle)
 
     def _backend_lists(self, task: NetworkMember) -> Iterable[tuple[list[str], str]]:
         """Yield each address of a task, after the list that it belongs in."""
@@ -70,7 +70,7 @@ class NetworkView:
             if not task.takes_traffic:
                 yield backends.idle, address
             else:
-                yield backends.lost if task.node_id in self.lost else backends.reached, address
+                yield backends.cut_off if task.node_id in self.lost else backends.reached, address
 
     def _lose(self, lost: frozenset[str]) -> list[NetworkMember]:
         """Set the unreachable nodes; return the tasks that this concerns."""
