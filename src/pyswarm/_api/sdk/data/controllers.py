@@ -614,8 +614,9 @@ class Controller(Singleton):
         """Run the controller until a newer one waits for the lock, or its node is demoted."""
         try:
             await self._run_until_outranked(lease)
-        except FailedPrecondition as error:
-            if error.message != core.NOT_A_MANAGER:
+        except (FailedPrecondition, ExceptionGroup) as error:
+            errors = leaves(error) if isinstance(error, ExceptionGroup) else [error]
+            if any(getattr(one, "message", "") != core.NOT_A_MANAGER for one in errors):
                 raise
 
     async def _run_until_outranked(self, lease: Lease) -> None:

@@ -46,6 +46,7 @@ from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
 from pyswarm._io.ioutil.user_warnings import warn_without_raising
 from pyswarm.errors import (
     DeadlineExceeded,
+    FailedPrecondition,
     InvalidArgument,
     NotFound,
     ScalingWarning,
@@ -313,6 +314,10 @@ class Autoscaler(ApiObject):
                 await self._follow_name()
         except (Unavailable, DeadlineExceeded) as error:
             self._record_error(error)
+        except FailedPrecondition as error:
+            if error.message != core.NOT_A_MANAGER:
+                raise
+            self._record_wait("this node is not a manager")
         return None
 
     async def _follow_name(self) -> None:

@@ -5,6 +5,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 import pytest
+import trio
 
 from pyswarm import InvalidArgument, LeaseLost
 from support.job_swarms import job_swarm
@@ -203,15 +204,25 @@ async def test_a_job_of_an_object_cannot_expire_but_one_of_a_lease_can():
             assert [service.name for service in await jobs.cluster.services.list()] == ["job"]
 
 
-async def test_a_controller_stands_by_without_an_error_when_its_node_is_demoted(caplog):
+@pytest.mark.parametrize("managers", [pytest.param(2, marks=pytest.mark.long), 3])
+async def test_background_work_stands_by_when_its_node_is_demoted(managers, caplog):
     async def reconcile(tenant, cluster):
-        pass
+        while True:
+            await cluster.services.list()
+            await trio.sleep(0.05)
 
-    async with job_swarm(managers=2) as jobs:
-        async with jobs.swarm["node-2"].controller(Tenant, reconcile) as controller:
+    async with job_swarm(managers, seed=1) as jobs:
+        leader = await jobs.swarm.leader()
+        cluster = next(other for other in jobs.swarm.managers if other is not leader)
+        await cluster.services.create("site", **SERVER)
+        await cluster.objects(Tenant).create("a", Tenant())
+        async with (
+            cluster.controller(Tenant, reconcile) as controller,
+            cluster.autoscale("site", lambda load: 1, max=2, every=0.1),
+        ):
             await jobs.advance(1)
             assert controller.is_active
-            await (await jobs.node("node-2")).demote()
-            await jobs.advance(3)
-            assert not controller.is_active and controller.last_error is None
-        assert not logged(caplog, "singleton.failed")
+            await (await leader.nodes.get(cluster.node_id)).demote()
+            await jobs.advance(2)
+            assert not controller.is_active
+        assert not logged(caplog, "singleton.failed") and not logged(caplog, "autoscale.failed")
