@@ -452,7 +452,7 @@ def a_service_prefers_one_node(swarm: Swarm) -> None:
 @planted(a_service_prefers_one_node, finds="affinities: ")
 def ignores_affinities(patch: Patch) -> None:
     """All nodes have the same affinity."""
-    patch.setattr("pyswarm.scheduler.tracking.state.affinity", lambda info, group: 0)
+    patch.setattr("pyswarm.scheduler.tracking.fit.affinity", lambda info, group: 0)
 
 
 WATCHED_OBJECTS = search("objects", managers=1, workers=0)

@@ -227,7 +227,7 @@ def describe_reservation(scheduler: Scheduler, task: Task) -> str:
     if not task.reserved_on:
         return f"its slot keeps its room on {info.name}"
     priority = scheduler.policy(task.service_id).priority
-    backfill = Backfill(scheduler, priority, task.created_at, task.service_id)
+    backfill = Backfill(scheduler._tracked, priority, task.created_at, task.service_id)
     stopping = list(filter(scheduler.reservations.is_leaving, holders(info)))
     awaited = _services(stopping or filter(backfill.is_expected_to_end, holders(info)))
     ending = f", where it waits for tasks of {abridged(awaited)} to end" if awaited else ""
@@ -235,7 +235,7 @@ def describe_reservation(scheduler: Scheduler, task: Task) -> str:
 
 
 def _preemption_note(scheduler: Scheduler, task: Task) -> str:
-    latest = preemption_of(task) if task.preemptions else scheduler._backoff.latest(task)
+    latest = preemption_of(task) if task.preemptions else scheduler._tracked.backoff.latest(task)
     repeats = f" ({latest.in_a_row} preemptions in a row)" if latest.in_a_row > 1 else ""
     return latest.by and f"its slot was preempted by {latest.by}{repeats}"
 
@@ -311,7 +311,7 @@ class GroupView:
             self.group.count_on(info) - (info is own),
             info.active_tasks - (info is own),
             affinity=affinity(info, self.group),
-            sickness=self.scheduler._sick.get(info.index, ""),
+            sickness=self.scheduler._tracked.sick.get(info.index, ""),
         )
 
     def rank(
@@ -324,7 +324,7 @@ class GroupView:
         score = self.scheduler.score(info, group)
         if self.scheduler.spreads:  # its last two numbers count tasks
             score = (*score[:-2], score[-2] - is_own, score[-1] - is_own)
-        return (info.index in self.scheduler._sick, *branches, *score)
+        return (info.index in self.scheduler._tracked.sick, *branches, *score)
 
     @cached_property
     def errors(self) -> tuple[str, ...]:
@@ -357,7 +357,7 @@ class GroupView:
             shown = self.candidate(info, vacated, levels)
             at = place + 1 if info is own else number
             rows.append(attrs.evolve(shown, chosen=info is own, place=at))
-        if sick := self.scheduler._sick:  # these come last, but are worth seeing
+        if sick := self.scheduler._tracked.sick:  # these come last, but are worth seeing
             ranked = enumerate((index for _, index in order), 1)
             for at, index in [pair for pair in ranked if pair[1] in sick][:SHOWN_MAX]:
                 if (

@@ -162,7 +162,7 @@ def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move 
     """Place one task again and return its move; None if no other node is better by the criteria up
     to ``last``."""
     info = scheduler.by_id[task.node_id]
-    if info.index in scheduler._sick:
+    if info.index in scheduler._tracked.sick:
         return None  # its running tasks are not evicted
     if not info.ready or untolerated(info.labels, scheduler.policy(task.service_id).tolerations):
         return None

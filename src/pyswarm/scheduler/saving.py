@@ -20,22 +20,24 @@ from pyswarm.scheduler.tracking.state import ClusterState
 
 def fields_of(state: ClusterState) -> dict[str, object]:
     """Return the state as JSON data."""
-    waiting = [task for group in state.groups.values() for task in group.tasks.values()]
-    known = [*state.tasks.values(), *waiting, *state.preassigned.values()]
+    waiting = [task for group in state.waiting.groups.values() for task in group.tasks.values()]
+    known = [*state.tasks.values(), *waiting, *state.waiting.preassigned.values()]
     tasks = {task.id: task for task in known}
     ended = [task for id, task in state.reservations.owners.items() if id not in tasks]
     return {
-        "networks": {id: list(map(attrs.astuple, needs)) for id, needs in state.drivers.items()},
+        "networks": {
+            id: list(map(attrs.astuple, needs)) for id, needs in state.shapes.drivers.items()
+        },
         "nodes": [saved.to_text(info.node) for info in state.nodes if info is not None],
         "removed_nodes": [index for index, info in enumerate(state.nodes) if info is None],
-        "labels": {id: dict(labels) for id, labels in state.service_labels.items()},
-        "global_jobs": list(state.global_jobs),
-        "policies": {id: attrs.asdict(policy) for id, policy in state.policies.items()},
-        "slot_nodes": state.slot_nodes,
+        "labels": {id: dict(labels) for id, labels in state.settings.labels.items()},
+        "global_jobs": list(state.settings.global_jobs),
+        "policies": {id: attrs.asdict(policy) for id, policy in state.settings.policies.items()},
+        "slot_nodes": state.settings.slot_nodes,
         "failures": state.failures.by_task,
         "tasks": [
             saved.to_text(task)
-            for task in (*tasks.values(), *ended, *state._agenda.to_shut_down.values())
+            for task in (*tasks.values(), *ended, *state.agenda.to_shut_down.values())
         ],
     }
 
@@ -43,16 +45,17 @@ def fields_of(state: ClusterState) -> dict[str, object]:
 def restore(state: ClusterState, fields: dict[str, Any]) -> dict[str, Task]:
     """Fill an empty state from the result of :func:`fields_of`, and return its tasks by id."""
     for id, needs in fields["networks"].items():
-        state.drivers[id] = tuple(_network_need(*item) for item in enumerate(needs))
+        state.shapes.drivers[id] = tuple(_network_need(*item) for item in enumerate(needs))
     texts, removed = fields["nodes"][::-1], dict.fromkeys(fields.get("removed_nodes", ()))
     for index in range(len(texts) + len(removed)):
         if index in removed:
-            state.nodes.append(None)
+            state.skip_node_index()
         else:
             state.upsert_node(saved.from_text(Node, texts.pop()))
+    global_jobs = dict.fromkeys(fields["global_jobs"])
     for id, labels in fields["labels"].items():
-        state.service_labels[id] = FrozenDict(labels)  # the answers of filters are cached by them
-    state.global_jobs.update(dict.fromkeys(fields["global_jobs"]))
+        # The labels are frozen, because the answers of filters are cached by them.
+        state.settings.add(id, FrozenDict(labels), is_global_job=id in global_jobs)
     for id, settings in fields["policies"].items():
         policy = Policy(**{name: _tuples(value) for name, value in settings.items()})
         state.set_policy(id, policy, tuple(fields["slot_nodes"].get(id, ())))

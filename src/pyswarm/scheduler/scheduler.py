@@ -19,12 +19,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import inf
-from operator import attrgetter
 
 from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import saved
-from pyswarm.model.objects import Service
+from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.states import TaskState
@@ -44,19 +43,13 @@ from pyswarm.scheduler.queueing.progress import Progress
 from pyswarm.scheduler.queueing.reasons import Reasons
 from pyswarm.scheduler.queueing.wakeups import Wakeups
 from pyswarm.scheduler.ranking.strategy import STRATEGIES, Strategy
+from pyswarm.scheduler.released import ReleasedMembers
 from pyswarm.scheduler.tracking.state import ClusterState
 
 SLICES_MAX = 16  # after this many pauses, the decisions so far are returned
 
 
-def _member_of(part: str, name: str) -> property:
-    """Return a property that reads and writes an attribute of one of the scheduler's parts."""
-    return property(
-        attrgetter(f"{part}.{name}"), lambda self, value: setattr(getattr(self, part), name, value)
-    )
-
-
-class Scheduler(ClusterState):
+class Scheduler(ReleasedMembers):
     """Places tasks on nodes: report changes to it, then call :meth:`schedule`.
 
     An orchestrator needs only these members. The others serve a swarm's own reconcilers.
@@ -80,20 +73,22 @@ class Scheduler(ClusterState):
         may_defer: bool = False,
     ) -> None:
         check_type("may_defer", may_defer, bool, "True or False")
-        super().__init__(strategy, as_tuple(filters))
-        self._may_defer = may_defer
-        self._rankings = Rankings(self)
-        answers = SharedAnswers(self)
-        self._placement = GroupPlacement(self, self._rankings, answers)
-        self._contention = Contention(self, self._placement, answers, self._unpark)
-        self._wakeups = Wakeups(self, self._contention)
-        self._reasons = Reasons(self, self._contention)
+        self._tracked = ClusterState(strategy, as_tuple(filters), self._on_service_removed)
+        self._agenda, self._plugins = self._tracked.agenda, self._tracked.plugins
+        self._tracked.settings.may_defer = may_defer
+        self._rankings = Rankings(self._tracked)
+        answers = SharedAnswers(self._tracked)
+        self._placement = GroupPlacement(self._tracked, self._rankings, answers)
+        self._contention = Contention(self._tracked, self._placement, answers, self._unpark)
+        self._wakeups = Wakeups(self._tracked, self._contention)
+        self._reasons = Reasons(self._tracked, self._contention)
         self._lines = JobLines()  # only a swarm's leader parks tasks
         self._slice_work = inf
         self._paused: tuple[Steps[None], list[Decision]] | None = None
         """The rest of a call that has done ``_slice_work``, and its decisions so far. Nothing may
         be reported meanwhile."""
         self._pauses = 0
+        self._pass_on_overrides()
 
     @property
     def is_due(self) -> bool:
@@ -104,13 +99,39 @@ class Scheduler(ClusterState):
     def due_at(self) -> float | None:
         """When to call :meth:`schedule` again if nothing changes, or None if there is no need.
         While :attr:`is_due`, it is the time of the previous call."""
-        deadline = self.now if self.is_due else self._agenda.deadline
+        deadline = self._tracked.now if self.is_due else self._agenda.deadline
         return None if deadline == inf else deadline
 
     def reschedule(self) -> None:
         """Forget the answers of plug-ins, and try every waiting task again."""
         self._rankings.forget_plugin_answers()
-        self.regroup()
+        self._tracked.waiting.regroup()
+
+    # These call the methods of the class, because the state may have been given an override.
+
+    def upsert_node(self, node: Node) -> None:
+        """Add a node, or replace it by its new version."""
+        ClusterState.upsert_node(self._tracked, node)
+
+    def remove_node(self, node_id: str) -> None:
+        """Remove a node. Its tasks stay until they are removed themselves."""
+        ClusterState.remove_node(self._tracked, node_id)
+
+    def upsert_network(self, network: Network) -> None:
+        """Add or update a network, which decides what its tasks need of a node."""
+        ClusterState.upsert_network(self._tracked, network)
+
+    def remove_network(self, network_id: str) -> None:
+        """Forget a network."""
+        ClusterState.remove_network(self._tracked, network_id)
+
+    def upsert_task(self, task: Task) -> None:
+        """Add a task, or replace it by its new version."""
+        ClusterState.upsert_task(self._tracked, task)
+
+    def remove_task(self, task_id: str) -> None:
+        """Forget a task, and free its room."""
+        ClusterState.remove_task(self._tracked, task_id)
 
     def upsert_service(self, service: Service | ServiceSpec) -> None:
         """Add or update a service, whose labels hold its scheduling policies. The id of a service
@@ -118,41 +139,45 @@ class Scheduler(ClusterState):
         check_type("service", service, Service | ServiceSpec, "a Service or a ServiceSpec")
         if isinstance(service, ServiceSpec):
             service = Service(service.name, service, spec_version=1)
-        labels = self.service_labels.get(service.id)
-        super().upsert_service(service)
-        if self.filters and labels != service.spec.labels:
+        labels = self._tracked.settings.labels.get(service.id)
+        ClusterState.upsert_service(self._tracked, service)
+        if self._tracked.filters and labels != service.spec.labels:
             self._on_new_labels(service.id)
 
     def remove_service(self, service_id: str) -> None:
         """Forget a service's labels and policies. Its tasks are removed separately."""
-        super().remove_service(service_id)
+        ClusterState.remove_service(self._tracked, service_id)
+
+    def _on_service_removed(self, service_id: str) -> None:
         self._rankings.forget_service(service_id)
         self._on_new_labels(service_id)
 
     def _on_new_labels(self, service_id: str) -> None:
         """Have the filters asked again that may have read a service's labels."""
         reads = self._plugins.filter_reads
-        if not (self._agenda.pending or self.preassigned):
+        if not (self._agenda.pending or self._tracked.waiting.preassigned):
             return
         if reads.sees_cluster or "service_labels" in reads.service_parts:
-            self.regroup(service_id)
-        for info in self.by_id.values() if reads.sees_cluster else ():
+            self._tracked.waiting.regroup(service_id)
+        for info in self._tracked.by_id.values() if reads.sees_cluster else ():
             if any(task.service_id == service_id for task in holders(info)):
-                self.touch_freed(info)
+                self._tracked.touch_freed(info)
 
     def dump(self) -> bytes:
         """Return everything that later decisions depend on, as JSON. It includes the tasks' specs
         with their environment, and no code: custom plug-ins are passed to :meth:`load`."""
         names = (
-            name for name, strategy in STRATEGIES.items() if type(strategy) is type(self.strategy)
+            name
+            for name, strategy in STRATEGIES.items()
+            if type(strategy) is type(self._tracked.strategy)
         )
         return saved.encode(
             "Scheduler",
             strategy=next(names, None),
-            has_filters=bool(self.filters),
-            may_evict=self.may_evict,
-            may_defer=self._may_defer,
-            **saving.fields_of(self),
+            has_filters=bool(self._tracked.filters),
+            may_evict=self._tracked.may_evict,
+            may_defer=self._tracked.settings.may_defer,
+            **saving.fields_of(self._tracked),
             progress=self._progress().save(),
         )
 
@@ -182,20 +207,20 @@ class Scheduler(ClusterState):
             )
         self = cls(strategy=strategy, filters=filters or ())
         with saved.as_invalid("Scheduler"):
-            self.may_evict = fields["may_evict"]
-            self._may_defer = fields.get("may_defer", False)
-            tasks = saving.restore(self, fields)
+            self._tracked.may_evict = fields["may_evict"]
+            self._tracked.settings.may_defer = fields.get("may_defer", False)
+            tasks = saving.restore(self._tracked, fields)
             if "progress" in fields:  # releases before 1.3 saved none
                 self._progress().restore(fields["progress"], tasks)
         return self
 
     def _progress(self) -> Progress:
-        return Progress(self, self._contention, self._wakeups, self._reasons)
+        return Progress(self._tracked, self._contention, self._wakeups, self._reasons)
 
     def warm(self) -> None:
         """Rank the nodes for tasks without needs in advance, so that the first placement is
         fast."""
-        finish(self._rankings.pool(self.plain))
+        finish(self._rankings.pool(self._tracked.shapes.plain))
 
     def schedule(
         self, now: float, limit: int = NO_LIMIT, *, version: int | None = None
@@ -214,10 +239,10 @@ class Scheduler(ClusterState):
         decisions: list[Decision] = []
         steps, decisions = self._paused or (self._decide(now, limit, version, decisions), decisions)
         self._paused = None
-        pause_at = self._work + DECISION_WORK * len(decisions) + self._slice_work
+        pause_at = self._tracked.work + DECISION_WORK * len(decisions) + self._slice_work
         for work in steps:
-            self._work += work
-            if self._work + DECISION_WORK * len(decisions) >= pause_at:
+            self._tracked.work += work
+            if self._tracked.work + DECISION_WORK * len(decisions) >= pause_at:
                 self._paused = steps, decisions
                 self._pauses += 1
                 return []
@@ -230,17 +255,17 @@ class Scheduler(ClusterState):
         self, now: float, limit: int, version: int | None, decisions: list[Decision]
     ) -> Steps[None]:
         self._pauses = 0
-        if self._unreported:
-            self.infer_policies()
-        self.now = now
-        self.version = version
-        for node_id in self.failures.expire(now):
-            self.improve(node_id)
-        self._backoff.expire(now)
+        if self._tracked.settings.unreported:
+            self._tracked.infer_policies()
+        self._tracked.now = now
+        self._tracked.version = version
+        for node_id in self._tracked.failures.expire(now):
+            self._tracked.improve(node_id)
+        self._tracked.backoff.expire(now)
         self._shut_down_waiting(decisions, limit)
         self._contention.begin_call()
-        self.regroup_changed()
-        yield from self._lines.fill_fronts(self)
+        self._tracked.regroup_changed()
+        yield from self._lines.fill_fronts(self._tracked)
         yield from self._wakeups.begin_call()
         while len(decisions) < limit and not self._agenda.must_retry_all:
             start = len(decisions)
@@ -248,21 +273,21 @@ class Scheduler(ClusterState):
             limit = yield from self._serve_queue(preassigned, decisions, limit)
             if not self._wakeups.end_pass(decisions[start:]):
                 break
-        if self.reservations.owners:
-            self.reservations.update_nodes()
+        if self._tracked.reservations.owners:
+            self._tracked.reservations.update_nodes()
         yield from self._reasons.write(decisions, limit)
-        self._lines.write_reasons(self, decisions, limit)
-        if self.filters:  # they may have read more for the reasons
-            self._follow_reads()
-        self._agenda.renew_reservations_at(next_lapse(self))
-        self._trim_neighbours()
+        self._lines.write_reasons(self._tracked, decisions, limit)
+        if self._tracked.filters:  # they may have read more for the reasons
+            self._tracked.follow_reads()
+        self._agenda.renew_reservations_at(next_lapse(self._tracked))
+        self._tracked.trim_neighbours()
         self._rankings.trim()
         self._contention.answers.drop_outdated()
         self._contention.end_call()
 
     def _shut_down_waiting(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self._agenda.to_shut_down.values())[: max(0, limit - len(decisions))]:
-            new = replace(task, state=TaskState.SHUTDOWN, err="", status_at=self.now)
+            new = replace(task, state=TaskState.SHUTDOWN, err="", status_at=self._tracked.now)
             decisions.append(Decision(task, new))
             self._agenda.discard_task(task.id)
 
@@ -275,9 +300,14 @@ class Scheduler(ClusterState):
         ``limit``, which is lowered after long work, since other requests wait for the result."""
         agenda, queue, place_one = self._agenda, self._agenda.queue, self._placement.place_one
         parked = bool(self._lines.line_of or self._lines.whole.jobs)
-        owners = self.reservations.owners
+        owners = self._tracked.reservations.owners
         may_pause = self._slice_work < inf
-        is_ordinary = not (self.policies or self._plugins.are_custom or parked or agenda.postponed)
+        is_ordinary = not (
+            self._tracked.settings.policies
+            or self._plugins.are_custom
+            or parked
+            or agenda.postponed
+        )
         while (queue or preassigned) and len(decisions) < limit and not agenda.must_restart:
             if may_pause:
                 yield GROUP_WORK
@@ -288,7 +318,7 @@ class Scheduler(ClusterState):
                 task_id = preassigned.pop()[1]
                 agenda.discard_task(task_id)
                 yield from self._contention.serve_preassigned(
-                    self.preassigned[task_id], decisions, limit
+                    self._tracked.waiting.preassigned[task_id], decisions, limit
                 )
             elif (group := agenda.take_turn()) is not None:
                 is_simple = is_ordinary and not owners and len(group.tasks) == 1
@@ -300,22 +330,24 @@ class Scheduler(ClusterState):
                 yield from self._contention.serve_group(
                     group, agenda.rival_of(group), decisions, limit
                 )
-                if self.filters:
+                if self._tracked.filters:
                     is_gang = group.policy.is_gang
-                    for served in self._groups_of(group.service_id) if is_gang else [group]:
+                    for served in (
+                        self._tracked.waiting.groups_of(group.service_id) if is_gang else [group]
+                    ):
                         served._is_refused_by_filter = self._plugins.has_refused
                 if parked:
-                    yield from self._lines.follow(self, group)
+                    yield from self._lines.follow(self._tracked, group)
                     agenda.enqueue()
                 agenda.requeue(group.key)
-            if self._plugins.are_custom and self._follow_reads():
+            if self._plugins.are_custom and self._tracked.follow_reads():
                 agenda.restart_pass()  # all groups were formed again
         agenda.end_pass()
         return limit
 
     def _unpark(self, group: TaskGroup) -> bool:
         size = len(group.tasks)
-        self._lines.double(self, group)
+        self._lines.double(self._tracked, group)
         if has_grown := len(group.tasks) > size:
             self._agenda.discard(group)
         return has_grown
@@ -338,20 +370,6 @@ class Scheduler(ClusterState):
     @guarded_filters.setter
     def guarded_filters(self, filters: tuple[Filter, ...]) -> None:
         self._plugins.filters = filters
-
-    due: property = _member_of("_agenda", "due")
-    fresh: property = _member_of("_agenda", "fresh")
-    queue: property = _member_of("_agenda", "queue")
-    pending: property = _member_of("_agenda", "pending")
-    preassigned_due: property = _member_of("_agenda", "preassigned_due")
-    to_shut_down: property = _member_of("_agenda", "to_shut_down")
-    pools: property = _member_of("_rankings", "pools")
-    last_pool: property = _member_of("_rankings", "last_pool")
-    views: property = _member_of("_rankings", "views")
-    scored: property = _member_of("_rankings", "scored")
-    equivalents: property = _member_of("_rankings", "equivalents")
-    by_shape: property = _member_of("_placement", "by_shape")
-    guarded_strategy: property = _member_of("_plugins", "strategy")
 
 
 def _merged(decisions: list[Decision]) -> list[Decision]:

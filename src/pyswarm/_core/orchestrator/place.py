@@ -58,7 +58,7 @@ def load_scheduler_in_steps(
 
 def _load_all_but_tasks(scheduler: Scheduler, view: Reader) -> Iterator[None]:
     scheduler.infers_policies = False  # a task without a service is about to be removed
-    scheduler._may_defer = True
+    scheduler._tracked.settings.may_defer = True
     for network in view.networks():
         scheduler.upsert_network(network)
     for node in view.nodes():
@@ -212,7 +212,7 @@ class Placer(LoadsInSteps):
         if task.service_labels and task.state is TaskState.PENDING and _has_lost_policy(view, task):
             task = replace(task, desired_state=TaskState.REMOVE)
         may_park = task.job_iteration is not None and self.parks_jobs
-        if not (may_park and self.scheduler._lines.park(self.scheduler, task)):
+        if not (may_park and self.scheduler._lines.park(self.scheduler._tracked, task)):
             self.scheduler.upsert_task(task)
 
     def _report(self, view: Reader, change: Change) -> None:

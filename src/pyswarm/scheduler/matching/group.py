@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from pyswarm.model.objects import Task
 from pyswarm.model.policies import NO_POLICY, Policy
-from pyswarm.model.states import TaskOrigin
+from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.matching.shape import Level, Shape, levels_of
 from pyswarm.scheduler.matching.view import ClusterView
@@ -210,3 +210,8 @@ class TaskGroup:
 
     def __repr__(self) -> str:
         return f"<TaskGroup {self.key}: {len(self.tasks)} tasks>"
+
+
+def is_job(task: Task) -> bool:
+    """Return whether a task is meant to end by itself."""
+    return task.job_iteration is not None or task.desired_state is TaskState.COMPLETE

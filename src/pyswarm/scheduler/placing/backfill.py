@@ -27,7 +27,7 @@ import attrs
 
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import COPY_WORK, GLANCES_PER_UNIT, Steps
-from pyswarm.scheduler.matching.group import TaskGroup, queued_at
+from pyswarm.scheduler.matching.group import TaskGroup, is_job, queued_at
 from pyswarm.scheduler.matching.node import NodeInfo, holders, without
 from pyswarm.scheduler.matching.reservation import (
     Holder,
@@ -40,7 +40,7 @@ from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers
 from pyswarm.scheduler.placing.preemption import Waiting, first_group
 from pyswarm.scheduler.tracking.reservations import holds_room, reservation_for
-from pyswarm.scheduler.tracking.state import ClusterState, is_job
+from pyswarm.scheduler.tracking.state import ClusterState
 
 NEVER = float("inf")
 SHORT_LIVED_S = 600.0  # a service's slot that is older than this is expected to stay
@@ -85,12 +85,12 @@ class Backfill:
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
         self._may_have_reservations = len(waiting) < len(first_group(waiting).tasks)
-        self._spared = state._spared_nodes(first_group(waiting))
+        self._spared = state.fit.spared_nodes(first_group(waiting))
         for reservation in earlier:
             self._add(state.by_id[reservation.node_id], reservation)
         # At first, no service is expected to end, and sick nodes are avoided: a job does not use
         # one while it can wait for the jobs on a healthy node.
-        rounds: list[tuple[float, Collection[int]]] = [(NEVER, state._sick)] if state._sick else []
+        rounds: list[tuple[float, Collection[int]]] = [(NEVER, state.sick)] if state.sick else []
         for since, avoided in (*rounds, (NEVER, ()), (self._since, ())):
             remaining: dict[TaskGroup, list[Task]] = {}
             self._trials = {}
@@ -167,14 +167,14 @@ class Backfill:
     def _try_reserve(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
         """Reserve a node for a task if it will fit there, and return whether it will."""
         state = self._state
-        state._work += COPY_WORK + len(info.tasks)
+        state.work += COPY_WORK + len(info.tasks)
         if (trial := self._trials.get(info.index)) is None:
             trial = self._trials[info.index] = without(
                 info, lambda other: self._will_end(other, since)
             )
             for reservation in self._taken.get(info.index, ()):
                 trial._put(reservation)
-        if state.rejected_by(trial, group) is not None:
+        if state.fit.rejected_by(trial, group) is not None:
             return False
         reservation = self.reservations[task.id] = reservation_for(task, trial)
         reservation.is_tentative = since != NEVER
@@ -203,8 +203,10 @@ class Backfill:
             return holder.is_imminent and is_job(task) and task.service_id != self._service_id
         if holder.id in self._own or state.reservations.is_leaving(holder):
             return True
-        policy, is_own = state.policy(task.service_id), task.service_id == self._service_id
-        is_rival = not is_own and policy.priority <= self._priority and state.can_evict(task)
+        policy, is_own = state.settings.policy(task.service_id), task.service_id == self._service_id
+        is_rival = (
+            not is_own and policy.priority <= self._priority and state.settings.can_evict(task)
+        )
         is_spared = self._spared and state.by_id[holder.node_id].index in self._spared
         if is_rival and policy.priority < self._priority and state.may_evict and not is_spared:
             return not (self._is_held_back and policy.budget)
@@ -216,11 +218,14 @@ class Backfill:
 
     def _can_return(self, kept: Reservation) -> bool:
         """Return whether a task may start in its kept room. A job that cannot start never ends."""
-        group, info = self._state.waiting.get(kept.owner.id), self._state.by_id[kept.node_id]
+        group, info = (
+            self._state.waiting.group_by_task.get(kept.owner.id),
+            self._state.by_id[kept.node_id],
+        )
         if group is None:
             return True
         others = without(info, lambda other: other.id == kept.id or is_queued(other))
-        if self._state._plugins.refusing_filter(others, group) is not None:
+        if self._state.plugins.refusing_filter(others, group) is not None:
             return False
         return group.shape.admits(info) and group.shape.neighbours_fit(others)
 

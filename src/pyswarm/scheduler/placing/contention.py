@@ -22,7 +22,13 @@ from pyswarm.model.policies import Policy
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.base.steps import Steps
-from pyswarm.scheduler.matching.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
+from pyswarm.scheduler.matching.group import (
+    TaskGroup,
+    Turn,
+    is_job,
+    queue_time,
+    succeeds_stopped_task,
+)
 from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, is_up, queued_on, without
 from pyswarm.scheduler.matching.reservation import (
     KEPT,
@@ -44,7 +50,7 @@ from pyswarm.scheduler.placing.backfill import NEVER, Backfill
 from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.placing.preemption import Preemption, Waiting, first_group
 from pyswarm.scheduler.tracking.reservations import room_of
-from pyswarm.scheduler.tracking.state import ClusterState, is_job
+from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 MESSAGE_GANG_STOPPED = "the rest of its gang has no room"
@@ -72,7 +78,7 @@ class Contention:
         answers: SharedAnswers,
         unpark: Callable[[TaskGroup], bool],
     ) -> None:
-        self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
+        self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._placement, self._unpark = placement, unpark
         self.answers: SharedAnswers = answers
         self.has_rewritten: bool = False  # whether a task may be in more than one decision
@@ -111,7 +117,7 @@ class Contention:
             return
         if self._agenda.is_postponed(group):
             self._record_reservations([group], {}, decisions)
-            self._state._keep_pending(group)
+            self._state.keep_pending(group)
             return
         yield from self._place_group(group, rival, decisions, limit)
         if not self._has_no_node(group):
@@ -127,7 +133,7 @@ class Contention:
                 yield from self._set_room_aside([group], decisions, limit)
 
     def _has_no_node(self, group: TaskGroup) -> bool:
-        is_pending = group.key in self._state.groups and group.key not in self._agenda.due
+        is_pending = group.key in self._state.waiting.groups and group.key not in self._agenda.due
         return is_pending and not self._plugins.has_read_more()
 
     @contextmanager
@@ -135,7 +141,7 @@ class Contention:
         """Lift the tentative reservations that may hold back a service that has run, for the
         duration of the block. Yield whether there are any."""
         state, reservations, first = self._state, self._state.reservations, groups[0]
-        if not reservations.tentative or not any(map(state._has_run, groups)):
+        if not reservations.tentative or not any(map(state.has_run, groups)):
             yield False
             return
         search = Backfill(state, first.policy.priority, NEVER, first.service_id)
@@ -149,7 +155,7 @@ class Contention:
             if first.task.node_id not in ("", reservation.node_id):
                 return False
             info = state.by_id[reservation.node_id]
-            state._work += search_work(info)
+            state.work += search_work(info)
             trial = without(info, lambda one: one.id in others or one.id in own)
             return any(search.may_fit(trial, group.shape) for group in groups)
 
@@ -229,7 +235,7 @@ class Contention:
         """Return the tasks of a group that keep room. Room that a task cannot use is released."""
         kept = self._state.reservations.kept
         tasks = [task for task in group.in_order().values() if task.id in kept]
-        leaving = (yield from self._leaving_sick_nodes(group, tasks)) if self._state._sick else ()
+        leaving = (yield from self._leaving_sick_nodes(group, tasks)) if self._state.sick else ()
         keepers = []
         for task in tasks:
             if self._may_keep(group.shape, kept[task.id]) and task.id not in leaving:
@@ -245,7 +251,7 @@ class Contention:
             task
             for task in keepers
             if (info := state.by_id.get(state.reservations.kept[task.id].node_id))
-            and state._would_leave(task, info)
+            and state.fit.would_leave(task, info)
         ]
         search = Preemption(state, self.answers, group.policy.priority)
         found = yield from search.try_healthy_nodes(group, on_sick_nodes)
@@ -275,15 +281,15 @@ class Contention:
         for task in returning:
             info = state.by_id[state.reservations.kept[task.id].node_id]
             group.counts = state.counts_of(group.service_id)
-            if state._would_leave(task, info) and state.rejected_by(info, group) is None:
+            if state.fit.would_leave(task, info) and state.fit.rejected_by(info, group) is None:
                 continue  # the task has passed over this node, and waits for a healthy one
             info = without(info, is_queued)
-            if unplaced and state.rejected_by(info, group) is None:
+            if unplaced and state.fit.rejected_by(info, group) is None:
                 self._placement.assign(
                     unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions
                 )
         if not group.tasks:
-            state.close(group)
+            state.waiting.close(group)
 
     def _restore_kept(self, tasks: Iterable[Task], decisions: list[Decision]) -> None:
         """Set the kept room aside again for each task that still waits, if it is still free."""
@@ -317,7 +323,7 @@ class Contention:
             room = reservations.kept.get(task.id)
             if (
                 room is not None
-                and (self._agenda.pending or state.preassigned)
+                and (self._agenda.pending or state.waiting.preassigned)
                 and not _is_used_up(room, task)
             ):
                 self._agenda.restart_pass()
@@ -344,7 +350,7 @@ class Contention:
         if _restarts_during_drain(task, info):
             info = without(info, is_queued)
             info.ready = is_up(info.node)
-        rejected = state.rejected_by(info, group)
+        rejected = state.fit.rejected_by(info, group)
         if rejected is None:
             self._placement.assign(task, info, group.shape, MESSAGE_CONFIRMED, decisions)
             self._release(decisions[start:])
@@ -361,34 +367,37 @@ class Contention:
     def _serve_gang(self, service_id: str, decisions: list[Decision]) -> Steps[None]:
         """Place all waiting tasks of a service, or none. A gang that cannot be completed stops."""
         state = self._state
-        size, members = state.policy(service_id).gang_size, state.active_tasks_of(service_id)
-        groups = state._groups_of(service_id)
+        size, members = (
+            state.settings.policy(service_id).gang_size,
+            state.active_tasks_of(service_id),
+        )
+        groups = state.waiting.groups_of(service_id)
         waiting = [task for group in groups for task in group.tasks.values()]
         if len(members) + len(waiting) < size or any(map(self._agenda.is_postponed, groups)):
             self._record_reservations(groups, {}, decisions)
         elif (yield from self._try_gang(groups, decisions)):
             return
         elif not self._plugins.has_read_more():
-            groups = state._groups_of(service_id)  # the trial has formed them again
+            groups = state.waiting.groups_of(service_id)  # the trial has formed them again
             with self._overtaking(groups, decisions) as has_more_room:
                 if has_more_room and (yield from self._try_gang(groups, decisions)):
                     return
                 yield from self._reserve_for_gang(service_id, members, decisions)
-        for group in state._groups_of(service_id):
-            state._keep_pending(group)
+        for group in state.waiting.groups_of(service_id):
+            state.keep_pending(group)
 
     def _reserve_for_gang(
         self, service_id: str, members: Sequence[Task], decisions: list[Decision]
     ) -> Steps[None]:
-        state, size = self._state, self._state.policy(service_id).gang_size
-        groups = state._groups_of(service_id)  # the trial may have given up kept room
+        state, size = self._state, self._state.settings.policy(service_id).gang_size
+        groups = state.waiting.groups_of(service_id)  # the trial may have given up kept room
         waiting = [task for group in groups for task in group.tasks.values()]
         will_fit = yield from self._set_room_aside(groups, decisions, NO_LIMIT)
         if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
             return
         is_incomplete = len(members) < (size or NO_LIMIT)
         may_stay = self._is_stuck_update(members, waiting) or _is_within_budget(
-            state.policy(service_id), members, waiting
+            state.settings.policy(service_id), members, waiting
         )
         if not will_fit and is_incomplete and not may_stay:
             self._stop(members, MESSAGE_GANG_STOPPED, decisions)
@@ -410,7 +419,7 @@ class Contention:
         def may_need_more(task: Task, member: Task) -> bool:
             if state.filters:  # a custom filter can read any part of the spec
                 return task.spec != member.spec
-            return is_stricter(task, member, state.drivers)
+            return is_stricter(task, member, state.shapes.drivers)
 
         return all(
             (is_of_update(task) or task.kept_room is not None)
@@ -455,11 +464,11 @@ class Contention:
             info = without(state.by_id[reservations.reserved[task.id]], is_own)
             group.counts = state.counts_of(service_id)
             state.note_full_labels(group)
-            if state.rejected_by(info, group) is not None:
+            if state.fit.rejected_by(info, group) is not None:
                 break
             self._placement.assign(task, info, group.shape, MESSAGE_ASSIGNED, trial)
             if not group.tasks:
-                state.close(group)
+                state.waiting.close(group)
         if self._keep_or_undo(groups, trial, decisions):
             return True
         self._agenda.reset_preassigned(preassigned_due)
@@ -476,7 +485,7 @@ class Contention:
             return True
         for old, _ in trial:
             state.untrack(state.tasks[old.id])
-            state._wait_in_group(old)
+            state.waiting.add_to_group(old)
         return False
 
     # Reservations
@@ -490,7 +499,7 @@ class Contention:
         policy, found = groups[0].policy, dict[str, Reservation]()
         may_preempt, may_backfill = self.may_preempt(groups[0]), self._may_backfill(groups)
         may_reserve = may_preempt or may_backfill or policy.is_gang or state.reservations.owners
-        if not may_reserve and not any(map(state._running_predecessor, groups[0].tasks.values())):
+        if not may_reserve and not any(map(state.running_predecessor, groups[0].tasks.values())):
             return False
         if len(groups[0].tasks) == 1:  # served again with its next tasks, a job would reserve twice
             self._unpark(groups[0])
@@ -540,7 +549,7 @@ class Contention:
         victims may be ahead of these tasks and take the room. They are reported only then."""
         if first_group(waiting).policy.priority > self._highest_evicted:
             return False
-        if self._state._may_defer:
+        if self._state.settings.may_defer:
             self._agenda.retry_all()
             return True
         # The caller expects this call to serve the whole queue, so only a futile preemption waits.
@@ -557,7 +566,7 @@ class Contention:
             refusal = Refusal(shape.needs, task.created_at, state.freed.end)
             self._refused[shape, priority, is_job(task)] = refusal
             # A task that passes over a sick node, or follows an equal job, may have had room.
-            if shape.dynamic and not state._sick and not self._follows_equal_job(group):
+            if shape.dynamic and not state.sick and not self._follows_equal_job(group):
                 self._refused[shape.unsized_needs(), priority, is_job(task)] = refusal
 
     def _follows_equal_job(self, group: TaskGroup) -> bool:
@@ -578,12 +587,12 @@ class Contention:
                 return False
         if refusal.freed_end != state.freed.end or not self.is_plain(group):
             return False
-        if state.reservations.tentative and state._has_run(group):
+        if state.reservations.tentative and state.has_run(group):
             return False
         for task in group.tasks.values():
             if task.created_at < refusal.created_at or task.replaces in state.tasks:
                 return False
-        state._keep_pending(group)
+        state.keep_pending(group)
         return True
 
     def is_plain(self, group: TaskGroup) -> bool:
@@ -616,11 +625,11 @@ class Contention:
         if not group.shape.dynamic and not state.filters:
             return False
         priority = group.policy.priority
-        if state.stopping or not state.may_evict or priority <= state.lowest_priority:
+        if state.stopping or not state.may_evict or priority <= state.settings.lowest_priority:
             return bool(state.stopping)
         if self.lowest_placed is None:
             keepers = (task.service_id for task in state.reservations.owners.values())
-            policies = map(state.policy, chain(state.services, keepers))
+            policies = map(state.settings.policy, chain(state.services, keepers))
             self.lowest_placed = min((policy.priority for policy in policies), default=priority)
         return self.lowest_placed < priority
 
@@ -660,7 +669,7 @@ class Contention:
         for task in tasks:
             if (room := state.reservations.kept.get(task.id)) is not None:
                 node_ids[room.task_id] = node_ids[KEPT + task.id] = room.node_id
-            if (old := state._running_predecessor(task)) is not None:
+            if (old := state.running_predecessor(task)) is not None:
                 node_ids[old.id] = old.node_id
         return {id: node_id for id, node_id in node_ids.items() if node_id in state.by_id}
 
@@ -682,7 +691,7 @@ class Contention:
         is_unique = group.policy.is_gang or group.has_limits or state.filters or task.node_id
         if not is_unique and self._follows_equal_job(group):
             return {}
-        if any(state._running_predecessor(task) for _, task in waiting):
+        if any(state.running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task
         since = min(task.created_at for _, task in waiting)
         search = self._new_backfill(waiting, since, own)
@@ -707,7 +716,7 @@ class Contention:
         remaining = (
             (group, task)
             for group, task in waiting
-            if task.id not in found and self._state._running_predecessor(task) is None
+            if task.id not in found and self._state.running_predecessor(task) is None
         )
         extended = found
         for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
@@ -750,7 +759,7 @@ class Contention:
 
     def note_owner(self, task: Task) -> None:
         """Keep ``last_reserved`` at or behind a task that has a reservation."""
-        turn = self._state.turn_of(task)
+        turn = self._state.waiting.turn_of(task)
         self.last_reserved = max(self.last_reserved or turn, turn)
 
     # Decisions
@@ -758,13 +767,12 @@ class Contention:
     def _rewrite(self, task: Task, decisions: list[Decision], **changes: object) -> None:
         """Change fields of a task that keeps waiting, and record that as a decision."""
         state = self._state
-        group = state.waiting.get(task.id)
-        old = state.preassigned.get(task.id, task) if group is None else group.tasks[task.id]
+        group = state.waiting.group_by_task.get(task.id)
+        old = (
+            state.waiting.preassigned.get(task.id, task) if group is None else group.tasks[task.id]
+        )
         new = replace(old, **changes)
-        if group is not None:
-            state.replace_in_group(group, new)
-        elif task.id in state.preassigned:
-            state.preassigned[task.id] = new
+        state.waiting.replace(new)
         state.reservations.note(new)
         self.has_rewritten = True
         decisions.append(Decision(old, new))
@@ -787,7 +795,7 @@ class Contention:
                 self._rewrite(keeper, decisions, kept_room=None)
             if isinstance(task, Reservation):
                 self._agenda.restart_pass()
-            elif task.desired_state <= TaskState.COMPLETE and state.can_evict(task):
+            elif task.desired_state <= TaskState.COMPLETE and state.settings.can_evict(task):
                 self._evict_task(task, reason, decisions, winner)
             self._agenda.repeat_pass()
 
@@ -797,8 +805,12 @@ class Contention:
         state = self._state
         new = replace(task, desired_state=TaskState.SHUTDOWN, err=reason)
         if winner is not None:
-            new = state._backoff.count(new, winner, state.now, remembers=state.infers_policies)
-        self._highest_evicted = max(self._highest_evicted, state.policy(task.service_id).priority)
+            new = state.backoff.count(
+                new, winner, state.now, remembers=state.settings.infers_policies
+            )
+        self._highest_evicted = max(
+            self._highest_evicted, state.settings.policy(task.service_id).priority
+        )
         if len(self._evicted) < SUCCESSORS_MAX:
             self._evicted.append(task)
         state.upsert_task(new)

@@ -24,7 +24,7 @@ from pyswarm.model.codegen import copier_of, set_class
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps, batches, resumed
-from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.group import TaskGroup, is_job
 from pyswarm.scheduler.matching.node import NodeInfo, without
 from pyswarm.scheduler.matching.reservation import KEPT, is_queued
 from pyswarm.scheduler.matching.shape import Shape
@@ -37,7 +37,7 @@ from pyswarm.scheduler.ranking.failures import NO_PENALTIES
 from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
 from pyswarm.scheduler.ranking.strategy import LeastFragmentation, Score, ScoredPool, best_nodes
 from pyswarm.scheduler.ranking.tree import Scorer, Tree
-from pyswarm.scheduler.tracking.state import ClusterState, is_job
+from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
@@ -70,7 +70,7 @@ class GroupPlacement:
 
     def __init__(self, state: ClusterState, rankings: Rankings, answers: SharedAnswers) -> None:
         self._answers = answers
-        self._state, self._plugins, self._rankings = state, state._plugins, rankings
+        self._state, self._plugins, self._rankings = state, state.plugins, rankings
         self._follows_demand = type(state.strategy) is LeastFragmentation
         self.by_shape: bool = self._plugins.strategy.by_shape or self._follows_demand
 
@@ -88,7 +88,7 @@ class GroupPlacement:
         if penalties and key[:2] in penalties:
             return False
         ranked = self._rankings.unsized(shape) if shape.dynamic else shape
-        if state._sick:
+        if state.sick:
             ranked = shape.on_healthy_nodes()
         info = self._rankings.quick_top(ranked)
         if ranked is not shape and info is not None and not shape.fits(info):
@@ -102,18 +102,7 @@ class GroupPlacement:
         if task.volume_node or (counts is not None and self._has_active_incumbent(task)):
             return False
         new = self._assigned(task, info, shape, MESSAGE_ASSIGNED)
-        del state.waiting[task.id], state.groups[key]  # close(), inlined
-        state._agenda.forget(group)
-        is_indexed = state.trees or state.on_neighbours or key[0] in state._slots
-        if shape is state.plain and not is_indexed:  # track(), inlined
-            state.tasks[new.id] = info.tasks[new.id] = new
-            info.active_tasks += 1
-            if counts is None:
-                state.services[key[0]] = {info.index: 1}
-            else:
-                counts[info.index] = 1
-        else:
-            state.track(new)
+        state.assign_only_task(group, new, info)
         decisions.append(Decision(task, new))
         return True
 
@@ -122,7 +111,7 @@ class GroupPlacement:
     ) -> Steps[None]:
         """Place some tasks of a due group. It becomes pending if one of them finds no node."""
         state = self._state
-        group.counts = state.services.setdefault(group.service_id, {})
+        group.counts = state.open_counts(group.service_id)
         shape = group.shape
         if state.filters and not self._plugins.watches_load:
             group.shape = yield from self._rankings.filtered(
@@ -137,7 +126,7 @@ class GroupPlacement:
             group.replaced = state.replaced_by(tasks)
         for index in group.replaced:
             state.node_at(index).replaced += 1
-        if tasks and state._sick:
+        if tasks and state.sick:
             tasks = yield from self._place_on_healthy_nodes(group, tasks, decisions)
         if tasks:
             yield from self._place_on_best_nodes(group, tasks, decisions)
@@ -146,12 +135,11 @@ class GroupPlacement:
         if group.shape.excluded and len(decisions) < wanted:
             yield from self._note_refused_room(shape, group.shape.excluded)
         group.shape, group.replaced = shape, ()
-        if not group.counts:
-            del state.services[group.service_id]
+        state.close_counts(group.service_id)
         if not group.tasks:
-            state.close(group)
+            state.waiting.close(group)
         elif len(decisions) < wanted:
-            state._keep_pending(group)
+            state.keep_pending(group)
 
     def _place_on_healthy_nodes(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
@@ -161,7 +149,7 @@ class GroupPlacement:
         group.shape = shape.on_healthy_nodes()
         placed = yield from self._place_on_best_nodes(group, tasks, decisions)
         group.shape, rest = shape, tasks[placed:]
-        if not rest or all(state.rejected_by(state.node_at(i), group) for i in state._sick):
+        if not rest or all(state.fit.rejected_by(state.node_at(i), group) for i in state.sick):
             return ()
         # A sick node fails tasks at once, so it would use up a whole queue of jobs.
         if is_job(rest[0]) and (yield from self._can_await_healthy_node(group)):
@@ -183,7 +171,7 @@ class GroupPlacement:
         for info in state.by_id.values():
             yield 1 + len(info.tasks)
             ending = {task.id: None for task in filter(will_end, info.tasks.values())}
-            if info.index not in state._sick and self._fits_without(group, info, ending):
+            if info.index not in state.sick and self._fits_without(group, info, ending):
                 return True
         return False
 
@@ -192,7 +180,7 @@ class GroupPlacement:
         state = self._state
         old = state.tasks.get(task.replaces)
         info = state.by_id.get(old.node_id) if old is not None else None
-        if info is None or info.index in state._sick:
+        if info is None or info.index in state.sick:
             return False
         return self._fits_without(group, info, [task.replaces])
 
@@ -204,7 +192,7 @@ class GroupPlacement:
         own = [id for id in leaving if info.tasks[id].service_id == service_id]
         counts, group.counts = group.counts, state.counts_without(service_id, own)
         vacated = without(info, lambda other: other.id in leaving or is_queued(other))
-        will_fit = state.rejected_by(vacated, group) is None
+        will_fit = state.fit.rejected_by(vacated, group) is None
         group.counts = counts
         return will_fit
 
@@ -228,7 +216,7 @@ class GroupPlacement:
         room = state.reservations.kept.get(task.id)
         if room is not None and room.node_id == info.id:  # kept room comes before reservations
             info = without(info, lambda other: is_queued(other) or other.id == KEPT + task.id)
-        if state.rejected_by(info, group) is None:
+        if state.fit.rejected_by(info, group) is None:
             if not self._plugins.has_read_more():
                 self.assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
             return True
@@ -311,13 +299,13 @@ class GroupPlacement:
         state = self._state
 
         def accepts(info: NodeInfo) -> bool:
-            is_avoided = info.index in state._sick and not group.shape.admits(info)
-            return not is_avoided and state.rejected_by(info, group) is None
+            is_avoided = info.index in state.sick and not group.shape.admits(info)
+            return not is_avoided and state.fit.rejected_by(info, group) is None
 
         placed = 0
         while True:  # all nodes are scored again when the demand has changed
             demand = self._demand()
-            ranked = yield from best_nodes(state.score, group, state.nodes, accepts)
+            ranked = yield from best_nodes(state.fit.score, group, state.nodes, accepts)
             for task, info in zip(tasks[placed:], ranked, strict=False):
                 if self._plugins.has_read_more() or demand != self._demand():
                     break
@@ -370,9 +358,9 @@ class GroupPlacement:
 
         def score(info: NodeInfo) -> Score | None:
             fits = shape.admits(info) and shape.fits(info) and group.count_on(info) < limit
-            return state.score(info, group) if fits else None
+            return state.fit.score(info, group) if fits else None
 
-        state._logs_load, placed = True, 0
+        state.logs_load, placed = True, 0
         while True:  # another demand needs another tree
             demand = self._demand()
             tree = yield from self._rankings.tree(
@@ -380,7 +368,7 @@ class GroupPlacement:
             )
             placed += yield from self._from_tree(tree, score, group, tasks[placed:], decisions)
             for index in group.replaced:  # their scores hold for this placement only
-                state._note_load_change(state.node_at(index))
+                state.note_load_change(state.node_at(index))
             if placed == len(tasks) or demand == self._demand():
                 return placed
 
@@ -463,10 +451,7 @@ class GroupPlacement:
     ) -> None:
         state = self._state
         new = self._assigned(task, info, shape, message)
-        if (group := state.waiting.pop(task.id, None)) is not None:
-            group.drop(task.id)  # the caller closes the group
-        else:
-            state._leave(task.id)
+        state.waiting.take(task.id)
         state.track(new)
         decisions.append(Decision(task, new))
 

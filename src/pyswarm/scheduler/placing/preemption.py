@@ -32,7 +32,7 @@ from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
-from pyswarm.scheduler.matching.group import TaskGroup, is_planned, queued_at
+from pyswarm.scheduler.matching.group import TaskGroup, is_job, is_planned, queued_at
 from pyswarm.scheduler.matching.node import NodeInfo, holders, without
 from pyswarm.scheduler.matching.reservation import (
     Holder,
@@ -45,7 +45,7 @@ from pyswarm.scheduler.matching.verdicts import REPLICAS
 from pyswarm.scheduler.placing.answers import NodeAnswers, SharedAnswers, search_work
 from pyswarm.scheduler.ranking.strategy import BinPack, Path, count_branches, paths_of
 from pyswarm.scheduler.tracking.reservations import reservation_for
-from pyswarm.scheduler.tracking.state import ClusterState, is_job
+from pyswarm.scheduler.tracking.state import ClusterState
 
 NO_VICTIM = -(1 << 62)  # below every priority
 OVER_BUDGET = 1 << 40  # added to the priority of a protected victim; above every priority
@@ -193,14 +193,14 @@ class Preemption:
     def try_healthy_nodes(self, group: TaskGroup, tasks: Sequence[Task]) -> Steps[Collection[str]]:
         """Return the ids of the tasks for which a search finds room on a healthy node."""
         state, counts = self._state, group.counts
-        if tasks and (state.stopping or self._priority > state.lowest_priority):
+        if tasks and (state.stopping or self._priority > state.settings.lowest_priority):
             yield from self._fill([(group, task) for task in tasks])
             group.counts = counts
             state.note_full_labels(group)
         return {
             id: None
             for id, reservation in self.reservations.items()
-            if state.by_id[reservation.node_id].index not in state._sick
+            if state.by_id[reservation.node_id].index not in state.sick
         }
 
     def _fill(self, waiting: Waiting) -> Steps[None]:
@@ -213,7 +213,7 @@ class Preemption:
             group.counts = self._counts
             state.note_full_labels(group, self.reservations.values())
             info = state.node_set_aside_for(task)
-            if info is not None and state._would_leave(task, info):
+            if info is not None and state.fit.would_leave(task, info):
                 info = None
             yield 1 if info is None else search_work(info)
             vacancy = self._vacancy_without_victims(info, group) if info is not None else None
@@ -229,7 +229,7 @@ class Preemption:
         state = self._state
         heaps: dict[Branch, list[Offer]] = {}
         vacancies: dict[int, Vacancy | None] = {}
-        offers, spared = 0, state._spared_nodes(group)
+        offers, spared = 0, state.fit.spared_nodes(group)
         may_await_jobs = is_job(tasks[0]) and not group.policy.is_gang  # backfill decides that
         state.note_full_labels(group, self.reservations.values())
 
@@ -240,12 +240,12 @@ class Preemption:
             vacancies[index] = vacancy
             if vacancy is not None and self._is_below_replica_limit(vacancy.node, group):
                 info, offers = vacancy.node, offers + 1
-                score = state._plugins.strategy.score(info, group)
-                rank = (*state.preference(info, group), *vacancy.loss, *score)
+                score = state.plugins.strategy.score(info, group)
+                rank = (*state.fit.preference(info, group), *vacancy.loss, *score)
                 heap = heaps.setdefault(paths_of(group, info) if group.levels else (), [])
                 heappush(
                     heap,
-                    Offer(index in state._sick, vacancy.priority, rank, index, offers, vacancy),
+                    Offer(index in state.sick, vacancy.priority, rank, index, offers, vacancy),
                 )
 
         def is_outdated(top: Offer) -> bool:
@@ -300,7 +300,9 @@ class Preemption:
 
     def _earlier_held_back(self, group: TaskGroup) -> dict[str, TaskGroup]:
         """Return the tasks ahead of ``group`` that wait for a budget, each with its group."""
-        held = ((id, self._state.waiting.get(id)) for id in self._state._agenda.held_back)
+        held = (
+            (id, self._state.waiting.group_by_task.get(id)) for id in self._state.agenda.held_back
+        )
         return {
             id: other
             for id, other in held
@@ -322,7 +324,7 @@ class Preemption:
         rivals = [
             [
                 (other, task)
-                for other in state._groups_of(service_id)
+                for other in state.waiting.groups_of(service_id)
                 for task in other.tasks.values()
                 if other.policy.is_gang or task.id in held
             ]
@@ -336,7 +338,7 @@ class Preemption:
         state, (rank, age, _, _) = self._state, first_group(waiting).turn
         ahead: dict[str, list[tuple[TaskGroup, Task]]] = {}
         for task in evicted:
-            if (-state.policy(task.service_id).priority, queued_at(task)) < (rank, age):
+            if (-state.settings.policy(task.service_id).priority, queued_at(task)) < (rank, age):
                 ahead.setdefault(task.service_id, []).append((state.group_of(task), task))
         if not ahead:
             return False
@@ -368,7 +370,7 @@ class Preemption:
             trial = without(info, lambda holder: is_queued(holder) and task_of(holder).id in ids)
             unplaced = []
             for group, task in remaining:
-                if group.shape.admits(trial) and self._state.has_room(trial, group):
+                if group.shape.admits(trial) and self._state.fit.has_room(trial, group):
                     trial._put(reservation_for(task, trial))
                 else:
                     unplaced.append((group, task))
@@ -385,9 +387,9 @@ class Preemption:
         for vacancy in filter(None, vacancies):
             trial = without(vacancy.node, lambda holder: False)
             for id, other in list(earlier.items()):
-                if other.shape.admits(trial) and state.has_room(trial, other):
+                if other.shape.admits(trial) and state.fit.has_room(trial, other):
                     trial._put(reservation_for(earlier.pop(id).tasks[id], trial))
-            if state.has_room(trial, group) or state.has_room(
+            if state.fit.has_room(trial, group) or state.fit.has_room(
                 without(trial, self._may_preempt), group
             ):
                 return False
@@ -416,7 +418,7 @@ class Preemption:
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
         )
         vacancies: dict[int, Vacancy | None] = {}
-        if has_preferences or state._sick or group.full or not (state.spreads or self._packs):
+        if has_preferences or state.sick or group.full or not (state.spreads or self._packs):
             vacancies |= cached
         else:  # `Vacancy.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)
@@ -427,7 +429,7 @@ class Preemption:
             victims = (
                 victim for vacancy in vacancies.values() if vacancy for victim in vacancy.victims
             )
-            if any(state.policy(victim.service_id).budget for victim in victims):
+            if any(state.settings.policy(victim.service_id).budget for victim in victims):
                 # Preempting these victims uses up their budget, which can change the ranking, so
                 # all nodes remain candidates.
                 vacancies |= cached
@@ -467,7 +469,7 @@ class Preemption:
         self._stopped |= dict.fromkeys(task.id for task in victim.tasks)
         nodes = self._nodes_of(victim)
         service_id = victim.service_id
-        if self._state.policy(service_id).budget:  # its other tasks may be protected now
+        if self._state.settings.policy(service_id).budget:  # its other tasks may be protected now
             nodes |= dict.fromkeys(self._state.counts_of(service_id))
         self._changed |= nodes
         return nodes
@@ -486,7 +488,7 @@ class Preemption:
         trial = without(info, self._is_gone)
         for _, task in self._taken.get(info.index, ()):
             trial._put(self.reservations[task.id])
-        if not group.shape.admits(info) or not self._state.has_room(trial, group):
+        if not group.shape.admits(info) or not self._state.fit.has_room(trial, group):
             return None
         vacancy = self._vacancy(info, group) if self._may_need_neighbours(group) else None
         return Vacancy(trial, (), NO_VICTIM, (), (), vacancy.neighbours if vacancy else {})
@@ -494,7 +496,7 @@ class Preemption:
     def _may_need_neighbours(self, group: TaskGroup) -> bool:
         return bool(
             group.shape.constrained_service
-            or (self._state.filters and self._state.filters_read_tasks)
+            or (self._state.filters and self._state.fit.filters_read_tasks)
         )
 
     def _vacancy(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
@@ -509,20 +511,20 @@ class Preemption:
                 gone[task.id] = None
             elif self._may_preempt(task):
                 gone[task.id] = None
-                is_gang = state.policy(task.service_id).is_gang
+                is_gang = state.settings.policy(task.service_id).is_gang
                 lower.setdefault(task.service_id if is_gang else task.id, []).append(task)
         trial = without(info, lambda holder: holder.id in gone)
         for _, task in self._taken.get(info.index, ()):
             trial._put(self.reservations[task.id])
         neighbours: dict[str, str] = {}
-        if not state.has_room(trial, group):
+        if not state.fit.has_room(trial, group):
             for key in self._spare_required(trial, group, lower):
                 neighbours |= {one.id: one.node_id for one in self._victim(lower.pop(key)[0]).tasks}
             if not neighbours:
                 return None
         candidates = [Candidate(self._victim(tasks[0]), tasks) for tasks in lower.values()]
         candidates.sort(key=lambda candidate: _sparing_order(candidate.victim))
-        if any(state.policy(tasks[0].service_id).budget for _, tasks in candidates):
+        if any(state.settings.policy(tasks[0].service_id).budget for _, tasks in candidates):
             # The tasks that would be spared last use up the budget first.
             protected = self._with_protection([victim for victim, _ in reversed(candidates)])
             marked = [
@@ -535,9 +537,7 @@ class Preemption:
         stopped = [task for victim in victims for task in victim.tasks]
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
         loss = (len(stopped), *size_of(stopped))
-        score = (
-            state._plugins.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
-        )
+        score = state.plugins.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
         return Vacancy(
             trial, victims, highest, loss, (highest, *loss, *score, info.index), neighbours
         )
@@ -552,13 +552,13 @@ class Preemption:
             return []
         for key, tasks in lower.items():
             _exchange(trial, tasks, [])
-            if state.has_room(trial, group):
+            if state.fit.has_room(trial, group):
                 return [key]
             _exchange(trial, [], tasks)
 
         def broken_rules() -> list[object]:
             unmet = service.unmet(trial.node, trial.tasks.values()) if service else []
-            return [*unmet, *(one for one in state._plugins.filters if not one.check(trial, group))]
+            return [*unmet, *(one for one in state.plugins.filters if not one.check(trial, group))]
 
         # It may need several: begin with all, and keep those without which another rule breaks.
         _exchange(trial, [task for tasks in lower.values() for task in tasks], [])
@@ -569,7 +569,7 @@ class Preemption:
             if any(rule not in before for rule in broken_rules()):
                 _exchange(trial, tasks, [])
                 required.append(key)
-        return required if state.has_room(trial, group) else []
+        return required if state.fit.has_room(trial, group) else []
 
     def _with_protection(self, victims: Iterable[Victim]) -> tuple[Victim, ...]:
         """Return the victims with the priorities that they have if they stop in this order."""
@@ -578,7 +578,10 @@ class Preemption:
         result = []
         for victim in victims:
             service_id = victim.service_id
-            budget, priority = self._budget(service_id), self._state.policy(service_id).priority
+            budget, priority = (
+                self._budget(service_id),
+                self._state.settings.policy(service_id).priority,
+            )
             stopped += victim.placed
             if budget is not None and any(task.takes_traffic for task in victim.placed):
                 own = (task for task in stopped if task.service_id == service_id)
@@ -589,7 +592,7 @@ class Preemption:
     def _budget(self, service_id: str) -> Budget | None:
         """Return the state of a service's budget, or None if it has no budget."""
         state = self._state
-        if service_id not in self._budgets and (limits := state.policy(service_id).budget):
+        if service_id not in self._budgets and (limits := state.settings.policy(service_id).budget):
             slots = available_slots(state.tasks_of(service_id), lambda id: state.by_id[id].node)
             self._budgets[service_id] = Budget(*limits, slots)
         return self._budgets.get(service_id)
@@ -602,7 +605,7 @@ class Preemption:
 
         def exchange(added: list[Holder], removed: list[Holder]) -> bool:
             _exchange(trial, added, removed)
-            if self._state.has_room(trial, group):
+            if self._state.fit.has_room(trial, group):
                 return True
             _exchange(trial, removed, added)
             return False
@@ -628,14 +631,17 @@ class Preemption:
         state = self._state
         if task.id in self._required:
             return False
-        is_lower = state.policy(task.service_id).priority < self._priority
+        is_lower = state.settings.policy(task.service_id).priority < self._priority
         return (
-            is_lower and state.may_evict and state.can_evict(task_of(task)) and not is_queued(task)
+            is_lower
+            and state.may_evict
+            and state.settings.can_evict(task_of(task))
+            and not is_queued(task)
         )
 
     def _victim(self, task: Holder) -> Victim:
         state, service_id = self._state, task.service_id
-        policy = state.policy(service_id)
+        policy = state.settings.policy(service_id)
         if not policy.is_gang:
             return Victim(policy.priority, (task,), size_of((task,)))
         self._is_volatile = True
@@ -653,7 +659,7 @@ class Preemption:
         for index in self._nodes_of(victim):
             trial = without(state.node_at(index), self._is_gone)
             for group, task in self._taken.get(index, ()):
-                if not state.has_room(trial, group):
+                if not state.fit.has_room(trial, group):
                     self._stopped |= dict.fromkeys(ids)
                     return
                 units = reservation_for(task, trial).assigned_generic

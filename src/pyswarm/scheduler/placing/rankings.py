@@ -99,7 +99,7 @@ class Rankings:
         self._exclusions.clear()
         self.scored.clear()
         self._cached_trees.clear()
-        self._state.trees.clear()
+        self._state.unwatch_all_counts()
 
     def forget_service(self, service_id: str) -> None:
         for tree in list(self._state.trees.get(service_id, ())):
@@ -113,8 +113,8 @@ class Rankings:
         state = self._state
         parts = len(reads.service_parts)
         exclusions = self._exclusions.pop(reads.key(group), None) or Exclusions()
-        changed = state._nodes_changed.since(exclusions.position)
-        exclusions.position = state._nodes_changed.end
+        changed = state.nodes_changed.since(exclusions.position)
+        exclusions.position = state.nodes_changed.end
         for index in range(len(state.nodes)) if changed is None else changed:
             info = state.nodes[index]
             if info is None or all(plugin.check(info, group) for plugin in filters):
@@ -142,11 +142,11 @@ class Rankings:
         for constraint in shape.node_constraints:
             key = direct_key(constraint)
             if key is not None:
-                return [state.nodes[index] for index in state.named.get(key, ())]
-        if len(state.members) * NODES_PER_CLASS_MIN > len(state.by_id):
+                return [state.nodes[index] for index in state.node_index.named.get(key, ())]
+        if len(state.node_index.members) * NODES_PER_CLASS_MIN > len(state.by_id):
             return state.nodes
         candidates: list[NodeInfo | None] = []
-        for members in state.members.values():
+        for members in state.node_index.members.values():
             sample = state.nodes[next(iter(members))]
             if sample is not None and shape.class_fit(sample) == FITS:
                 candidates += [state.nodes[index] for index in members]
@@ -160,10 +160,9 @@ class Rankings:
         for the result has room for ``shape``, it is also the best node for ``shape``.
         """
         state = self._state
-        if len(state.shapes) <= FEW_SHAPES or not state.is_cached(shape):
+        if len(state.shapes.by_needs) <= FEW_SHAPES or not state.shapes.is_cached(shape):
             return shape
-        needs = shape.unsized_needs()
-        return state.shapes.get(needs) or state.shapes.setdefault(needs, Shape(needs))
+        return state.shapes.unsized(shape)
 
     def pool(self, shape: Shape) -> Steps[Pool]:
         state = self._state
@@ -180,13 +179,13 @@ class Rankings:
         if pool is None or (behind := state.freed.end - pool.position) > QUICK_CHANGES_MAX:
             return None
         if behind:
-            state._work += sum(self.pool(shape))
+            state.work += sum(self.pool(shape))
         elif pool is not self.last_pool:
             self.pools[shape] = self.last_pool = self.pools.pop(shape)
         try:
             return pool.top()
         except Interrupted:
-            state._work += CORRECTIONS_MAX
+            state.work += CORRECTIONS_MAX
             return None
 
     def view(self, group: TaskGroup, penalties: dict[str, int]) -> Steps[ServicePool]:
@@ -228,10 +227,10 @@ class Rankings:
         is_new = changed is None
         if tree is None or changed is None:
             if tree is not None:
-                self._take_back(tree)
+                self._state.unwatch_counts(tree)
             changed = (yield from self.pool(shape)).live()
             tree = Tree(state.nodes, shape, levels, limit, bool(score), state.layout, len(changed))
-            state.trees.setdefault(tree.service_id, []).append(tree)
+            state.watch_counts(tree)
         self._cached_trees.pop(key, None)
         self._cached_trees[key] = tree  # at the end: the dict is in order of use
         if tree.counts is not group.counts or tree.penalties is not penalties:
@@ -250,24 +249,16 @@ class Rankings:
         self, tree: Tree, service_id: str, counts: dict[int, int], penalties: dict[str, int]
     ) -> None:
         state = self._state
-        self._take_back(tree)
+        self._state.unwatch_counts(tree)
         for index, count in (previous := state.counts_of(tree.service_id)).items():
             tree.count(index, -count)
         tree.outdated += [*previous, *self._indexes(tree.penalties)]
         tree.lend(service_id, counts, penalties)
-        state.trees.setdefault(service_id, []).append(tree)
+        state.watch_counts(tree)
 
     def _indexes(self, node_ids: Iterable[str]) -> list[int]:
         state = self._state
         return [state.by_id[id].index for id in node_ids if id in state.by_id]
-
-    def _take_back(self, tree: Tree) -> None:
-        """Stop counting the tasks of the service that a tree was lent to."""
-        state = self._state
-        trees = state.trees[service_id := tree.service_id]
-        trees.remove(tree)
-        if not trees:
-            del state.trees[service_id]
 
     def trim(self) -> None:
         """Drop the least recently used rankings if they take too much memory."""
@@ -293,16 +284,20 @@ class Rankings:
         for key, view in list(self.views.items()):
             # A service's ranking is of no use once it has no tasks, or a newer spec was placed.
             is_current = latest[key[0]] == key and view.counts is state.services.get(key[0])
-            if (views > budget and len(self.views) > 1) or not (is_current or key in state.groups):
+            if (views > budget and len(self.views) > 1) or not (
+                is_current or key in state.waiting.groups
+            ):
                 views -= self.views.pop(key).members
         self._trim_trees(budget)
         for shape in self.pools:
-            if len(shape.classes) > 2 * len(state.members) + CLASSES_SLACK:
+            if len(shape.classes) > 2 * len(state.node_index.members) + CLASSES_SLACK:
                 shape.classes.clear()  # most belong to deleted classes
         if state.trim_shapes(SHAPES_MAX):
-            self.pools = {key: pool for key, pool in self.pools.items() if state.is_cached(key)}
+            self.pools = {
+                key: pool for key, pool in self.pools.items() if state.shapes.is_cached(key)
+            }
             self.scored = {
-                key: pool for key, pool in self.scored.items() if state.is_cached(key[0])
+                key: pool for key, pool in self.scored.items() if state.shapes.is_cached(key[0])
             }
 
     def _trim_trees(self, budget: int) -> None:
@@ -317,4 +312,4 @@ class Rankings:
                 or size > max(budget, tree.members + TREE_OVERHEAD)
             ):
                 size -= tree.members + TREE_OVERHEAD
-                self._take_back(trees.pop(key))
+                self._state.unwatch_counts(trees.pop(key))

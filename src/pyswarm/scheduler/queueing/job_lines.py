@@ -25,12 +25,12 @@ from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.base.steps import GROUP_WORK, TASK_WORK, Steps
-from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key
+from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key, is_job
 from pyswarm.scheduler.matching.shape import Needs
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.queueing.parked_jobs import ParkedJobs
 from pyswarm.scheduler.ranking.plugins import Scope
-from pyswarm.scheduler.tracking.state import ClusterState, is_job
+from pyswarm.scheduler.tracking.state import ClusterState
 
 FRONT_TASKS = 64  # the lines of ordinary jobs share this many once more tasks wait
 WHOLE_TASKS_MAX = 1024  # a larger job gets its own line at once
@@ -121,7 +121,7 @@ class JobLines:
     def fill_fronts(self, state: ClusterState) -> Steps[None]:
         if self.line_of:
             self._share_front(state)
-        for line in list(self._lines.values()) if state.on_neighbours else ():
+        for line in list(self._lines.values()) if state.shapes.on_neighbours else ():
             yield from self._move_changed(state, line)
         for tasks in self.whole.advance(state) if self.whole.is_used else ():
             self._release(state, tasks)
@@ -136,7 +136,7 @@ class JobLines:
         """Divide the front among the kinds of waiting jobs. The result must not depend on which
         tasks are parked, or a new leader would write other reasons."""
         sizes = Counter({kind: len(line.parked) for kind, line in self._lines.items()})
-        for group in state.groups.values():
+        for group in state.waiting.groups.values():
             if is_job(group.task):
                 sizes[_kind_of_group(state, group)] += len(group.tasks)
         shared = [size for kind, size in sizes.items() if size and kind and kind.job is None]
@@ -188,7 +188,9 @@ class JobLines:
             self.has_work |= bool(line.without_reason)
 
     def _advance(self, state: ClusterState, line: _Line) -> None:
-        line.front = {id: order for id, order in line.front.items() if id in state.waiting}
+        line.front = {
+            id: order for id, order in line.front.items() if id in state.waiting.group_by_task
+        }
         if not line.parked:
             return
         wanted = FRONT_TASKS if line.kind.job else self._shared_front
@@ -200,7 +202,7 @@ class JobLines:
     def _admit_next_job(self, state: ClusterState, line: _Line) -> None:
         """Let the front reach beyond a large job. While some of that job's tasks wait for stopping
         tasks, the line's backfill reservation goes to the next job."""
-        front = [order for id, order in line.front.items() if id in state.waiting]
+        front = [order for id, order in line.front.items() if id in state.waiting.group_by_task]
         blocking = (
             order for order in sorted(front) if _is_blocking(state, order.task_id, line.kind)
         )
@@ -224,14 +226,14 @@ class JobLines:
             return []
         ahead = (id for id, order in reversed(line.front.items()) if order < line.orders[0])
         blocking = (id for id in ahead if _is_blocking(state, id, line.kind))
-        return [state.waiting[id].tasks[id] for id in islice(blocking, most)]
+        return [state.waiting.group_by_task[id].tasks[id] for id in islice(blocking, most)]
 
 
 def _is_blocking(state: ClusterState, task_id: str, kind: Kind) -> bool:
-    group = state.waiting.get(task_id)
-    if group is None or task_id in state.reservations.owners or task_id in state._agenda.held_back:
+    group = state.waiting.group_by_task.get(task_id)
+    if group is None or task_id in state.reservations.owners or task_id in state.agenda.held_back:
         return False
-    if group._is_refused_by_filter and state._plugins.filter_reads.scope is Scope.TASK:
+    if group._is_refused_by_filter and state.plugins.filter_reads.scope is Scope.TASK:
         return False  # the filter may accept the next task
     return _kind_of_group(state, group) == kind
 
@@ -249,16 +251,18 @@ def _kind_of_group(state: ClusterState, group: TaskGroup) -> Kind | None:
 
 
 def _kind_of(state: ClusterState, task: Task) -> Kind | None:
-    return _kind_of_group(state, state.new_group(group_key(task), task))
+    return _kind_of_group(state, state.waiting.new_group(group_key(task), task))
 
 
 def _may_park(state: ClusterState, task: Task) -> bool:
     """Return whether a task waits for its first node."""
     if task.state is not TaskState.PENDING or task.desired_state is not TaskState.COMPLETE:
         return False
-    has_past = task.replaces or task.queued_at or task.failures or task.id in state.waiting
+    has_past = (
+        task.replaces or task.queued_at or task.failures or task.id in state.waiting.group_by_task
+    )
     has_node = task.node_id or task.reserved_on or task.kept_room or task.volume_node
-    if has_past or has_node or state.policy(task.service_id).is_sticky:
+    if has_past or has_node or state.settings.policy(task.service_id).is_sticky:
         return False
     return task.id not in state.tasks
 

@@ -91,9 +91,9 @@ class ParkedJobs:
     def advance(self, state: ClusterState) -> Iterator[list[Task]]:
         """Put the changed jobs into their lines, and fill all fronts. An empty list stands for a
         job that stays parked, so that the caller can pause."""
-        for line in self._lines.values() if state.on_neighbours else ():
+        for line in self._lines.values() if state.shapes.on_neighbours else ():
             yield from self._find_changed(state, line)
-        known = {key[0]: None for key in state.groups} if self._changed else {}
+        known = {key[0]: None for key in state.waiting.groups} if self._changed else {}
         for id in list(self._changed):
             job = self.jobs[id]
             batches = {(t.created_at, t.spec_version): t for t in job.tasks.values()}
@@ -116,7 +116,7 @@ class ParkedJobs:
         self._changed = {}
         for line in list(self._lines.values()):
             for id, job in list(line.front.items()):
-                if state.waiting.keys().isdisjoint(job.tasks):
+                if state.waiting.group_by_task.keys().isdisjoint(job.tasks):
                     del line.front[id], self._in_front[id]
             yield from self._fill(state, line, self._front_tasks)
             if not line.front:
@@ -187,11 +187,15 @@ def _blockers_before(state: ClusterState, line: _Line, order: Order) -> Iterator
 
 def _blocking_tasks(state: ClusterState, job: _Job, line: _Line) -> list[Task]:
     """Return the waiting tasks of a job if they hold up all later jobs of this line."""
-    tasks = [state.waiting[id].tasks[id] for id in job.tasks if id in state.waiting]
+    tasks = [
+        state.waiting.group_by_task[id].tasks[id]
+        for id in job.tasks
+        if id in state.waiting.group_by_task
+    ]
     if not tasks or _has_placed_tasks(state, tasks[0].service_id):
         return []
     if any(
-        task.id in state.reservations.owners or task.id in state._agenda.held_back for task in tasks
+        task.id in state.reservations.owners or task.id in state.agenda.held_back for task in tasks
     ):
         return []
     if _is_refused(state, job) and _inputs_of(state, job) != line.inputs:
@@ -201,35 +205,39 @@ def _blocking_tasks(state: ClusterState, job: _Job, line: _Line) -> list[Task]:
 
 def _has_placed_tasks(state: ClusterState, service_id: str) -> bool:
     """Return whether a job's own tasks set it apart. Some rules also count stopping tasks."""
-    counts_stopping = state.on_neighbours or state.policy(service_id).max_replicas_per
+    counts_stopping = (
+        state.shapes.on_neighbours or state.settings.policy(service_id).max_replicas_per
+    )
     if counts_stopping and state.stopping:
         return any(state.tasks_of(service_id))
     return bool(state.counts_of(service_id))
 
 
 def _is_refused(state: ClusterState, job: _Job) -> bool:
-    groups = filter(None, map(state.waiting.get, job.tasks))
+    groups = filter(None, map(state.waiting.group_by_task.get, job.tasks))
     return bool(state.filters) and any(group._is_refused_by_filter for group in groups)
 
 
 def _inputs_of(state: ClusterState, job: _Job) -> Hashable:
     """Return what the custom filters read of a job, or None if no other job can agree with it."""
-    reads, task = state._plugins.filter_reads, next(iter(job.tasks.values()))
+    reads, task = state.plugins.filter_reads, next(iter(job.tasks.values()))
     if reads.scope is Scope.TASK or not _UNIQUE_PARTS.isdisjoint(reads.service_parts):
         return None
-    return reads.key(state.new_group(group_key(task), task)) if reads.service_parts else ()
+    return reads.key(state.waiting.new_group(group_key(task), task)) if reads.service_parts else ()
 
 
 def _kind_of(state: ClusterState, task: Task, count: int) -> Hashable:
     """Return everything but the custom filters' inputs that decides whether a job with ``count``
     such tasks can start."""
-    group = state.waiting.get(task.id)
-    shape = state.shape(task) if group is None else group.shape
-    policy, needs = state.policy(task.service_id), shape.needs
+    group = state.waiting.group_by_task.get(task.id)
+    shape = state.shapes.of(task) if group is None else group.shape
+    policy, needs = state.settings.policy(task.service_id), shape.needs
     role: Hashable = None
     # The job's name matters only where a constraint mentions it.
     if service := needs.constrained_service:
-        found = (one for texts in state.on_neighbours for one in mentions(texts, service.name))
+        found = (
+            one for texts in state.shapes.on_neighbours for one in mentions(texts, service.name)
+        )
         role, needs = (service.stack, *sorted(found)), attrs.evolve(needs, party=None)
     limit, size = task.spec.placement.max_replicas, count if policy.is_gang else 1
     return needs, role, policy, limit, size

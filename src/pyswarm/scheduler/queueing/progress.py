@@ -46,23 +46,31 @@ LAYOUT = 1
 
 PARTS = {
     "state": """
-        now version by_task infers_policies on_neighbours _neighbours_kept fewer_tasks ended_jobs
-        latest_arrival stopping _have_run _unreported _changed_policies preassigned_by_node
-        freed.entries freed.start altered.entries altered.start _backoff.recent
+        now version waiting.by_task settings.infers_policies shapes.on_neighbours
+        shapes._neighbours_kept fewer_tasks ended_jobs latest_arrival stopping _have_run
+        settings.unreported _changed_policies waiting.preassigned_by_node
+        freed.entries freed.start altered.entries altered.start backoff.recent
     """,
     "state.failures": "by_task recorders counts deadlines penalties",
     "state.reservations": "owners kept reserved lifted _successors",
-    "state._agenda": """
+    "state.agenda": """
         queue preassigned_due held_back postponed renew_at
         must_retry_all must_renew must_restart must_repeat
     """,
-    "state._plugins": "scope watches_load watches_tasks",
-    "state._plugins.filter_reads": "scope sees_tasks sees_cluster service_parts",
-    "state._plugins.strategy_reads": "scope sees_tasks sees_cluster service_parts",
+    "state.plugins": "scope watches_load watches_tasks",
+    "state.plugins.filter_reads": "scope sees_tasks sees_cluster service_parts",
+    "state.plugins.strategy_reads": "scope sees_tasks sees_cluster service_parts",
     "contention": "last_reserved first_jobs",
     "wakeups": "seen",
     "reasons": "explained",
 }
+SAVED_AS = {
+    "state.agenda": "state._agenda",
+    "state.plugins": "state._plugins",
+    "state.plugins.filter_reads": "state._plugins.filter_reads",
+    "state.plugins.strategy_reads": "state._plugins.strategy_reads",
+}
+"""The keys in a dump of the parts whose paths have changed since release 1.3."""
 OF_GROUP = "policy age oldest sorted text full keeps_reservations _name _has_successors"
 OF_PENDING = """
     stale freed verdicts.by_node verdicts.counts verdicts.position verdicts.newly_fits
@@ -87,13 +95,16 @@ class Progress:
 
     def save(self) -> dict[str, object]:
         """Return JSON data."""
-        state, agenda = self.state, self.state._agenda
+        state, agenda = self.state, self.state.agenda
         fields = {
-            "parts": {path: _read(attrgetter(path)(self), names) for path, names in PARTS.items()},
+            "parts": {
+                SAVED_AS.get(path, path): _read(attrgetter(path)(self), names)
+                for path, names in PARTS.items()
+            },
             "reservations": list(state.reservations.in_force.values()),
             "groups": [
                 [key, group.shape.needs, list(group.tasks), _read(group, OF_GROUP)]
-                for key, group in state.groups.items()
+                for key, group in state.waiting.groups.items()
             ],
             "due": list(agenda.due),
             "fresh": [group.key for group in agenda.fresh if agenda.due.get(group.key) is group],
@@ -111,25 +122,26 @@ class Progress:
         reported again."""
         if data["layout"] != LAYOUT or data["plugins"] != self._plugin_names():
             return
-        state, agenda, fields = self.state, self.state._agenda, _decode(data["fields"])
-        state.groups.clear()
+        state, agenda, fields = self.state, self.state.agenda, _decode(data["fields"])
+        groups = []
         for key, needs, ids, values in fields["groups"]:
-            shape = state._shape_for(NO_NEEDS if needs == NO_NEEDS else needs)
-            group = state.groups[key] = TaskGroup(key, tasks[ids[0]], shape, {}, state.cluster)
+            shape = state.shapes.for_needs(NO_NEEDS if needs == NO_NEEDS else needs)
+            group = TaskGroup(key, tasks[ids[0]], shape, {}, state.cluster)
             group.tasks = {id: tasks[id] for id in ids}
             _write(group, OF_GROUP, values)
-            state.waiting.update(dict.fromkeys(ids, group))
-        agenda.due = {key: state.groups[key] for key in fields["due"]}
-        agenda.fresh = [state.groups[key] for key in fields["fresh"]]
+            groups.append(group)
+        state.waiting.restore_groups(groups)
+        agenda.due = {key: state.waiting.groups[key] for key in fields["due"]}
+        agenda.fresh = [state.waiting.groups[key] for key in fields["fresh"]]
         for keys, values in fields["pending"]:
-            shape = state.groups[keys[0]].shape
+            shape = state.waiting.groups[keys[0]].shape
             pending = agenda.pending[shape] = PendingShape(shape)
-            pending.groups = {key: state.groups[key] for key in keys}
+            pending.groups = {key: state.waiting.groups[key] for key in keys}
             _write(pending, OF_PENDING, values)
         for reservation in fields["reservations"]:
             state.reservations.install(reservation)
         for path, names in PARTS.items():
-            _write(attrgetter(path)(self), names, fields["parts"][path])
+            _write(attrgetter(path)(self), names, fields["parts"][SAVED_AS.get(path, path)])
 
 
 def _read(part: object, names: str) -> list[object]:

@@ -29,7 +29,7 @@ class Reasons:
     """The part of the scheduler that keeps ``Task.err`` of pending tasks up to date."""
 
     def __init__(self, state: ClusterState, contention: Contention) -> None:
-        self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
+        self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._contention = contention
         self.explained: int = 0  # the position in `altered` up to which reasons were written
 
@@ -42,7 +42,7 @@ class Reasons:
             verdicts = pending.verdicts
             changed = yield from verdicts.catch_up(state.nodes, state.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
-            if newly_fits and verdicts.passing and state.on_neighbours:
+            if newly_fits and verdicts.passing and state.shapes.on_neighbours:
                 # A task that was just placed may satisfy these groups' constraints on neighbours.
                 # Gangs are left out, because they can be pending even if some nodes pass.
                 others = [g for g in pending.groups.values() if not g.policy.is_gang]
@@ -85,7 +85,7 @@ class Reasons:
         infos = state.nodes if indexes is None else map(state.nodes.__getitem__, indexes)
         for info in filter(None, infos):
             for reservation in info._reservations.values():
-                group = state.waiting.get(reservation.owner.id)
+                group = state.waiting.group_by_task.get(reservation.owner.id)
                 if group is None or group.shape not in self._agenda.pending:
                     continue
                 if group.key in self._agenda.pending[group.shape].groups:
@@ -117,7 +117,7 @@ class Reasons:
             state.note_full_labels(group)
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self._plugins.filters), 0)
             for info in state.by_id.values():
-                rejected = state.rejected_by(own.get(info.index, info), group)
+                rejected = state.fit.rejected_by(own.get(info.index, info), group)
                 if rejected is not None:
                     counts[rejected] += 1
                 yield FILTER_WORK

@@ -11,7 +11,7 @@ from functools import cache
 from operator import attrgetter
 
 from pyswarm.scheduler.base.steps import Steps, batches
-from pyswarm.scheduler.matching.group import TaskGroup, Turn, group_key
+from pyswarm.scheduler.matching.group import TaskGroup, Turn, group_key, is_job
 from pyswarm.scheduler.matching.neighbours import mentions
 from pyswarm.scheduler.matching.node import NodeInfo, queued_on, without
 from pyswarm.scheduler.matching.reservation import is_queued
@@ -20,14 +20,14 @@ from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.tracking.agenda import PendingShape
-from pyswarm.scheduler.tracking.state import ClusterState, is_job
+from pyswarm.scheduler.tracking.state import ClusterState
 
 
 class Wakeups:
     """The rules by which pending tasks become due."""
 
     def __init__(self, state: ClusterState, contention: Contention) -> None:
-        self._state, self._agenda, self._plugins = state, state._agenda, state._plugins
+        self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._contention = contention
         self.seen: int = 0  # the position in `freed` up to which pending groups were woken
 
@@ -38,7 +38,7 @@ class Wakeups:
         is_repeated = agenda.begin_pass()
         self._contention.lowest_placed = None  # an earlier pass may have placed a lower priority
         if self._plugins.are_custom:
-            state._follow_reads()
+            state.follow_reads()
             is_repeated |= yield from self._wake_for_filters()
         reservations = state.reservations
         if reservations.owners:
@@ -53,8 +53,8 @@ class Wakeups:
             agenda.begin_renewal()
             for task in reservations.lift(reservations.reserved):
                 self._contention.note_owner(task)  # the pass may end before its turn
-                if task.id in state.waiting:
-                    agenda.add(state.waiting[task.id])
+                if task.id in state.waiting.group_by_task:
+                    agenda.add(state.waiting.group_by_task[task.id])
                 else:
                     agenda.add_preassigned([task.id])
             self._contention.first_jobs.clear()
@@ -62,8 +62,8 @@ class Wakeups:
         elif not reservations.reserved:
             agenda.begin_renewal()
             self._contention.last_reserved = None
-        due = (state.preassigned[task_id] for task_id in agenda.preassigned_due)
-        return sorted(((state.turn_of(task), task.id) for task in due), reverse=True)
+        due = (state.waiting.preassigned[task_id] for task_id in agenda.preassigned_due)
+        return sorted(((state.waiting.turn_of(task), task.id) for task in due), reverse=True)
 
     def _wake_for_filters(self) -> Steps[bool]:
         """Return whether custom filters must be asked about the pending groups again, because tasks
@@ -71,17 +71,19 @@ class Wakeups:
         new scheduler."""
         state, agenda = self._state, self._agenda
         may_change = self.seen != state.freed.end or agenda.due or agenda.preassigned_due
-        if not (may_change and state.filters_read_tasks):
+        if not (may_change and state.fit.filters_read_tasks):
             return False
         if self._plugins.filter_reads.scope is Scope.TASK:  # the answer may change for any node
-            agenda.add_preassigned(state.preassigned)
+            agenda.add_preassigned(state.waiting.preassigned)
             agenda.renew_reservations()
             for pending in agenda.pending.values():
                 if (yield from self._may_reserve(pending, list(state.by_id.values()))):
                     agenda.add_all(pending.groups.values())
         else:
             for task_id in list(agenda.preassigned_due):
-                neighbours = state.preassigned_by_node[state.preassigned[task_id].node_id]
+                neighbours = state.waiting.preassigned_by_node[
+                    state.waiting.preassigned[task_id].node_id
+                ]
                 agenda.add_preassigned(neighbours)
         return True
 
@@ -90,21 +92,23 @@ class Wakeups:
         state, agenda = self._state, self._agenda
         if agenda.must_retry_all:
             agenda.begin_retry()
-            agenda.add_preassigned(state.preassigned)
-            for groups in batches(state.groups.values()):
+            agenda.add_preassigned(state.waiting.preassigned)
+            for groups in batches(state.waiting.groups.values()):
                 agenda.add_all(groups)
                 yield len(groups)
         for task_id in agenda.begin_call(state.now):
-            if task_id in state.preassigned:
+            if task_id in state.waiting.preassigned:
                 agenda.add_preassigned([task_id])
-            elif (group := state.waiting.get(task_id)) is not None and group.key not in agenda.due:
+            elif (
+                group := state.waiting.group_by_task.get(task_id)
+            ) is not None and group.key not in agenda.due:
                 agenda.add(group)
 
     def _wake_pending(self, is_repeated: bool) -> Steps[Sequence[NodeInfo]]:
         """Queue the pending groups that may get room; return the nodes with newly freed room."""
         state, agenda = self._state, self._agenda
         # A removed node is not among the freed ones, but may have counted for a limit per label.
-        may_lift_limit = state.policies and self.seen != state.freed.end
+        may_lift_limit = state.settings.policies and self.seen != state.freed.end
         freed, freed_end = self._freed_nodes(), state.freed.end
         may_fit = freed or is_repeated or state.fewer_tasks or may_lift_limit
         # A rejected node can pass the built-in filters only after room was freed. Otherwise this
@@ -121,7 +125,7 @@ class Wakeups:
                 for group in pending.groups.values():
                     if self._is_successor_helped(group, freed):
                         agenda.add(group)
-            if state.policies:
+            if state.settings.policies:
                 self._wake_limited(pending, freed)
                 self._wake_gangs(pending)
             if not verdicts.passing:
@@ -138,16 +142,18 @@ class Wakeups:
                     agenda.add(group)
         state.fewer_tasks.clear()
         for task_id in state.reservations.kept if freed else ():
-            if (keeper := state.waiting.get(task_id)) is not None and keeper.key not in agenda.due:
+            if (
+                keeper := state.waiting.group_by_task.get(task_id)
+            ) is not None and keeper.key not in agenda.due:
                 agenda.add(keeper)
-        for info in freed if state.preassigned else ():
-            agenda.add_preassigned(state.preassigned_by_node.get(info.id, {}))
+        for info in freed if state.waiting.preassigned else ():
+            agenda.add_preassigned(state.waiting.preassigned_by_node.get(info.id, {}))
         depends_on_neighbours = (
             due_group.shape.needs.constrained_service for due_group in agenda.due.values()
         )
-        if state.on_neighbours and (agenda.preassigned_due or any(depends_on_neighbours)):
+        if state.shapes.on_neighbours and (agenda.preassigned_due or any(depends_on_neighbours)):
             self._wake_neighbours()
-        if state.policies and agenda.pending:
+        if state.settings.policies and agenda.pending:
             self._wake_whole_gangs()
         agenda.enqueue()
         return freed
@@ -165,7 +171,7 @@ class Wakeups:
                 state.note_full_labels(group)
                 own = state.reservations.of_service(group.service_id)
                 may_change = group.full != was_full or any(map(is_queued, own))
-                if may_change or any(not state.rejected_by(info, group) for info in freed):
+                if may_change or any(not state.fit.rejected_by(info, group) for info in freed):
                     self._agenda.add(group)
 
     def _wake_gangs(self, pending: PendingShape) -> None:
@@ -185,7 +191,7 @@ class Wakeups:
             return False
         if group.service_id in state.fewer_tasks:
             return True
-        predecessors = filter(None, map(state._running_predecessor, group.tasks.values()))
+        predecessors = filter(None, map(state.running_predecessor, group.tasks.values()))
         node_ids = {task.node_id: None for task in predecessors}
         return bool(node_ids) and any(
             info.id in node_ids and group.shape.admits(info) for info in freed
@@ -196,7 +202,7 @@ class Wakeups:
         state = self._state
         seen, self.seen = self.seen, state.freed.end
         if seen == self.seen or not (
-            self._agenda.pending or state.preassigned or state.reservations.owners
+            self._agenda.pending or state.waiting.preassigned or state.reservations.owners
         ):
             return ()
         indexes = state.freed.since(seen)
@@ -210,7 +216,12 @@ class Wakeups:
         reservations = state.reservations
         if state.freed.end - self.seen != len(jobs) or state.freed.since(self.seen) is None:
             return False
-        if self._plugins.are_custom or state.on_neighbours or state.preassigned or not state.jobs:
+        if (
+            self._plugins.are_custom
+            or state.shapes.on_neighbours
+            or state.waiting.preassigned
+            or not state.jobs
+        ):
             return False
         if state.stopping or reservations.kept or self._agenda.must_renew:
             return False
@@ -218,10 +229,10 @@ class Wakeups:
         return not any(
             self._contention.may_preempt(group)
             or self._is_successor_helped(group, freed)
-            or (reservations.tentative and state._has_run(group))
+            or (reservations.tentative and state.has_run(group))
             or (key[0] in jobs and (group.has_limits or group.policy.is_gang))
-            or (group.policy.is_gang and len(state._groups_of(key[0])) > 1)
-            for key, group in state.groups.items()
+            or (group.policy.is_gang and len(state.waiting.groups_of(key[0])) > 1)
+            for key, group in state.waiting.groups.items()
         )
 
     def _wake_after_jobs(self) -> Steps[None]:
@@ -234,14 +245,14 @@ class Wakeups:
         freed = [state.node_at(index) for index in state.freed.since(self.seen) or ()]
         affected = [*agenda.due.values(), *(g for info in freed for g in self._may_start(info))]
         heirs = (one.owner for info in freed for one in queued_on(info) if one.donors)
-        affected += filter(None, (state.waiting.get(task.id) for task in heirs))
+        affected += filter(None, (state.waiting.group_by_task.get(task.id) for task in heirs))
         if not affected:
             self.seen = state.freed.end
             state.fewer_tasks.clear()
             return
         first = min(affected, key=attrgetter("turn"))
         turn, reservations = first.turn, state.reservations
-        for group in [g for g in state.groups.values() if g.turn >= turn]:
+        for group in [g for g in state.waiting.groups.values() if g.turn >= turn]:
             task_ids: Iterable[str] = group.tasks
             if group is first and group.keeps_reservations and group.key not in agenda.due:
                 task_ids = [one.owner.id for info in freed for one in queued_on(info)]
@@ -257,7 +268,8 @@ class Wakeups:
         state = self._state
         reserved = queued_on(info)
         turns = {
-            task.id: state.turn_of(state.reservations.owners[task.owner.id]) for task in reserved
+            task.id: state.waiting.turn_of(state.reservations.owners[task.owner.id])
+            for task in reserved
         }
 
         @cache
@@ -277,12 +289,12 @@ class Wakeups:
         shape, groups = pending.verdicts.shape, pending.groups.values()
         if not shape.dynamic and not state.filters:
             return False
-        priority = max(group.policy.priority for group in groups) if state.policies else 0
+        priority = max(group.policy.priority for group in groups) if state.settings.policies else 0
         since = min(group.age for group in groups)
         may_end = (
             state.stopping or state.jobs or state.reservations.kept or state.latest_arrival > since
         )
-        if not may_end and priority <= state.lowest_priority:
+        if not may_end and priority <= state.settings.lowest_priority:
             return False
         backfill = Backfill(state, priority, since)
         for info in freed:
@@ -298,7 +310,10 @@ class Wakeups:
         last = self._contention.last_reserved
         if last is None or agenda.must_renew or (agenda.queue and agenda.queue[-1] <= last):
             return True
-        if any(state.turn_of(state.preassigned[id]) <= last for id in agenda.preassigned_due):
+        if any(
+            state.waiting.turn_of(state.waiting.preassigned[id]) <= last
+            for id in agenda.preassigned_due
+        ):
             return True
         return any(map(queued_on, freed))
 
@@ -319,7 +334,7 @@ class Wakeups:
             for group in agenda.fresh
             if group.policy.is_gang and agenda.due.get(group.key) is group
         }
-        for key, group in self._state.groups.items() if gangs else ():
+        for key, group in self._state.waiting.groups.items() if gangs else ():
             if key[0] in gangs and key not in agenda.due:
                 agenda.add(group)
 
@@ -327,15 +342,21 @@ class Wakeups:
         """Take the decisions of a pass, and return whether another pass must follow."""
         state, agenda = self._state, self._agenda
         is_watched = (
-            state.filters and state.filters_read_tasks and (agenda.pending or state.preassigned)
+            state.filters
+            and state.fit.filters_read_tasks
+            and (agenda.pending or state.waiting.preassigned)
         )
         if is_watched and any(one.placed for one in decisions):
             agenda.repeat_pass()  # a filter may accept a waiting task now that it sees the new ones
-        if state.on_neighbours and self._may_help_neighbour(decisions):
+        if state.shapes.on_neighbours and self._may_help_neighbour(decisions):
             agenda.repeat_pass()
         if state.reservations.tentative:  # they do not hold back a service that has now run
             started = {d.new.service_id: None for d in decisions if d.placed and not is_job(d.new)}
-            keys = (*state.groups, *map(group_key, state.preassigned.values())) if started else ()
+            keys = (
+                (*state.waiting.groups, *map(group_key, state.waiting.preassigned.values()))
+                if started
+                else ()
+            )
             if any(service_id in started for service_id, *_ in keys):
                 agenda.renew_reservations()
                 agenda.repeat_pass()

@@ -133,7 +133,7 @@ def test_pending_task_is_not_retried_without_a_relevant_change(
     place = GroupPlacement.place
 
     def spy(self: GroupPlacement, group: Any, *rest: Any) -> Any:
-        if self._state is swarm.placer.scheduler:  # ignore the rebuilt twin
+        if self._state is swarm.placer.scheduler._tracked:  # ignore the rebuilt twin
             asked.append(group.key)
         return place(self, group, *rest)
 
@@ -308,7 +308,7 @@ def test_task_blocked_by_the_replica_limit_is_retried_when_a_sibling_ends(
     place = GroupPlacement.place
 
     def spy(self: GroupPlacement, group: Any, *rest: Any) -> Any:
-        if self._state is swarm.placer.scheduler:
+        if self._state is swarm.placer.scheduler._tracked:
             tried.append(group.key)
         return place(self, group, *rest)
 

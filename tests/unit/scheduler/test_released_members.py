@@ -1,0 +1,60 @@
+"""A scheduler still has the members that it once inherited, and its parts call their overrides."""
+
+import copy
+from unittest.mock import patch
+
+import pytest
+
+from pyswarm.model import TaskState, service_spec
+from pyswarm.scheduler import Policy, Scheduler, pending_task, ready_node
+
+
+def submit(scheduler, name, **options):
+    spec = service_spec(name, image="work", reserve_cpu=1, **options)
+    scheduler.upsert_task(pending_task(spec, 1))
+    return [decision.new for decision in scheduler.schedule(1)]
+
+
+def with_node(scheduler):
+    scheduler.upsert_node(ready_node("a", cpus=1))
+    return scheduler
+
+
+def evicted(tasks):
+    return [task.service_name for task in tasks if task.desired_state is TaskState.SHUTDOWN]
+
+
+def test_the_parts_call_the_methods_that_a_subclass_overrides():
+    class Protective(Scheduler):
+        def can_evict(self, task):
+            return task.service_name != "db" and super().can_evict(task)
+
+        def upsert_task(self, task):
+            reported.append(task)
+            super().upsert_task(task)
+
+    for name, victims in [("db", []), ("web", ["web"])]:
+        scheduler, reported = with_node(Protective()), []
+        submit(scheduler, name)
+        assert evicted(submit(scheduler, "urgent", priority=5)) == victims == evicted(reported)
+
+
+@pytest.mark.parametrize("is_on_class", [True, False])
+def test_the_parts_call_a_patched_method(is_on_class):
+    scheduler = plain = with_node(Scheduler())
+    submit(plain, "web")
+    with patch.object(Scheduler if is_on_class else plain, "can_evict", return_value=False):
+        if is_on_class:
+            submit(scheduler := with_node(Scheduler()), "web")
+        assert evicted(submit(scheduler, "urgent", priority=5)) == []
+    assert evicted(submit(plain, "more-urgent", priority=9)) == ["web"]
+
+
+def test_a_released_attribute_is_the_one_that_the_parts_use():
+    scheduler = with_node(Scheduler())
+    (placed,) = submit(scheduler, "web")
+    assert scheduler.tasks == {placed.id: placed}
+    scheduler.policies = {placed.service_id: Policy(priority=9)}
+    assert evicted(submit(copy.deepcopy(scheduler), "urgent", priority=5)) == []
+    scheduler.policies, scheduler.may_evict = {}, False
+    assert evicted(submit(scheduler, "urgent", priority=5)) == []
