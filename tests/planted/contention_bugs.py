@@ -14,7 +14,7 @@ from pyswarm.model import Mount
 from pyswarm.model.requests import MoveTasks, RemoveService
 from pyswarm.scheduler.matching import group
 from pyswarm.scheduler.placing.backfill import Backfill
-from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.reserving import Reserving
 from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.scheduler.tracking.reservations import Reservations, reservation_for
 
@@ -74,7 +74,7 @@ def a_large_task_waits_among_jobs(swarm: Swarm) -> None:
 @planted(a_large_task_waits_among_jobs, finds="starvation")
 def lets_later_work_overtake_for_ever(patch: Patch) -> None:
     """No waiting task reserves the room of jobs."""
-    patch.setattr(Contention, "_may_backfill", lambda self, groups: False)
+    patch.setattr(Reserving, "_may_backfill", lambda self, groups: False)
 
 
 @planted(a_large_task_waits_among_jobs, finds="reservations: .* took the room of")

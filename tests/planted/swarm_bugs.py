@@ -45,7 +45,7 @@ from pyswarm.model.policies import TAINT_PREFIX
 from pyswarm.model.requests import CreateNetwork, CreateSecret, RemoveService
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.matching.shape import Shape
-from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.gangs import Gangs
 from pyswarm.scheduler.placing.preemption import Preemption
 
 
@@ -397,12 +397,12 @@ def a_gang_is_too_large(swarm: Swarm) -> None:
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
 
-    def place_some(self: Contention, groups: Any, decisions: Any) -> Any:
+    def place_some(self: Gangs, groups: Any, decisions: Any) -> Any:
         for group in groups:
             yield from self._placement.place(group, list(group.tasks.values()), decisions)
         return True
 
-    patch.setattr(Contention, "_try_gang", place_some)
+    patch.setattr(Gangs, "_try_gang", place_some)
 
 
 @scenario("policies", workers=1)

@@ -30,7 +30,7 @@ from support.scheduler_reference import Reference
 pytestmark = pytest.mark.long
 
 placement_module = importlib.import_module("pyswarm.scheduler.placing.placement")
-rankings_module = importlib.import_module("pyswarm.scheduler.placing.rankings")
+rankings_module = importlib.import_module("pyswarm.scheduler.placing.pool_cache")
 journal_module = importlib.import_module("pyswarm.scheduler.base.changelog")
 pools_module = importlib.import_module("pyswarm.scheduler.ranking.pools")
 

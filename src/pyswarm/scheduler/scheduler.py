@@ -37,7 +37,9 @@ from pyswarm.scheduler.placing.answers import SharedAnswers
 from pyswarm.scheduler.placing.backfill import next_lapse
 from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import NO_LIMIT, Decision, GroupPlacement
-from pyswarm.scheduler.placing.rankings import Rankings
+from pyswarm.scheduler.placing.pool_cache import Rankings
+from pyswarm.scheduler.placing.reserving import Reserving
+from pyswarm.scheduler.placing.rewrites import Rewrites
 from pyswarm.scheduler.queueing.job_lines import JobLines
 from pyswarm.scheduler.queueing.progress import Progress
 from pyswarm.scheduler.queueing.reasons import Reasons
@@ -73,15 +75,19 @@ class Scheduler(ReleasedMembers):
         may_defer: bool = False,
     ) -> None:
         check_type("may_defer", may_defer, bool, "True or False")
-        self._tracked = ClusterState(strategy, as_tuple(filters), self._on_service_removed)
-        self._agenda, self._plugins = self._tracked.agenda, self._tracked.plugins
-        self._tracked.settings.may_defer = may_defer
-        self._rankings = Rankings(self._tracked)
-        answers = SharedAnswers(self._tracked)
-        self._placement = GroupPlacement(self._tracked, self._rankings, answers)
-        self._contention = Contention(self._tracked, self._placement, answers, self._unpark)
-        self._wakeups = Wakeups(self._tracked, self._contention)
-        self._reasons = Reasons(self._tracked, self._contention)
+        self._tracked = state = ClusterState(strategy, as_tuple(filters), self._on_service_removed)
+        self._agenda, self._plugins = state.agenda, state.plugins
+        state.settings.may_defer = may_defer
+        self._rankings = Rankings(state)
+        self._answers = answers = SharedAnswers(state)
+        self._placement = GroupPlacement(state, self._rankings, answers)
+        self._rewrites = Rewrites(state)
+        self._reserving = Reserving(state, answers, self._rewrites, self._unpark)
+        self._contention = Contention(
+            state, self._placement, answers, self._rewrites, self._reserving
+        )
+        self._wakeups = Wakeups(state, self._reserving)
+        self._reasons = Reasons(state, self._reserving)
         self._lines = JobLines()  # only a swarm's leader parks tasks
         self._slice_work = inf
         self._paused: tuple[Steps[None], list[Decision]] | None = None
@@ -215,7 +221,7 @@ class Scheduler(ReleasedMembers):
         return self
 
     def _progress(self) -> Progress:
-        return Progress(self._tracked, self._contention, self._wakeups, self._reasons)
+        return Progress(self._tracked, self._reserving, self._wakeups, self._reasons)
 
     def warm(self) -> None:
         """Rank the nodes for tasks without needs in advance, so that the first placement is
@@ -246,26 +252,27 @@ class Scheduler(ReleasedMembers):
                 self._paused = steps, decisions
                 self._pauses += 1
                 return []
-        if self._contention.has_rewritten:
-            self._contention.has_rewritten = False
+        if self._rewrites.has_rewritten:
+            self._rewrites.has_rewritten = False
             return _merged(decisions)
         return decisions
 
     def _decide(
         self, now: float, limit: int, version: int | None, decisions: list[Decision]
     ) -> Steps[None]:
+        state = self._tracked
         self._pauses = 0
-        if self._tracked.settings.unreported:
-            self._tracked.infer_policies()
-        self._tracked.now = now
-        self._tracked.version = version
-        for node_id in self._tracked.failures.expire(now):
-            self._tracked.improve(node_id)
-        self._tracked.backoff.expire(now)
+        if state.settings.unreported:
+            state.infer_policies()
+        state.now = now
+        state.version = version
+        for node_id in state.failures.expire(now):
+            state.improve(node_id)
+        state.backoff.expire(now)
         self._shut_down_waiting(decisions, limit)
-        self._contention.begin_call()
-        self._tracked.regroup_changed()
-        yield from self._lines.fill_fronts(self._tracked)
+        self._reserving.begin_call()
+        state.regroup_changed()
+        yield from self._lines.fill_fronts(state)
         yield from self._wakeups.begin_call()
         while len(decisions) < limit and not self._agenda.must_retry_all:
             start = len(decisions)
@@ -273,17 +280,17 @@ class Scheduler(ReleasedMembers):
             limit = yield from self._serve_queue(preassigned, decisions, limit)
             if not self._wakeups.end_pass(decisions[start:]):
                 break
-        if self._tracked.reservations.owners:
-            self._tracked.reservations.update_nodes()
+        if state.reservations.owners:
+            state.reservations.update_nodes()
         yield from self._reasons.write(decisions, limit)
-        self._lines.write_reasons(self._tracked, decisions, limit)
-        if self._tracked.filters:  # they may have read more for the reasons
-            self._tracked.follow_reads()
-        self._agenda.renew_reservations_at(next_lapse(self._tracked))
-        self._tracked.trim_neighbours()
+        self._lines.write_reasons(state, decisions, limit)
+        if state.filters:  # they may have read more for the reasons
+            state.follow_reads()
+        self._agenda.renew_reservations_at(next_lapse(state))
+        state.trim_neighbours()
         self._rankings.trim()
-        self._contention.answers.drop_outdated()
-        self._contention.end_call()
+        self._answers.drop_outdated()
+        self._reserving.end_call()
 
     def _shut_down_waiting(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self._agenda.to_shut_down.values())[: max(0, limit - len(decisions))]:
@@ -298,15 +305,13 @@ class Scheduler(ReleasedMembers):
     ) -> Steps[int]:
         """Serve due tasks in order, until room is freed that an earlier task may want. Return
         ``limit``, which is lowered after long work, since other requests wait for the result."""
+        state = self._tracked
         agenda, queue, place_one = self._agenda, self._agenda.queue, self._placement.place_one
         parked = bool(self._lines.line_of or self._lines.whole.jobs)
-        owners = self._tracked.reservations.owners
+        owners = state.reservations.owners
         may_pause = self._slice_work < inf
         is_ordinary = not (
-            self._tracked.settings.policies
-            or self._plugins.are_custom
-            or parked
-            or agenda.postponed
+            state.settings.policies or self._plugins.are_custom or parked or agenda.postponed
         )
         while (queue or preassigned) and len(decisions) < limit and not agenda.must_restart:
             if may_pause:
@@ -318,29 +323,27 @@ class Scheduler(ReleasedMembers):
                 task_id = preassigned.pop()[1]
                 agenda.discard_task(task_id)
                 yield from self._contention.serve_preassigned(
-                    self._tracked.waiting.preassigned[task_id], decisions, limit
+                    state.waiting.preassigned[task_id], decisions, limit
                 )
             elif (group := agenda.take_turn()) is not None:
                 is_simple = is_ordinary and not owners and len(group.tasks) == 1
                 if is_simple and place_one(group, decisions):
                     continue
-                if self._contention.is_refused(group):
+                if self._reserving.is_refused(group):
                     continue
                 self._plugins.has_refused = False
                 yield from self._contention.serve_group(
                     group, agenda.rival_of(group), decisions, limit
                 )
-                if self._tracked.filters:
+                if state.filters:
                     is_gang = group.policy.is_gang
-                    for served in (
-                        self._tracked.waiting.groups_of(group.service_id) if is_gang else [group]
-                    ):
+                    for served in state.waiting.groups_of(group.service_id) if is_gang else [group]:
                         served._is_refused_by_filter = self._plugins.has_refused
                 if parked:
-                    yield from self._lines.follow(self._tracked, group)
+                    yield from self._lines.follow(state, group)
                     agenda.enqueue()
                 agenda.requeue(group.key)
-            if self._plugins.are_custom and self._tracked.follow_reads():
+            if self._plugins.are_custom and state.follow_reads():
                 agenda.restart_pass()  # all groups were formed again
         agenda.end_pass()
         return limit

@@ -9,7 +9,7 @@ from pyswarm.model.objects import FailedStart
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.base import changelog
-from pyswarm.scheduler.placing import answers, placement, rankings
+from pyswarm.scheduler.placing import answers, placement, pool_cache
 from pyswarm.scheduler.ranking import pools, strategy, tree
 from support.replicated_scheduler import ReplicatedScheduler
 from support.scheduler_harness import SchedulerHarness, is_live, is_on_node
@@ -175,7 +175,7 @@ def seed(request, number, monkeypatch):
     if request.param == "tiny caches":
         monkeypatch.setattr(changelog, "ENTRIES_MIN", -4)
         for module, limits in [
-            (rankings, "POOL_ENTRIES_MIN POOLS_WANTED SHAPES_MAX NODES_PER_CLASS_MIN"),
+            (pool_cache, "POOL_ENTRIES_MIN POOLS_WANTED SHAPES_MAX NODES_PER_CLASS_MIN"),
             (placement, "SKIPPED_MAX"),
             (answers, "ANSWERS_MAX"),
             *((module, "SLACK") for module in (pools, strategy, tree)),

@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.model import Task, TaskState
 from pyswarm.scheduler import Scheduler, plan
-from pyswarm.scheduler.placing import rankings
+from pyswarm.scheduler.placing import pool_cache
 from pyswarm.testing.placement import node, service
 
 LEVELS = ["spread=node.labels.zone", "spread=node.labels.rack"]
@@ -68,8 +68,8 @@ def history(scheduler, seed):
 @pytest.mark.parametrize("strategy", ["spread", "binpack", "least-fragmentation"])
 @pytest.mark.seeds("seed", range(3))
 def test_shared_rankings_decide_like_a_scan(strategy, seed, monkeypatch):
-    monkeypatch.setattr(rankings, "FEW_SHAPES", seed % 2 * 8)
-    monkeypatch.setattr(rankings, "SHARED_TREE_NODES_MAX", 5)
+    monkeypatch.setattr(pool_cache, "FEW_SHAPES", seed % 2 * 8)
+    monkeypatch.setattr(pool_cache, "SHARED_TREE_NODES_MAX", 5)
     histories = (history(cls(strategy=strategy), seed) for cls in (Scheduler, Scanning))
     for actual, expected in zip(*histories, strict=True):
         assert actual == expected

@@ -31,8 +31,8 @@ from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import PASSES, first_rejection
 from pyswarm.scheduler.placing.answers import SharedAnswers
 from pyswarm.scheduler.placing.backfill import NEVER, Backfill
+from pyswarm.scheduler.placing.pool_cache import Rankings, limit_levels, view_key
 from pyswarm.scheduler.placing.preemption import Preemption
-from pyswarm.scheduler.placing.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.ranking.failures import NO_PENALTIES
 from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
 from pyswarm.scheduler.ranking.strategy import LeastFragmentation, Score, ScoredPool, best_nodes

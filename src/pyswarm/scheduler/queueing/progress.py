@@ -34,7 +34,7 @@ from pyswarm.scheduler.matching.shape import (
     Needs,
     PluginNeed,
 )
-from pyswarm.scheduler.placing.contention import Contention
+from pyswarm.scheduler.placing.reserving import Reserving
 from pyswarm.scheduler.queueing.reasons import Reasons
 from pyswarm.scheduler.queueing.wakeups import Wakeups
 from pyswarm.scheduler.ranking.plugins import Scope
@@ -60,17 +60,18 @@ PARTS = {
     "state.plugins": "scope watches_load watches_tasks",
     "state.plugins.filter_reads": "scope sees_tasks sees_cluster service_parts",
     "state.plugins.strategy_reads": "scope sees_tasks sees_cluster service_parts",
-    "contention": "last_reserved first_jobs",
+    "reserving": "last_reserved first_jobs",
     "wakeups": "seen",
     "reasons": "explained",
 }
 SAVED_AS = {
+    "reserving": "contention",
     "state.agenda": "state._agenda",
     "state.plugins": "state._plugins",
     "state.plugins.filter_reads": "state._plugins.filter_reads",
     "state.plugins.strategy_reads": "state._plugins.strategy_reads",
 }
-"""The keys in a dump of the parts whose paths have changed since release 1.3."""
+"""The keys in a dump of the parts whose paths have changed since they were first saved."""
 OF_GROUP = "policy age oldest sorted text full keeps_reservations _name _has_successors"
 OF_PENDING = """
     stale freed verdicts.by_node verdicts.counts verdicts.position verdicts.newly_fits
@@ -89,7 +90,7 @@ class Progress:
     """The parts of a scheduler that remember anything between two calls."""
 
     state: ClusterState
-    contention: Contention
+    reserving: Reserving
     wakeups: Wakeups
     reasons: Reasons
 

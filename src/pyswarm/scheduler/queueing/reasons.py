@@ -17,8 +17,8 @@ from pyswarm.scheduler.matching.verdicts import (
     first_rejection,
     sentence,
 )
-from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.placing.reserving import Reserving
 from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
@@ -28,9 +28,9 @@ MESSAGE_BACKOFF = "waiting after repeated preemptions"
 class Reasons:
     """The part of the scheduler that keeps ``Task.err`` of pending tasks up to date."""
 
-    def __init__(self, state: ClusterState, contention: Contention) -> None:
+    def __init__(self, state: ClusterState, reserving: Reserving) -> None:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
-        self._contention = contention
+        self._reserving = reserving
         self.explained: int = 0  # the position in `altered` up to which reasons were written
 
     def write(self, decisions: list[Decision], limit: int) -> Steps[None]:
@@ -57,7 +57,7 @@ class Reasons:
             common = ""  # shared by the groups whose reason depends only on the shape
             for group in groups.values():
                 yield GROUP_WORK
-                if state.filters or not self._contention.is_plain(group):
+                if state.filters or not self._reserving.is_plain(group):
                     text = yield from self.text_for(group, verdicts)
                 else:
                     text = common = common or finish(self.text_for(group, verdicts))
@@ -135,5 +135,5 @@ class Reasons:
         explanation = sentence(numbers)
         if group.policy.is_gang:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
-        explanation += self._contention.budget_note(group)
+        explanation += self._reserving.budget_note(group)
         return f"no suitable node ({explanation})" if explanation else "no suitable node"

@@ -16,8 +16,8 @@ from pyswarm.scheduler.matching.neighbours import mentions
 from pyswarm.scheduler.matching.node import NodeInfo, queued_on, without
 from pyswarm.scheduler.matching.reservation import is_queued
 from pyswarm.scheduler.placing.backfill import Backfill
-from pyswarm.scheduler.placing.contention import Contention
 from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.placing.reserving import Reserving
 from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.tracking.agenda import PendingShape
 from pyswarm.scheduler.tracking.state import ClusterState
@@ -26,9 +26,9 @@ from pyswarm.scheduler.tracking.state import ClusterState
 class Wakeups:
     """The rules by which pending tasks become due."""
 
-    def __init__(self, state: ClusterState, contention: Contention) -> None:
+    def __init__(self, state: ClusterState, reserving: Reserving) -> None:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
-        self._contention = contention
+        self._reserving = reserving
         self.seen: int = 0  # the position in `freed` up to which pending groups were woken
 
     def begin_pass(self) -> Steps[list[tuple[Turn, str]]]:
@@ -36,7 +36,7 @@ class Wakeups:
         preassigned tasks that are due, in reverse order."""
         state, agenda = self._state, self._agenda
         is_repeated = agenda.begin_pass()
-        self._contention.lowest_placed = None  # an earlier pass may have placed a lower priority
+        self._reserving.lowest_placed = None  # an earlier pass may have placed a lower priority
         if self._plugins.are_custom:
             state.follow_reads()
             is_repeated |= yield from self._wake_for_filters()
@@ -52,16 +52,16 @@ class Wakeups:
         if reservations.reserved and self._must_lift(freed):
             agenda.begin_renewal()
             for task in reservations.lift(reservations.reserved):
-                self._contention.note_owner(task)  # the pass may end before its turn
+                self._reserving.note_owner(task)  # the pass may end before its turn
                 if task.id in state.waiting.group_by_task:
                     agenda.add(state.waiting.group_by_task[task.id])
                 else:
                     agenda.add_preassigned([task.id])
-            self._contention.first_jobs.clear()
+            self._reserving.first_jobs.clear()
             yield from self._wake_pending(is_repeated)
         elif not reservations.reserved:
             agenda.begin_renewal()
-            self._contention.last_reserved = None
+            self._reserving.last_reserved = None
         due = (state.waiting.preassigned[task_id] for task_id in agenda.preassigned_due)
         return sorted(((state.waiting.turn_of(task), task.id) for task in due), reverse=True)
 
@@ -227,7 +227,7 @@ class Wakeups:
             return False
         freed = list(filter(None, map(state.nodes.__getitem__, state.freed.since(self.seen) or ())))
         return not any(
-            self._contention.may_preempt(group)
+            self._reserving.may_preempt(group)
             or self._is_successor_helped(group, freed)
             or (reservations.tentative and state.has_run(group))
             or (key[0] in jobs and (group.has_limits or group.policy.is_gang))
@@ -307,7 +307,7 @@ class Wakeups:
         """Return whether the reservations may change, or a due task is ahead of one of their owners
         in the queue."""
         state, agenda = self._state, self._agenda
-        last = self._contention.last_reserved
+        last = self._reserving.last_reserved
         if last is None or agenda.must_renew or (agenda.queue and agenda.queue[-1] <= last):
             return True
         if any(

@@ -36,7 +36,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.placing import rankings
+from pyswarm.scheduler.placing import pool_cache
 from support.stepped_cluster import SteppedCluster
 from support.swarms import WAIT_S, one_node, until
 
@@ -137,7 +137,7 @@ def test_no_part_of_a_leader_remembers_removed_objects():
 
 
 def test_the_scheduler_keeps_a_bounded_number_of_bytes_for_removed_tasks(monkeypatch):
-    monkeypatch.setattr(rankings, "SHAPES_MAX", 100)
+    monkeypatch.setattr(pool_cache, "SHAPES_MAX", 100)
     placer = Scheduler()
     for number in range(300):
         constraints = [f"node.labels.a=={number}{'x' * 2000}", f"services!=other-{number}"]

@@ -1,0 +1,175 @@
+"""Returns tasks to the room that their slots have kept, unless a better node is free.
+
+A slot keeps its room while one task ends and the next one waits, so that a restart or an update
+cannot lose it to the queue. :mod:`~pyswarm.scheduler.tracking.reservations` records that room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from itertools import islice
+
+from pyswarm.model.objects import KeptRoom, Task
+from pyswarm.scheduler.base.steps import Steps
+from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, queued_on, without
+from pyswarm.scheduler.matching.reservation import is_queued
+from pyswarm.scheduler.matching.shape import FITS, Needs, Shape, generic_needs, needs_of
+from pyswarm.scheduler.placing.answers import SharedAnswers
+from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, Decision, GroupPlacement
+from pyswarm.scheduler.placing.preemption import Preemption
+from pyswarm.scheduler.placing.rewrites import Rewrites
+from pyswarm.scheduler.tracking.reservations import room_of
+from pyswarm.scheduler.tracking.state import ClusterState
+
+
+class KeptRooms:
+    """The part of a turn that uses kept room, or gives it up."""
+
+    def __init__(
+        self,
+        state: ClusterState,
+        placement: GroupPlacement,
+        answers: SharedAnswers,
+        rewrites: Rewrites,
+    ) -> None:
+        self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
+        self._placement, self._answers, self._rewrites = placement, answers, rewrites
+
+    def place_returning(
+        self, group: TaskGroup, decisions: list[Decision], limit: int
+    ) -> Steps[None]:
+        """Place the tasks of a group whose predecessors have ended."""
+        keepers = yield from self.keepers(group, decisions)
+        lifted = (task for task in keepers if self._state.reservations.lift_kept(task.id))
+        if returning := list(islice(lifted, limit - len(decisions))):
+            yield from self._placement.place(group, returning, decisions)
+            self.place_on_kept_nodes(group, returning, decisions)
+            self.restore(returning, decisions)
+
+    def keepers(self, group: TaskGroup, decisions: list[Decision]) -> Steps[list[Task]]:
+        """Return the tasks of a group that keep room. Room that a task cannot use is released."""
+        kept = self._state.reservations.kept
+        tasks = [task for task in group.in_order().values() if task.id in kept]
+        leaving = (yield from self._leaving_sick_nodes(group, tasks)) if self._state.sick else ()
+        keepers = []
+        for task in tasks:
+            if self._may_keep(group.shape, kept[task.id]) and task.id not in leaving:
+                keepers.append(task)
+            else:
+                self.give_up(task, decisions)
+        return keepers
+
+    def _leaving_sick_nodes(self, group: TaskGroup, keepers: list[Task]) -> Steps[Collection[str]]:
+        """Return the ids of the tasks that preempt instead of returning to a sick node."""
+        state = self._state
+        on_sick_nodes = [
+            task
+            for task in keepers
+            if (info := state.by_id.get(state.reservations.kept[task.id].node_id))
+            and state.fit.would_leave(task, info)
+        ]
+        search = Preemption(state, self._answers, group.policy.priority)
+        found = yield from search.try_healthy_nodes(group, on_sick_nodes)
+        return found if search.victims else ()
+
+    def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
+        """Return whether a slot keeps its room. The slot loses the room if it must move to another
+        node. If no node admits its new spec, it keeps the room for the rollback."""
+        state = self._state
+
+        def is_allowed(info: NodeInfo) -> bool:
+            return shape.class_fit(info) == FITS and shape.named(info)
+
+        info = state.by_id.get(room.node_id)
+        if info is None or is_invalid_node(info.node):
+            return False
+        return is_allowed(info) or not any(map(is_allowed, state.by_id.values()))
+
+    def place_on_kept_nodes(
+        self, group: TaskGroup, returning: Sequence[Task], decisions: list[Decision]
+    ) -> None:
+        """Place tasks in their kept room even if the reservations of other tasks overlap it."""
+        state = self._state
+        unplaced = [task for task in returning if task.id in group.tasks and fits_kept_room(task)]
+        if not unplaced or not state.reservations.reserved or self._plugins.has_read_more():
+            return
+        for task in returning:
+            info = state.by_id[state.reservations.kept[task.id].node_id]
+            group.counts = state.counts_of(group.service_id)
+            if state.fit.would_leave(task, info) and state.fit.rejected_by(info, group) is None:
+                continue  # the task has passed over this node, and waits for a healthy one
+            info = without(info, is_queued)
+            if unplaced and state.fit.rejected_by(info, group) is None:
+                self._placement.assign(
+                    unplaced.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions
+                )
+        if not group.tasks:
+            state.waiting.close(group)
+
+    def restore(self, tasks: Iterable[Task], decisions: list[Decision]) -> None:
+        """Set the kept room aside again for each task that still waits, if it is still free."""
+        state = self._state
+        for task in tasks:
+            if task.id in state.tasks:
+                continue
+            room = state.reservations.kept[task.id]
+            if _shape_of(room).fits(without(state.by_id[room.node_id], is_queued)):
+                state.reservations.restore_kept(task.id)
+            else:
+                self.give_up(task, decisions)
+
+    def give_up(self, task: Task, decisions: list[Decision]) -> None:
+        self._rewrites.rewrite(task, decisions, kept_room=None)
+        self._agenda.restart_pass()
+        # The pass ends here, possibly before it has renewed every reservation.
+        if self._state.reservations.reserved:
+            self._agenda.renew_reservations()
+
+    def release(self, decisions: Sequence[Decision]) -> None:
+        """Release the room that was set aside for the tasks that these decisions place."""
+        state = self._state
+        reservations = state.reservations
+        placed = [
+            decision.new
+            for decision in decisions
+            if decision.placed and decision.new.id in reservations.owners
+        ]
+        for task in placed:
+            room = reservations.kept.get(task.id)
+            if (
+                room is not None
+                and (self._agenda.pending or state.waiting.preassigned)
+                and not _is_used_up(room, task)
+            ):
+                self._agenda.restart_pass()
+            reservations.forget(task.id)
+        for task in (one.new for one in decisions if one.placed and one.new.assigned_generic):
+            if any(one.assigned_generic for one in queued_on(state.by_id[task.node_id])):
+                self._agenda.renew_reservations()  # their owners may inherit from this task
+
+
+def _shape_of(room: KeptRoom) -> Shape:
+    """Return the shape of a task that needs exactly this room."""
+    reserved = room.reservations
+    ports = tuple((port.protocol.value, port.published_port) for port in room.ports)
+    return Shape(
+        Needs(
+            nano_cpus=reserved.nano_cpus,
+            memory_bytes=reserved.memory_bytes,
+            generic=generic_needs(reserved.generic),
+            ports=ports,
+        )
+    )
+
+
+def _is_used_up(kept: KeptRoom, placed: Task) -> bool:
+    """Return whether a task holds all the room that its slot had kept."""
+    held = room_of(placed) if kept.node_id == placed.node_id else None
+    return held is not None and (kept.reservations, kept.ports) == (held.reservations, held.ports)
+
+
+def fits_kept_room(task: Task) -> bool:
+    """Return whether a task needs no more than the room that its slot has kept."""
+    room = task.kept_room
+    return room is not None and needs_of(task, {}).fits_room_of(_shape_of(room).needs)
