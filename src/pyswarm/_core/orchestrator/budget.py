@@ -127,6 +127,7 @@ def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> 
     waits = {}
     for task in running:
         node = nodes.get(task.node_id)
+        # A task that stays until its successor runs waits for that successor, not for the budget.
         if node and is_paced(task, service, node) and not stays_for_successor(task, service, node):
             name = node.hostname or node.id
             unfit = f"the move from {name}, which no longer meets the constraints,"

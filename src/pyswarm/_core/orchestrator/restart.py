@@ -165,10 +165,12 @@ class Restarts(LoadsInSteps):
             for waiting in self._waiting_for_service.values():
                 waiting.pop(old.id, None)
         # The time limit for a stop begins when the task is told to stop.
-        if new is None or has_stopped(new, tx) or (old and is_wanted(old) and not is_wanted(new)):
+        is_told_to_stop = old and new and is_wanted(old) and not is_wanted(new)
+        if new is None or is_told_to_stop or has_stopped(new, tx):
             self._to_check.update(self._waiting.pop(change.id, ()))
         if new is None or new.desired_state > TaskState.COMPLETE:
             self._delays.discard(change.id)
+            # A task that was given up for lost reports its success, so its successor is withdrawn.
             if old and new and new.state is TaskState.COMPLETE is not old.state:
                 self._to_check.update(task.id for task in _others_of_job_slot(tx, new))
             return
@@ -212,7 +214,8 @@ class Restarts(LoadsInSteps):
             service = tx.service(task.service_id)  # its first start changes it
         if service is None:
             return  # the reaper removes it
-        if has_ended(task) or (task.node_id and is_invalid_node(node) and not stays):
+        has_lost_node = task.node_id and is_invalid_node(node) and not stays
+        if has_ended(task) or has_lost_node:
             restart(tx, service, task, rng)
         elif task.desired_state is TaskState.READY:
             desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
@@ -239,11 +242,14 @@ class Restarts(LoadsInSteps):
         old = tx.task(task.replaces) if task.replaces else None
         told_at = max(task.created_at, task.start_after)
         if _may_be_repeat(task) and (lost := _lost_predecessors(tx, task)):
+            # An index waits for a node while its first task is cut off. That task may return and
+            # report its success, so the successor is not told to start until it has a node.
             if is_unplaced(task):
                 for other in lost:
                     self._waiting.setdefault(other.id, {})[task.id] = None
                 return False
             old, told_at = tx.task(predecessor(lost, tx)), max(told_at, task.status_at)
+        # A job that was updated during a run starts only when that run's tasks have stopped.
         if service and is_job(service) and has_stopped(old, tx) and not may_overlap(service):
             if service.id not in self._earlier_runs:
                 self._earlier_runs[service.id] = predecessor(tasks_of_earlier_runs(tx, service), tx)
@@ -296,8 +302,10 @@ def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) 
     """Give a candidate that was just shut down a successor in the same role, if it needs one."""
     old, task = slot.incumbent, slot.candidate
     assert old is not None and task is not None
-    if (slot.is_moving or slot.stops_early) and not ended_by_itself(task):
-        return  # the move or the update begins the slot again
+    # For example, the candidate's node was lost. The move or the update then begins the slot again.
+    was_interrupted = (slot.is_moving or slot.stops_early) and not ended_by_itself(task)
+    if was_interrupted:
+        return
     is_drain = slot.is_moving and must_leave(old, service, tx.node(old.node_id))
     if not is_drain:  # a drain tries again whatever the restart policy says
         if slot.is_moving and task.origin is not TaskOrigin.UPDATED:
@@ -452,7 +460,8 @@ def _is_policy_applicable(view: Reader, service: Service, task: Task, node: Node
         if task.state is TaskState.COMPLETE or not (is_current or may_overlap(service)):
             return False  # complete, or of an earlier iteration: the job reconciler decides
     # The reconciler that put a task on a node also shuts it down when the node becomes invalid.
-    return not (is_pinned(service) and is_invalid_node(node)) or serves_drain(view, service, node)
+    is_left_to_owner = is_pinned(service) and is_invalid_node(node)
+    return not is_left_to_owner or serves_drain(view, service, node)
 
 
 def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:

@@ -44,13 +44,13 @@ class Gangs:
     def serve(self, service_id: str, decisions: list[Decision]) -> Steps[None]:
         """Place all waiting tasks of a service, or none. A gang that cannot be completed stops."""
         state = self._state
-        size, members = (
-            state.settings.policy(service_id).gang_size,
-            state.active_tasks_of(service_id),
-        )
+        size = state.settings.policy(service_id).gang_size
+        members = state.active_tasks_of(service_id)
         groups = state.waiting.groups_of(service_id)
         waiting = [task for group in groups for task in group.tasks.values()]
-        if len(members) + len(waiting) < size or any(map(self._agenda.is_postponed, groups)):
+        # A large gang's tasks are created over several commits, and the first must not start alone.
+        lacks_tasks = len(members) + len(waiting) < size
+        if lacks_tasks or any(map(self._agenda.is_postponed, groups)):
             self._reserving.record(groups, {}, decisions)
         elif (yield from self._try_gang(groups, decisions)):
             return
@@ -76,7 +76,8 @@ class Gangs:
         may_stay = self._is_stuck_update(members, waiting) or _is_within_budget(
             state.settings.policy(service_id), members, waiting
         )
-        if not will_fit and is_incomplete and not may_stay:
+        # For example, a gang of four has lost a node, and no other node has room for that member.
+        if is_incomplete and not will_fit and not may_stay:
             self._rewrites.stop(members, MESSAGE_GANG_STOPPED, decisions)
             for task in waiting if members and state.may_evict else ():
                 if task.id in state.reservations.kept:

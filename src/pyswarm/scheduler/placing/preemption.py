@@ -165,7 +165,8 @@ class Preemption:
         self._changed = dict.fromkeys(info.index for info in own_nodes)
         yield from self._fill(waiting)
         gangs = [victim for victim in self.victims if len(victim.tasks) > 1]
-        if len(self.reservations) > 1 and gangs and len(gangs) < len(self.victims):
+        has_mixed_victims = 0 < len(gangs) < len(self.victims)
+        if has_mixed_victims and len(self.reservations) > 1:
             # The room that a gang frees may be enough for tasks that chose their victims earlier.
             self.victims, self._stopped = [], {}
             for gang in gangs:
@@ -279,15 +280,7 @@ class Preemption:
             branch = min(heaps, key=rank_of)
             best = heaps[branch][0].vacancy
             exceeds_budget = best.priority > self._priority  # it includes OVER_BUDGET
-            if (
-                exceeds_budget
-                and self._respects_budgets
-                and (
-                    self._gives_way
-                    or is_planned(task)
-                    or self._are_awaited(vacancies.values(), group)
-                )
-            ):
+            if exceeds_budget and self._must_await_budget(task, group, vacancies.values()):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = task_of(protected.tasks[0]).service_name
                 continue
@@ -297,6 +290,18 @@ class Preemption:
             for index in changed if task is not tasks[-1] else ():
                 offer(index, self._vacancy(state.node_at(index), group))
                 yield search_work(state.node_at(index))
+
+    def _must_await_budget(
+        self, task: Task, group: TaskGroup, vacancies: Iterable[Vacancy | None]
+    ) -> bool:
+        """Return whether a task waits instead of exceeding a victim's budget.
+
+        A task that a drain moves waits, because maintenance must not take another service down. A
+        task that was lost with its node does not, unless the room would go to such a moved task.
+        """
+        if not self._respects_budgets:
+            return False
+        return self._gives_way or is_planned(task) or self._are_awaited(vacancies, group)
 
     def _earlier_held_back(self, group: TaskGroup) -> dict[str, TaskGroup]:
         """Return the tasks ahead of ``group`` that wait for a budget, each with its group."""
@@ -418,7 +423,8 @@ class Preemption:
             group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
         )
         vacancies: dict[int, Vacancy | None] = {}
-        if has_preferences or state.sick or group.full or not (state.spreads or self._packs):
+        has_custom_order = not (state.spreads or self._packs)
+        if has_preferences or has_custom_order or state.sick or group.full:
             vacancies |= cached
         else:  # `Vacancy.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)
@@ -578,10 +584,8 @@ class Preemption:
         result = []
         for victim in victims:
             service_id = victim.service_id
-            budget, priority = (
-                self._budget(service_id),
-                self._state.settings.policy(service_id).priority,
-            )
+            budget = self._budget(service_id)
+            priority = self._state.settings.policy(service_id).priority
             stopped += victim.placed
             if budget is not None and any(task.takes_traffic for task in victim.placed):
                 own = (task for task in stopped if task.service_id == service_id)
@@ -629,15 +633,11 @@ class Preemption:
 
     def _may_preempt(self, task: Holder) -> bool:
         state = self._state
-        if task.id in self._required:
+        # A reservation in the queue holds no task that could be stopped.
+        if task.id in self._required or is_queued(task):
             return False
         is_lower = state.settings.policy(task.service_id).priority < self._priority
-        return (
-            is_lower
-            and state.may_evict
-            and state.settings.can_evict(task_of(task))
-            and not is_queued(task)
-        )
+        return is_lower and state.may_evict and state.settings.can_evict(task_of(task))
 
     def _victim(self, task: Holder) -> Victim:
         state, service_id = self._state, task.service_id

@@ -114,6 +114,8 @@ class Reserving:
         policy, found = groups[0].policy, dict[str, Reservation]()
         may_preempt, may_backfill = self.may_preempt(groups[0]), self._may_backfill(groups)
         may_reserve = may_preempt or may_backfill or policy.is_gang or state.reservations.owners
+        # An update's task may fit only in its predecessor's room. Its reservation there tells the
+        # update to stop that task.
         if not may_reserve and not any(map(state.running_predecessor, groups[0].tasks.values())):
             return False
         if len(groups[0].tasks) == 1:  # served again with its next tasks, a job would reserve twice
@@ -129,13 +131,17 @@ class Reserving:
             yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
             self._agenda.hold_back(search.held_back)
             is_ready = len(search.reservations) == len(waiting)
-            would_preempt = search.victims and (is_ready or not policy.is_gang)
+            # Room for three members of a gang of four would stop its victims for nothing.
+            is_useful = is_ready or not policy.is_gang
+            would_preempt = search.victims and is_useful
             if would_preempt and (yield from self._awaits_successors(search, waiting)):
                 return True
-            if is_ready and len(waiting) < limit - len(decisions) and self._unpark(groups[0]):
-                # The tasks choose their victims together.
+            may_serve_more = is_ready and len(waiting) < limit - len(decisions)
+            if may_serve_more and self._unpark(groups[0]):
+                # One large victim may free room for several tasks, so they choose together.
                 return (yield from self.set_room_aside(groups, decisions, limit))
-            if (is_ready or not policy.is_gang) and not self._plugins.has_read_more():
+            # If a plug-in has just read more than before, the groups are formed and served again.
+            if is_useful and not self._plugins.has_read_more():
                 found = search.reservations
                 _, first = waiting[0]
                 winner = first.service_name
@@ -153,9 +159,11 @@ class Reserving:
             if group.tasks:
                 state.note_full_labels(group)
         self.record(groups, found, decisions)
+        # A task with room of its own has more choices than others, so its failure says little.
         if waiting and not found and not own:
             self._note_refusal(*waiting[0])
-        if (is_ready or is_unfinished) and not policy.is_gang and len(decisions) >= limit:
+        is_cut_short = not policy.is_gang and len(decisions) >= limit
+        if is_cut_short and (is_ready or is_unfinished):
             self._agenda.renew_reservations()  # more tasks may follow in the next call
         return is_ready
 
@@ -200,11 +208,14 @@ class Reserving:
             refusal = self._refused.get((shape.unsized_needs(), priority, of_job))
             if refusal is None or not refusal.needs.fits_room_of(shape.needs):
                 return False
-        if refusal.freed_end != state.freed.end or not self.is_plain(group):
+        has_room_been_freed = refusal.freed_end != state.freed.end
+        if has_room_been_freed or not self.is_plain(group):
             return False
+        # A service that has run may overtake the tentative reservations that held back a new one.
         if state.reservations.tentative and state.has_run(group):
             return False
         for task in group.tasks.values():
+            # An older task may reserve the room of later ones, and a successor its predecessor's.
             if task.created_at < refusal.created_at or task.replaces in state.tasks:
                 return False
         state.keep_pending(group)
