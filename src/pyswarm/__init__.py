@@ -254,9 +254,9 @@ if TYPE_CHECKING:
         UpdateState as UpdateState,
         service_spec as service_spec,
     )
+    from pyswarm.model.custom_objects.kinds import kind as kind
     from pyswarm.model.differences import Difference as Difference
     from pyswarm.model.images import ResolvedImage as ResolvedImage
-    from pyswarm.model.kinds import kind as kind
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.raftnode.statemachine import StateMachine as StateMachine
     from pyswarm.scheduler import (
@@ -298,7 +298,7 @@ _NAMES_BY_MODULE = {
     """,
     "pyswarm.model.differences": "Difference",
     "pyswarm.model.images": "ResolvedImage",
-    "pyswarm.model.kinds": "kind",
+    "pyswarm.model.custom_objects.kinds": "kind",
     "pyswarm._core.node.base.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
     "pyswarm._core.node.queries.convergence_results": "Blocked Converged Failed Outcome Progress",
     "pyswarm._core.node.base.inputs": "SessionBroken",

@@ -10,8 +10,13 @@ from hypothesis import given, strategies as st
 
 from properties.typed_values import TEXTS, UNTYPED, doubtful, shape, specs, supported
 from pyswarm import InvalidArgument
-from pyswarm.model.object_codec import ObjectCodec, decode_status, encode_status, plain_json
-from pyswarm.model.round_trip import ConversionError
+from pyswarm.model.custom_objects.object_codec import (
+    ObjectCodec,
+    decode_status,
+    encode_status,
+    plain_json,
+)
+from pyswarm.model.custom_objects.round_trip import ConversionError
 from pyswarm.runner import values
 
 pytestmark = pytest.mark.long

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, Converged, FailedPrecondition, TaskState, Unavailable
-from pyswarm.model.grants import GRANTS_FORMAT
+from pyswarm.model.format_gates import GRANTS_FORMAT
 from released.releases import FORMATS
 from released.stored import options
 from support.mixed_versions import Lives, Upgrade, before_format_7, release as release

@@ -8,7 +8,7 @@ from datetime import date
 
 import pytest
 
-from pyswarm.model.converters import from_data, to_data
+from pyswarm.model.custom_objects.converters import from_data, to_data
 
 LAZY_IMPORTS = """
 import pyswarm.scheduler.plan

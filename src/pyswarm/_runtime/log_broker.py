@@ -50,6 +50,7 @@ from pyswarm.errors import (
 )
 from pyswarm.executors.task_commands import running_command
 from pyswarm.model import Task
+from pyswarm.model.format_gates import LOG_READERS_FORMAT
 from pyswarm.model.formats import format_of
 from pyswarm.model.limits import Limit, truncated
 
@@ -65,7 +66,6 @@ ATTEMPTS_MAX = 3  # after so many of those periods without a sign of life, the n
 IDLE_S = 30.0  # a node stops reading a log after this long without a request or a probe
 COMMANDS = Limit("commands that a node runs for managers", 256, "run fewer at a time")
 """A manager's commands in its own tasks do not count. They hold only their caller's streams."""
-CALLERS_FORMAT = 11  # the first format whose nodes accept the name of a log's reader
 CHUNKS_AHEAD = 16  # how much of a command's output waits for its reader: about one message
 URGENT_ARGUMENTS_MAX = 4096  # a command with more characters must not delay heartbeats
 FORGOTTEN = "stream_forgotten"  # a detail of the error for a stream that its node does not know
@@ -498,7 +498,7 @@ class LogBroker(Broker):
             return self._node.send(addr, CommandRequest(stream, question, command), node_id)
 
         node = self._node.store.node(node_id)
-        knows_callers = node is not None and format_of(node.description) >= CALLERS_FORMAT
+        knows_callers = node is not None and format_of(node.description) >= LOG_READERS_FORMAT
         stream, caller = next(self._numbers), _caller_name() if knows_callers else ""
         reader = self._reading[stream] = _Reader(node_id, send)
         try:

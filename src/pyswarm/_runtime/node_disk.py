@@ -27,7 +27,8 @@ from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._runtime.tls.keyfiles import CertificateFiles, CertificateRecord
 from pyswarm.errors import Cancelled, InvalidArgument, NewerFormat
 from pyswarm.model import Identity, Task, TaskStatus
-from pyswarm.model.formats import FORMAT, STATED_FORMAT, fits
+from pyswarm.model.format_gates import STATED_FORMAT
+from pyswarm.model.formats import FORMAT, fits
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot, unpack_slices
 from pyswarm.raft.snapshot import StoredChunks

@@ -27,7 +27,7 @@ from pyswarm._core.store import Store
 from pyswarm._core.store.records import keeps_records
 from pyswarm._io.ioutil.outcomes import MAY_BE_APPLIED, uncertain_refusal
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
-from pyswarm.model.formats import CALLS_FORMAT
+from pyswarm.model.format_gates import CALLS_FORMAT
 
 _current: ContextVar[RepeatableCall | None] = ContextVar("call", default=None)
 

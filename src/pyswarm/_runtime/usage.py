@@ -24,6 +24,7 @@ from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
 from pyswarm._runtime.tls import wire
 from pyswarm.errors import SwarmError
 from pyswarm.model import NodeState, Task
+from pyswarm.model.format_gates import USAGE_FORMAT
 from pyswarm.model.formats import format_of
 from pyswarm.model.limits import Limit
 from pyswarm.model.value import value
@@ -33,7 +34,6 @@ MEASURING_S = RESPONSE_TIMEOUT_S * 0.8  # after this time, a node answers with w
 MEASURED = Limit("tasks that are measured at once", 256, "the other tasks are measured afterwards")
 """Each may take a connection to the engine, and Docker 20.10 needs a second or two to answer."""
 MEASURED_MIN = 8  # the number on nodes before 1.4, and in a process with few files
-USAGE_FORMAT = 2  # the first format whose nodes answer usage requests
 
 
 @value

@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition
+from pyswarm.model.format_gates import CHAINS_FORMAT
 from pyswarm.model.formats import format_of
 from pyswarm.model.objects import Node, RootCAState, RootRotation
 from pyswarm.model.states import NodeState
@@ -21,9 +22,6 @@ from .certificate import load_bundle, signed_by
 from .root import RootCA, Rotation
 from .rotation import check_rotation, decide_rotation, is_bridged
 from .token import JoinToken
-
-CHAINS_FORMAT = 8
-"""Nodes of earlier formats trust only self-signed roots, and report their direct issuer."""
 
 
 def initial_state(

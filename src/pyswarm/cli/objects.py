@@ -28,7 +28,7 @@ from pyswarm.cli.output import (
     wants_json,
 )
 from pyswarm.errors import NotFound, PermissionDenied
-from pyswarm.model.kinds import kind as declare_kind
+from pyswarm.model.custom_objects.kinds import kind as declare_kind
 from pyswarm.model.object_names import shown_name
 from pyswarm.model.selectors import parse_selector
 from pyswarm.model.strings import quantity

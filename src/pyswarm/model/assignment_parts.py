@@ -20,8 +20,6 @@ from pyswarm.model.objects import Sealed, Task
 from pyswarm.model.session import Assignments, Dependency, NetworkNews, Plain, Traffic
 from pyswarm.model.shared_rows import EncodedRows
 
-PARTS_FORMAT = 3  # the first format whose agents join parts
-
 PART_BYTES_MAX = 2 * 1024 * 1024
 """The largest estimated size of a part. A single larger item gets a part of its own. A part takes
 some tens of milliseconds to encode."""

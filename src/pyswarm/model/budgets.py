@@ -18,8 +18,6 @@ from pyswarm.model.specs import Global, Replicated, ServiceSpec, UpdateConfig
 from pyswarm.model.states import NodeState, UpdateOrder
 
 MAX_UNAVAILABLE = "pyswarm.max-unavailable"
-BUDGETS_FORMAT = 5  # older managers would ignore budgets, graceful drains and limits per label
-PROBATION_FORMAT = 6  # the format that introduced ``Task.is_on_probation``
 
 _amount = re.compile(r"([0-9]{1,9})|(100|[0-9]{1,2})%")
 

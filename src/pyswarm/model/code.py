@@ -14,8 +14,6 @@ from hashlib import sha256
 from pyswarm.model.objects import Plugin
 from pyswarm.model.specs import ConfigReference, ConfigSpec, ServiceSpec, TaskSpec
 
-CODE_FORMAT = 7  # an earlier leader would neither avoid older nodes nor remove unused parts
-
 CODE_ROOT = "/run/pyswarm/code"
 """The directory of the parts' targets, and of the unpacked code in a container."""
 

@@ -16,7 +16,8 @@ from collections.abc import Mapping
 import attrs
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
-from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
+from pyswarm.model.budgets import MAX_UNAVAILABLE
+from pyswarm.model.format_gates import BUDGETS_FORMAT, MOVES_FORMAT
 from pyswarm.model.objects import Node, Service
 from pyswarm.model.specs import NodeSpec
 from pyswarm.model.states import Availability, NodeState, UpdateOrder
@@ -28,9 +29,6 @@ FORCED = "forced"  # budgets are ignored
 MAINTENANCE = "pyswarm.drain.maintenance."
 """Each open ``maintenance()`` block sets a node label with this prefix. The label's value is the
 node's former settings, as ``AVAILABILITY[,ORDER[,PACE]]``, so that any block can restore them."""
-
-MOVES_FORMAT = 2
-"""The format that introduced ``Task.takes_over``: an older manager would keep both tasks."""
 
 
 def check_drain_order(spec: NodeSpec, before: NodeSpec, format: int) -> None:

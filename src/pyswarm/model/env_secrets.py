@@ -13,7 +13,6 @@ from typing import Any
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.specs import ContainerSpec, SecretReference
 
-ENV_SECRETS_FORMAT = 7  # earlier nodes would write the files
 TARGET_PREFIX = "/run/pyswarm/env/"
 
 NAMES_VARIABLE = "PYSWARM_SECRET_VARIABLES"

@@ -25,14 +25,25 @@ import attrs
 
 from pyswarm._base.version import __version__
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
-from pyswarm.model.code import CODE_FORMAT, has_code
-from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
+from pyswarm.model.budgets import MAX_UNAVAILABLE
+from pyswarm.model.code import has_code
+from pyswarm.model.env_secrets import env_secrets_of
+from pyswarm.model.format_gates import (
+    BUDGETS_FORMAT,
+    CODE_FORMAT,
+    ENV_SECRETS_FORMAT,
+    JOB_SETTINGS_FORMAT,
+    POLICIES_FORMAT,
+    PROBES_FORMAT,
+    SETTINGS_FORMAT,
+    STATED_FORMAT,
+    TIME_LIMIT_FORMAT,
+)
 from pyswarm.model.label_settings import JOB_SETTINGS, TIME_LIMIT, own_settings
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
-from pyswarm.model.policies import MAX_REPLICAS_PER, POLICIES_FORMAT, POLICY_LABELS, TAINT_PREFIX
-from pyswarm.model.probes import PROBES_FORMAT, has_probe
+from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, TAINT_PREFIX
+from pyswarm.model.probes import has_probe
 from pyswarm.model.replace import replace
 from pyswarm.model.shared_rows import EncodedRows
 from pyswarm.model.specs import NodeSpec, ServiceSpec
@@ -43,12 +54,6 @@ FORMAT = 11  # this version's format; versions that report none have format 1
 FORMAT_LABEL = "pyswarm.format"
 VERSION_LABEL = "pyswarm.version"
 UNNUMBERED_VERSION = "0.1.0.dev0"  # what all releases before format 4 report as their version
-CLASS_VERSIONS_FORMAT = 5  # earlier releases read every object as version 1 of its class
-CALLS_FORMAT = 4  # the format in which request records name the call that made them
-SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
-TIME_LIMIT_FORMAT = 9  # the format that introduced the time limit of jobs
-JOB_SETTINGS_FORMAT = 11  # the format that introduced the labels in `JOB_SETTINGS`
-STATED_FORMAT = 6  # the first format that stored data states; earlier data states format 1
 
 
 def introduced(description: NodeDescription) -> NodeDescription:

@@ -11,10 +11,9 @@ import attrs
 from pyswarm._base.arguments import as_tuple
 from pyswarm._base.machine import Caller
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.kinds import check_kind, kind_of_class
+from pyswarm.model.custom_objects.kinds import check_kind, kind_of_class
 from pyswarm.model.value import Spec
 
-GRANTS_FORMAT = 6  # the format that introduced credentials and grants
 GRANTS_LABEL = "pyswarm.grants"  # the label that stands for a service's grants in Docker's formats
 
 GRANTS_MAX = 1024  # the most entries in each list of grants

@@ -14,13 +14,12 @@ import attrs
 
 from pyswarm._base.arguments import as_tuple, check_count
 from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.format_gates import FILTERS_FORMAT, KEYS_FORMAT
 from pyswarm.model.labels import LabelFilter, Labels, label_matcher, no_labels, required_labels
-from pyswarm.model.object_names import KEYS_FORMAT, key_of, name_key
+from pyswarm.model.object_names import key_of, name_key
 from pyswarm.model.objects import Resource
 from pyswarm.model.selectors import Requirement, parse_selector
 from pyswarm.model.value import since
-
-FILTERS_FORMAT = 7  # the first format whose servers accept an `ObjectFilter`
 
 
 def _check_string(_: object, field: attrs.Attribute[Any], value: object) -> None:

@@ -12,8 +12,6 @@ import re
 
 from pyswarm.model.specs import ResourceSpec
 
-KEYS_FORMAT = 8  # the format that introduced case-sensitive kinds, deadlines and renewals by name
-
 # Each escape character is the lowest or highest of the range that it stands for.
 _NEEDS_ESCAPE = re.compile(r'[^"-?\[-}]')
 _ESCAPE = re.compile(r"@([@A-Za-z])|!([0-9a-f]{2})|~((?:0[0-9a-f]|10)[0-9a-f]{4})")

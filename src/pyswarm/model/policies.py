@@ -32,7 +32,6 @@ _PREFIXES = (*POLICY_LABELS, MAX_REPLICAS_PER, MAX_UNAVAILABLE)
 TAINT_PREFIX = "pyswarm.taint."
 """A node with the label ``pyswarm.taint.NAME`` has the taint ``NAME``, whatever the value."""
 
-POLICIES_FORMAT = 3  # older managers would ignore these labels
 GANG_MAX = 1000  # a gang is placed in one turn, and so in one log entry
 
 _integer = re.compile(r"[-+]?[0-9]{1,9}")

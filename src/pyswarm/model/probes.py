@@ -11,7 +11,6 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.specs import Healthcheck, ServiceSpec
 
 FORMS = ("TCP", "HTTP")
-PROBES_FORMAT = 3  # the format that introduced probes
 
 _READY = re.compile(r"(tcp|http):(\d+)(/.*)?", re.IGNORECASE)
 _PORT = re.compile(r"[1-9][0-9]{0,4}")

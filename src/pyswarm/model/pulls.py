@@ -11,7 +11,6 @@ from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, TaskSpec
 from pyswarm.model.states import TaskState
 
-PULLS_FORMAT = 10  # the format that stores `Task.pull_node`
 PULLS_LABEL = "pyswarm.pulls"  # the engine label of nodes that accept pull tasks
 PULL_SUFFIX = "-pull"  # a pull task's id is that of the waiting task, with this suffix
 

@@ -57,8 +57,6 @@ TUNNEL_LABEL = "pyswarm.overlay.key"
 """The label of nodes whose kernel encrypts networks: the public key that the node uses until it
 restarts, in Base64."""
 
-DIGESTS_FORMAT = 9  # the first format in which nodes keep their tables from session to session
-KEPT_FORMAT = 10  # the first format in which they also keep their secrets and configs
 MESH_TABLE = ""  # the name of the routing mesh's table; a network's table has the network's id
 
 

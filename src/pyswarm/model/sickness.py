@@ -18,8 +18,6 @@ from pyswarm.model.objects import PROBLEM_LABEL, Node, NodeDescription
 from pyswarm.model.specs import TaskSpec
 from pyswarm.model.strings import abridged
 
-SICKNESS_FORMAT = 10  # the format that stores failed starts
-SPEC_ERRORS_FORMAT = 11  # the format that stores `is_spec_error` and `excused`
 SERVICES_MIN = 2  # the trouble of one service may be its own, even if no mark says so
 
 REJECTABLE = (

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.model.format_gates import DELEGATION_FORMAT
 from pyswarm.model.specs import CAConfig
 from pyswarm.model.states import Role
 from pyswarm.model.value import numbered, since, value
-
-DEMOTIONS_FORMAT = 6  # the format that introduced ``Swarm.demoted``
-DELEGATION_FORMAT = 8  # the format that introduced ``RootCAState.is_delegated``
 
 
 @value

@@ -6,8 +6,6 @@ import attrs
 
 from pyswarm.model.value import since, value
 
-WORK_FORMAT = 7  # the format that introduced these records
-
 WORK_KIND = "pyswarm.work"  # the kind of the resources whose payloads they are
 
 WHOLE = -1

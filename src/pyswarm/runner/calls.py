@@ -94,7 +94,7 @@ def _read_secret(name: str) -> bytes:
 def _reply(function: Callable[..., Any], result: object) -> bytes:
     if is_plain_result(function, result):
         return pack({"result": result, "types": {}})
-    from pyswarm.model.round_trip import ConversionError
+    from pyswarm.model.custom_objects.round_trip import ConversionError
     from pyswarm.runner.values import pack_result
 
     try:

@@ -14,10 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter, Signature
 from typing import Any
 
-from pyswarm.model import converters
-from pyswarm.model.round_trip import ConversionError
-from pyswarm.model.type_hints import signature_of
-from pyswarm.model.type_tags import join_tags, split_tags
+from pyswarm.model.custom_objects import converters
+from pyswarm.model.custom_objects.round_trip import ConversionError
+from pyswarm.model.custom_objects.type_hints import signature_of
+from pyswarm.model.custom_objects.type_tags import join_tags, split_tags
 from pyswarm.runner.packing import pack, unpack
 
 Function = Callable[..., Any] | None

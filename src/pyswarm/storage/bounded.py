@@ -17,13 +17,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import msgpack
 
 from pyswarm._base.env import system_entropy
+from pyswarm.model.format_gates import SPLIT_FORMAT
 from pyswarm.storage.memory import apply_changes
 
 CHANGES_MAX = 128
 BYTES_MAX = 1024 * 1024
 """The most keys, and bytes of values, in one call. By default, etcd allows 128 and 1.5 MiB."""
 
-SPLIT_FORMAT = 8  # the storage format that introduced parts and the journal
 
 JOURNAL, PART = "journal", ".part-"
 _REFERENCE = b"pyswarm: stored in parts\n"  # an encrypted value begins with a random salt instead

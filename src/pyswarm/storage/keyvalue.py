@@ -38,12 +38,13 @@ from pyswarm.errors import (
     WrongUnlockKey,
     exception_text,
 )
+from pyswarm.model.format_gates import SPLIT_FORMAT
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import MARKED_FORMAT, SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.bounded import BYTES_MAX, SPLIT_FORMAT, BoundedStorage, Changes, merge_changes
+from pyswarm.storage.bounded import BYTES_MAX, BoundedStorage, Changes, merge_changes
 from pyswarm.storage.directory import SET_ASIDE, unused_aside_name
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes

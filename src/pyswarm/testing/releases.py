@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Any, TypeVar
 
 from pyswarm.errors import InvalidArgument, SwarmError, shown
-from pyswarm.model.kinds import kind_of_class
-from pyswarm.model.object_codec import ObjectCodec, StoredForm
+from pyswarm.model.custom_objects.kinds import kind_of_class
+from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
 
 Old = TypeVar("Old")
 New = TypeVar("New")

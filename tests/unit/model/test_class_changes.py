@@ -12,7 +12,7 @@ from pydantic import AliasChoices, BaseModel, ConfigDict, Field
 
 import pyswarm
 from pyswarm import FailedPrecondition, InvalidArgument, UndecodableObject
-from pyswarm.model.object_codec import ObjectCodec, plain_json
+from pyswarm.model.custom_objects.object_codec import ObjectCodec, plain_json
 from pyswarm.testing import check_releases
 
 

@@ -7,7 +7,12 @@ from typing import Any
 import pydantic
 import pytest
 
-from pyswarm.model.known_fields import OUTLINE_CHARACTERS_MAX, VALUES_MAX, can_replace, known_fields
+from pyswarm.model.custom_objects.known_fields import (
+    OUTLINE_CHARACTERS_MAX,
+    VALUES_MAX,
+    can_replace,
+    known_fields,
+)
 
 
 @dataclass

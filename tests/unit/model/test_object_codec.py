@@ -16,7 +16,12 @@ import pydantic
 import pytest
 
 from pyswarm import InvalidArgument, UndecodableObject
-from pyswarm.model.object_codec import ObjectCodec, decode_status, encode_status, plain_json
+from pyswarm.model.custom_objects.object_codec import (
+    ObjectCodec,
+    decode_status,
+    encode_status,
+    plain_json,
+)
 
 
 class Tier(enum.Enum):

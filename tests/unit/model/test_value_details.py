@@ -11,7 +11,7 @@ import pydantic
 import pytest
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.object_codec import ObjectCodec
+from pyswarm.model.custom_objects.object_codec import ObjectCodec
 
 BERLIN = ZoneInfo("Europe/Berlin")
 MORNING = datetime(2026, 3, 28, 9, tzinfo=BERLIN)

@@ -25,7 +25,6 @@ from pyswarm._api.control.frames import (
     HANDSHAKE_S,
     HEALTH,
     MAGIC,
-    PIECES_FORMAT,
     RENEWAL,
     SMALL_BYTES_MAX,
     VERSION,
@@ -49,7 +48,8 @@ from pyswarm.errors import (
     decode_error,
     encode_error,
 )
-from pyswarm.model.formats import CALLS_FORMAT, FORMAT
+from pyswarm.model.format_gates import CALLS_FORMAT, PIECES_FORMAT
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.limits import invalid_string
 from pyswarm.model.strings import trimmed
 

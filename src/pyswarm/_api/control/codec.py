@@ -29,13 +29,8 @@ from pyswarm._api.sdk.events import without_secrets
 from pyswarm._api.sdk.operations import has_state
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Resource, wire as model_wire
-from pyswarm.model.formats import (
-    CLASS_VERSIONS_FORMAT,
-    FORMAT,
-    check_server_knows,
-    needs_newer_release,
-    within,
-)
+from pyswarm.model.format_gates import CLASS_VERSIONS_FORMAT
+from pyswarm.model.formats import FORMAT, check_server_knows, needs_newer_release, within
 from pyswarm.model.labels import FrozenDict
 
 DEPTH_MAX = 32  # levels of nested values; a spec has about ten

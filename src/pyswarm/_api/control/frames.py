@@ -50,8 +50,6 @@ from pyswarm.model.limits import Limit
 
 MAGIC = "pyswarm-control"
 VERSION = 1
-ITEMS_FORMAT = 7  # the first format whose clients know `Op.ITEMS`
-PIECES_FORMAT = 10  # the first format whose peers read frames in pieces
 
 HEAD = struct.Struct(">I")
 IN_PIECES = 1 << 31

@@ -12,11 +12,11 @@ from inspect import BoundArguments, Parameter
 
 from pyswarm._api.control.additions import ADDITIONS
 from pyswarm._base.seconds import parse_duration
+from pyswarm.model.format_gates import DAYS_FORMAT
 from pyswarm.model.formats import FORMAT, needs_newer_release
 
 _FORMATS = {name: format for format, names in ADDITIONS.items() for name in names.split()}
 
-_DAYS_FORMAT = 8  # earlier servers do not know the unit "d"
 _DAYS = re.compile(r"[0-9.]+d")
 _DURATION_NAME = re.compile(r"(\w+_)?(timeout|since|delay|window|monitor|period|interval|expiry)")
 _KEYWORD_GROUPS = ("healthcheck", "restart", "update", "rollback")
@@ -39,7 +39,7 @@ def adapt_call(target: str, method: str, bound: BoundArguments, server_format: i
         if keyword not in parameters or bound.arguments[keyword] != parameters[keyword].default:
             raise needs_newer_release(f"{shown} with {keyword}=", needed, "server")
         del bound.arguments[keyword]
-    if server_format < _DAYS_FORMAT:
+    if server_format < DAYS_FORMAT:
         for keyword, value in bound.arguments.items():
             is_group = parameters[keyword].kind is Parameter.VAR_KEYWORD
             bound.arguments[keyword] = _without_days(keyword, value, is_group=is_group)

@@ -24,9 +24,7 @@ from pyswarm._api.control.frames import (
     HEALTH,
     HEARTBEAT_S,
     IDLE_HEARTBEAT_S,
-    ITEMS_FORMAT,
     MAGIC,
-    PIECES_FORMAT,
     REQUEST_BYTES_MAX,
     SMALL_BYTES_MAX,
     VERSION,
@@ -57,6 +55,7 @@ from pyswarm.errors import (
     encode_error,
 )
 from pyswarm.model import Node
+from pyswarm.model.format_gates import ITEMS_FORMAT, PIECES_FORMAT, TIME_FORMAT
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.grants import VIA_TASK
 from pyswarm.model.limits import Limit
@@ -92,7 +91,6 @@ GOODBYE_S = 0.5  # how long a client may take to read the last frame of a connec
 
 DESCRIBE_EVERY_S = 10.0  # an unchanged description is repeated, because it has the swarm's time
 TIME_JUMP_S = 1.0  # it is repeated at once if that time has jumped by more
-TIME_FORMAT = 6  # earlier clients do not read that time
 
 OTHER_VERSION = "the daemon and this client may have different versions"
 

@@ -38,7 +38,7 @@ from pyswarm.model import (
     Task,
     Volume,
 )
-from pyswarm.model.kinds import RETIRED_VERSION
+from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
 from pyswarm.model.object_names import full_name
 from pyswarm.model.serializable import Json, Serializable, to_json
 

@@ -36,9 +36,15 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Resource
+from pyswarm.model.format_gates import (
+    APPLICATIONS_FORMAT,
+    EXPIRY_FORMAT,
+    KEYS_FORMAT,
+    RELEASES_FORMAT,
+    REMOVALS_FORMAT,
+)
 from pyswarm.model.formats import needs_newer_format, needs_newer_release
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
-from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.requests import (
     PERMANENT,
     CreateObject,
@@ -57,11 +63,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
-
-
-APPLICATIONS_FORMAT = 6  # the format that introduced partitions, stale caches and waits for objects
-
-EXPIRY_FORMAT = 7  # the format that introduced the ttl of objects, and conditions on their version
 
 
 def require_current_daemon(
@@ -338,7 +339,7 @@ class ObjectRequests(ApiObject, target="objects"):
     ) -> None:
         """Remove all of these objects, each given by its id and generation, or none. If the leader
         can, it checks the digests of their ``labels`` in place of the generations."""
-        if labels and has_format(self._store_backend, core.objects.REMOVALS_FORMAT):
+        if labels and has_format(self._store_backend, REMOVALS_FORMAT):
             pairs = zip(objects, labels, strict=False)
             steps = tuple(RemoveObject(id, if_labels=digest) for (id, _), digest in pairs)
         else:
@@ -363,7 +364,7 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @writes(in_any_loop=True)
     async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
-        version = version if has_format(self._store_backend, core.objects.RELEASES_FORMAT) else 1
+        version = version if has_format(self._store_backend, RELEASES_FORMAT) else 1
         await self._store_backend.request(SetFinalizer(kind, enabled, version))
 
     @reads
@@ -449,7 +450,7 @@ def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:
 
 async def object_problems(backend: Backend, *, stale: bool = False) -> list[str]:
     """Ask a manager for :func:`stuck_objects`."""
-    if not supports(backend, "objects") or backend.peer_format < core.objects.RELEASES_FORMAT:
+    if not supports(backend, "objects") or backend.peer_format < RELEASES_FORMAT:
         return []
     return await ObjectRequests(backend)._problems(stale)
 

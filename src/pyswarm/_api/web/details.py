@@ -28,10 +28,10 @@ from pyswarm._core.orchestrator.event_messages import (
 from pyswarm._core.orchestrator.task import is_unplaced
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, TaskState
-from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
+from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.code import code_digest, parts_of
-from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
-from pyswarm.model.grants import GRANTS_FORMAT
+from pyswarm.model.env_secrets import env_secrets_of
+from pyswarm.model.format_gates import BUDGETS_FORMAT, ENV_SECRETS_FORMAT, GRANTS_FORMAT
 from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.scheduler.explain import Candidate, Explanation, together

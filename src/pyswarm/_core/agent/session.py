@@ -34,11 +34,10 @@ from pyswarm._core.agent.outage import Outage
 from pyswarm._core.agent.remotes import BAD, GOOD, Remotes
 from pyswarm.model.assignment_parts import join_parts
 from pyswarm.model.faults import CLONE_ADVICE, CLONE_RETRY_S, CLONED
+from pyswarm.model.format_gates import DIGESTS_FORMAT, KEPT_FORMAT
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription
 from pyswarm.model.session import (
-    DIGESTS_FORMAT,
-    KEPT_FORMAT,
     Assignments,
     Heartbeat,
     HeartbeatAnswer,

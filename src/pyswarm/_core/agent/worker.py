@@ -49,10 +49,10 @@ from pyswarm._core.agent.progress import (
 from pyswarm._core.agent.reporter import Reporter
 from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.model.backoff import NODE_RESTARTED
+from pyswarm.model.format_gates import SPEC_ERRORS_FORMAT
 from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.objects import NodeDescription, Task, TaskStatus
 from pyswarm.model.session import Assignments, Driven
-from pyswarm.model.sickness import SPEC_ERRORS_FORMAT
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import TaskState
 

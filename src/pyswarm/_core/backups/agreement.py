@@ -11,10 +11,8 @@ from pyswarm._core.node.manager import Manager
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node
 from pyswarm.model.faults import BACKUP_DIFFERS, BACKUP_LABEL
+from pyswarm.model.format_gates import BACKUPS_FORMAT, WARNING_FORMAT
 from pyswarm.model.formats import format_of
-
-BACKUPS_FORMAT = 5  # earlier leaders write no backup, which is reported as `older-leader`
-WARNING_FORMAT = 7  # the first format whose managers know `backup-differs`
 
 _ADVICE = "give all managers the same backup location"
 

@@ -22,13 +22,13 @@ from pyswarm._core.backups.reader import Expired, Reader, State
 from pyswarm._core.backups.requests import Create, SansIOCoroutine, create, retry, retrying
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.base.history import with_replaced_epochs
-from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm._core.node.formation import Join, Survey, states_of
 from pyswarm._core.node.handlers.nodes import drop_replica
 from pyswarm._core.node.members.membership import member_context
 from pyswarm._core.store import Store
 from pyswarm.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, Role, Swarm, replace
+from pyswarm.model.format_gates import CHECKS_FORMAT
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.states import Availability
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, latest_configuration

@@ -39,6 +39,7 @@ import msgpack
 from pyswarm._base.env import Entropy
 from pyswarm.errors import DamagedBackup, NewerFormat, WrongSecret
 from pyswarm.model import Swarm, formats
+from pyswarm.model.format_gates import CLOCKS_FORMAT, STATED_FORMAT
 from pyswarm.raft import Entry, SlicePacker, Snapshot, records
 from pyswarm.raft.configuration import encode_configuration
 
@@ -55,7 +56,6 @@ FORMER_OWNERS_MAX = 256
 """The maximum number of former owners that a record lists. An owner that has been dropped from the
 list cannot detect that it was replaced."""
 
-CLOCKS_FORMAT = 7  # the storage format from which records describe corrections of the clock
 REWINDS_MAX = 64  # each costs a restore one more search; a clock is set back far less often
 
 _SEQUENCE_MAX = 16**12 - 1
@@ -213,7 +213,7 @@ def backup_key(swarm: Swarm, seed: bytes = b"") -> bytes:
     """Return the key of a swarm's backups, for a writer with this :attr:`Codec.seed`. Earlier
     releases, and so all swarms before format 6, use no seed."""
     material = b"".join(sealing_key.key for sealing_key in swarm.sealing_keys[:1])
-    if seed and swarm.format >= formats.STATED_FORMAT:
+    if seed and swarm.format >= STATED_FORMAT:
         material = b"".join((*(sealing_key.key for sealing_key in swarm.sealing_keys), seed))
     return hmac.digest(material, b"pyswarm backup key " + swarm.id.encode(), "sha256")
 
@@ -221,7 +221,7 @@ def backup_key(swarm: Swarm, seed: bytes = b"") -> bytes:
 def with_earlier_keys(record: Record, head_key: bytes, key: bytes) -> Record:
     """Return a new record that will be written under ``key``, with the earlier keys that it needs.
     The record before it has ``head_key``, if it exists."""
-    if record.format < formats.STATED_FORMAT:
+    if record.format < STATED_FORMAT:
         return attrs.evolve(record, earlier_keys=())
     earlier = record.earlier_keys
     if head_key not in (b"", key):
@@ -263,7 +263,7 @@ class StateKey:
     def of(cls, swarm: Swarm, seed: bytes) -> StateKey:
         """Return the key for a swarm's present state."""
         key = backup_key(swarm, seed)
-        key_id = _key_id(key) if swarm.format >= formats.STATED_FORMAT else ""
+        key_id = _key_id(key) if swarm.format >= STATED_FORMAT else ""
         return attrs.evolve(cls.derive(key, swarm.unlock_key), key_id=key_id)
 
 
@@ -362,12 +362,12 @@ class Codec:
             del fields["complete_time"]
         if record.format < CLOCKS_FORMAT:
             del fields["clock_steps"], fields["rewinds"]
-        if record.format < formats.STATED_FORMAT:
+        if record.format < STATED_FORMAT:
             del fields["earlier_keys"], fields["position"]
             (fields["snapshot"] or {}).pop("key_id", None)
         description = _seal(key, f"{name} description", msgpack.packb(fields), self.entropy)
         content = msgpack.packb([wrapped, description, sealed_entries])
-        format = FORMAT if record.format >= formats.STATED_FORMAT else 1
+        format = FORMAT if record.format >= STATED_FORMAT else 1
         return b"".join((MAGIC, bytes([format]), _checksum(wrapped), content))
 
     def seal_entries(self, sequence: int, entries: Sequence[Entry], key: StateKey) -> bytes:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pyswarm._core.backups.founding import TOKEN_MARGIN_S
 from pyswarm._core.backups.layout import Record
-from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm.model import Swarm
+from pyswarm.model.format_gates import CHECKS_FORMAT
 
 
 def time_to_record(head: Record, owner: str, swarm: Swarm, now: float) -> float:

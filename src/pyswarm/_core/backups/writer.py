@@ -45,7 +45,7 @@ from pyswarm._core.node.members.membership import manager_addresses
 from pyswarm._core.node.snapshots import LOG_BYTES_MAX
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import Swarm
-from pyswarm.model.formats import STATED_FORMAT
+from pyswarm.model.format_gates import CLOCKS_FORMAT, STATED_FORMAT
 from pyswarm.model.replicas import has_stopped
 from pyswarm.raft import Entry, EntryKind
 
@@ -451,7 +451,7 @@ class Writer:
         rewinds = [sequence for sequence in record.rewinds if sequence > record.oldest]
         if time < self._head.time:
             rewinds.append(record.sequence)
-        has_clocks = swarm.format >= layout.CLOCKS_FORMAT
+        has_clocks = swarm.format >= CLOCKS_FORMAT
         record = attrs.evolve(
             record,
             time=time,

@@ -37,11 +37,11 @@ from pyswarm._core.dispatch.trust import TrustVersions, trust_of
 from pyswarm._core.store import Change, Reader
 from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
 from pyswarm.model.assignment_parts import PORT_BYTES, estimated_bytes
+from pyswarm.model.format_gates import DIGESTS_FORMAT
 from pyswarm.model.formats import FORMAT, format_of, within
 from pyswarm.model.limits import storable
 from pyswarm.model.pulls import PULLS_LABEL, pull_task_for
 from pyswarm.model.session import (
-    DIGESTS_FORMAT,
     Dependency,
     HeartbeatAnswer,
     ManagerAddress,

@@ -16,10 +16,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyswarm.model import Task, TaskState, TaskStatus
+from pyswarm.model.format_gates import WAITING_FORMAT
 from pyswarm.model.replace import replace
 from pyswarm.model.session import WAITS_FOR_DRIVER, Dependency
-
-WAITING_FORMAT = 8  # the first format whose agents wait for a driver's payload
 
 DependencyKey = tuple[str, str]
 """(kind, id) of a secret or config, or ("registry", task id) for a task's registry credentials."""

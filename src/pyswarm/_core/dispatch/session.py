@@ -17,8 +17,9 @@ from pyswarm._core.dispatch.driven import DependencyKey, DrivenTasks
 from pyswarm._core.dispatch.tables import Digests
 from pyswarm._core.store import Reader
 from pyswarm.model import Config, Secret, Task, TaskState, TaskStatus
-from pyswarm.model.assignment_parts import PARTS_FORMAT, split
+from pyswarm.model.assignment_parts import split
 from pyswarm.model.auth import sealed_auth
+from pyswarm.model.format_gates import PARTS_FORMAT
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.pulls import PULL_SUFFIX
 from pyswarm.model.references import reference_parts, references

@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from pyswarm._core.dispatch.network_table import NetworkTable, is_node_lost, tunnel_endpoint
-from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable, traffic_addr
+from pyswarm._core.dispatch.traffic import TrafficTable, traffic_addr
 from pyswarm._core.store import Reader
 from pyswarm.model import Node, Task
 from pyswarm.model.deferred_updates import in_force
+from pyswarm.model.format_gates import DIGESTS_FORMAT, TRAFFIC_FORMAT
 from pyswarm.model.formats import FORMAT, format_of
-from pyswarm.model.session import DIGESTS_FORMAT, MESH_TABLE, NetworkNews, Traffic
+from pyswarm.model.session import MESH_TABLE, NetworkNews, Traffic
 
 OBJECTS_PER_STEP = 1_000  # a task on a network takes about 20 µs
 

@@ -12,12 +12,10 @@ from typing import Any
 from pyswarm._core.dispatch.shared_table import Rows, SharedTable
 from pyswarm._core.store import Reader
 from pyswarm.model import Node, PortConfig, PublishMode, Service, Task
+from pyswarm.model.format_gates import TRAFFIC_FORMAT
 from pyswarm.model.formats import format_of
 from pyswarm.model.label_settings import PROXY_LABEL
 from pyswarm.model.session import Backend, Frontend, Traffic
-
-TRAFFIC_FORMAT = 2
-"""The first message format with traffic. Nodes that read only older ones forward nothing."""
 
 
 def ingress_ports(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:

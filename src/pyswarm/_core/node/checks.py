@@ -18,11 +18,11 @@ from pyswarm._core.node.members import divergence
 from pyswarm._core.node.members.divergence import DIVERGED, NO_MAJORITY, OwnDigest
 from pyswarm._core.node.timekeeping import TOLERANCE_S, Timekeeper, agreed_step
 from pyswarm._core.store import Store
+from pyswarm.model.format_gates import CHECKS_FORMAT
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.session import ManagerAddress
 from pyswarm.raft import Replica
 
-CHECKS_FORMAT = 5
 CHECK_EVERY_TICKS = 20  # one second
 
 REPORT_AGE_MAX_CHECKS = 2.5

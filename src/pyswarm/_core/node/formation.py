@@ -43,7 +43,6 @@ from pyswarm._core.node.leadership import SUPERSEDED_HINT, is_superseded
 from pyswarm._core.node.machine import NodeMachine
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.node.members.membership import node_of_member
-from pyswarm._core.node.members.voters import REPLICAS_FORMAT
 from pyswarm._core.store import Reader, Store
 from pyswarm._core.store.entry import kinds_in
 from pyswarm.errors import (
@@ -54,6 +53,7 @@ from pyswarm.errors import (
     SwarmError,
     WrongSecret,
 )
+from pyswarm.model.format_gates import REPLICAS_FORMAT
 from pyswarm.model.formats import FORMAT, release_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress

@@ -32,7 +32,7 @@ from pyswarm._core.node.base.calls import Done
 from pyswarm._core.node.base.clock import ClusterClock, Timings, earlier
 from pyswarm._core.node.base.config import QUEUED, NodeConfig, overload_error
 from pyswarm._core.node.base.context import Context
-from pyswarm._core.node.base.history import HISTORY_FORMAT, Mark, add_mark
+from pyswarm._core.node.base.history import Mark, add_mark
 from pyswarm._core.node.base.inputs import AdvanceTokens, Reinstate, Supersede
 from pyswarm._core.node.base.join import has_other_issuer
 from pyswarm._core.node.base.outbox import Outbox
@@ -92,6 +92,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.defaults import heartbeat_period
+from pyswarm.model.format_gates import FINAL_FORMAT, HISTORY_FORMAT, SUPERSEDED_FORMAT
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.grants import account_of
 from pyswarm.model.local_volumes import left_volume_warnings
@@ -130,8 +131,6 @@ they gather only a few requests."""
 FORMING = "the swarm is still forming: too few replicas have joined it to store a write safely"
 _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
 
-SUPERSEDED_FORMAT = 5
-FINAL_FORMAT = 7  # the format that introduced ``Swarm.final_epoch``
 SUPERSEDED = "this swarm accepts no writes, because its backup has continued without it"
 SUPERSEDED_HINT = (
     "if its backup location was changed to a copy, change it back; otherwise its state may have "

@@ -88,18 +88,17 @@ from pyswarm._core.node.base.record import RECORD, NodeRecord
 from pyswarm._core.node.forks import OTHER_HISTORY
 from pyswarm._core.node.handlers import control
 from pyswarm._core.node.manager import RECOVERING, REMOVED, Manager, refusal_error
-from pyswarm._core.node.shutdown import (
-    STOP_NOTICE_FORMAT,
-    STOPPING_TASKS_FORMAT,
-    Shutdown,
-    stop_request,
-)
+from pyswarm._core.node.shutdown import Shutdown, stop_request
 from pyswarm._core.node.turns.turn import ignore_outcome
 from pyswarm._core.store import Store
-from pyswarm._core.store.transaction import CALLERS_FORMAT
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Identity, ManagerStatus, Node, Request, Role
-from pyswarm.model.formats import CALLS_FORMAT
+from pyswarm.model.format_gates import (
+    CALLERS_FORMAT,
+    CALLS_FORMAT,
+    STOP_NOTICE_FORMAT,
+    STOPPING_TASKS_FORMAT,
+)
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import LeaveNode, RegisterNode, SetAttachments

@@ -25,7 +25,7 @@ from pyswarm._core.node.base.lanes import Lane, TransferAdvanced
 from pyswarm._core.node.base.log_health import CommitWatch, DiskHealth
 from pyswarm._core.node.base.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm._core.node.base.outbox import Outbox
-from pyswarm._core.node.checks import CHECKS_FORMAT, ManagerChecks
+from pyswarm._core.node.checks import ManagerChecks
 from pyswarm._core.node.coordination.expiry import ExpiryTimers
 from pyswarm._core.node.forks import ForkGuard
 from pyswarm._core.node.leadership import Leadership
@@ -44,6 +44,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model.draining import check_drain_order, check_drain_pace, without_ended_drain
+from pyswarm.model.format_gates import CHECKS_FORMAT, HAS_LEADER_FORMAT
 from pyswarm.model.formats import check_within
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import UpdateNode
@@ -79,7 +80,6 @@ APPLY_BYTES_MAX = 64 * 1024
 """The bytes of log entries that a member applies in one step while it catches up, as after a
 restart. That takes 10 to 20 ms."""
 
-HAS_LEADER_FORMAT = 6
 
 NO_LEADER = (
     "The swarm does not have a leader. It's possible that too few managers are online. "

@@ -24,21 +24,14 @@ from math import inf
 from pyswarm._core.node.base.calls import Done
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.node.members.membership import member_nodes
-from pyswarm._core.node.members.voters import (
-    HAND_OVER_VOTE_S,
-    REPLICAS_FORMAT,
-    may_vote,
-    wanted_voters,
-)
+from pyswarm._core.node.members.voters import HAND_OVER_VOTE_S, may_vote, wanted_voters
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node, NodeState, Request
+from pyswarm.model.format_gates import REPLICAS_FORMAT
 from pyswarm.model.replicas import has_stopped, is_replica, replica_policy
 from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.stopping import STOPPED, STOPPING
-
-STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``StopNotice``
-STOPPING_TASKS_FORMAT = 5  # the format from which the announcement lists the stopping tasks
 
 HAND_OVER_S = 1.0
 """How long a node waits for the answer to its announcement, and how long a leader waits for its

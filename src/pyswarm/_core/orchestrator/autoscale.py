@@ -23,7 +23,6 @@ REASON_MAX = 200  # the maximum length of a reason, which is written to the log
 TOLERANCE = 0.1  # a usage that differs from the target by at most this fraction changes nothing
 _NANO_CPUS_PER_CPU = 1e9
 
-SCALED_AT_FORMAT = 9  # the format that introduced ``Service.scaled_at``
 AUTOSCALE_LOCK_PREFIX = "autoscale/"  # followed by the service's name
 
 COOLDOWN_S = 60.0

@@ -23,18 +23,12 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import DEFAULT_POLICY, may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.backoff import DRIVER_ERROR, ended_by_itself
+from pyswarm.model.format_gates import SICKNESS_FORMAT, SPEC_ERRORS_FORMAT
 from pyswarm.model.label_settings import may_retry
 from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.sickness import (
-    SERVICES_MIN,
-    SICKNESS_FORMAT,
-    SPEC_ERRORS_FORMAT,
-    disk_fault,
-    observed_sickness,
-    program_of_run,
-)
+from pyswarm.model.sickness import SERVICES_MIN, disk_fault, observed_sickness, program_of_run
 from pyswarm.model.states import NodeState, RestartCondition, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS

@@ -14,7 +14,7 @@ from pyswarm._core.orchestrator.job_state import read_run_status
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
-from pyswarm.model.formats import JOB_SETTINGS_FORMAT
+from pyswarm.model.format_gates import JOB_SETTINGS_FORMAT
 from pyswarm.model.label_settings import REMOVE_AFTER, duration_of
 from pyswarm.model.objects import Service
 

@@ -13,13 +13,8 @@ from typing import TYPE_CHECKING
 from pyswarm._core.orchestrator.fit import is_allowed_on
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.draining import (
-    MOVES_FORMAT,
-    is_draining,
-    is_graceful,
-    is_rate_limited,
-    starts_first,
-)
+from pyswarm.model.draining import is_draining, is_graceful, is_rate_limited, starts_first
+from pyswarm.model.format_gates import MOVES_FORMAT
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Global, Replicated

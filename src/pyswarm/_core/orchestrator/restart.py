@@ -89,9 +89,10 @@ from pyswarm.model.backoff import (
     failures_for_delay,
     failures_in_row,
 )
-from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT, Budget
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, monitor, restart_delay
 from pyswarm.model.deferred_updates import in_force
+from pyswarm.model.format_gates import PROBATION_FORMAT
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState

@@ -33,8 +33,8 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
 from pyswarm.model.defaults import monitor
-from pyswarm.model.kinds import RETIRED_VERSION
 from pyswarm.model.references import (
     Reference,
     names_in,

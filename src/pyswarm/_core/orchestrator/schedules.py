@@ -17,6 +17,7 @@ from pyswarm._base.deadlines import Deadlines
 from pyswarm._core.orchestrator.conditions import handled_until, has_ended, next_run
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Reader, Transaction
+from pyswarm.model.format_gates import SCHEDULES_FORMAT
 from pyswarm.model.label_settings import SCHEDULE, overlap_of, schedule_of
 from pyswarm.model.objects import JobStatus, Service, Task
 from pyswarm.model.replace import replace
@@ -34,9 +35,6 @@ CONCURRENT_RUNS_MAX = {"skip": 1, "allow": 50}
 """How many runs of a job may be in progress at once, for each value of its ``overlap`` setting.
 Even ``allow`` has a limit, so that runs that never end cannot accumulate forever."""
 
-SCHEDULES_FORMAT = 2
-"""The first format that records the time up to which a schedule was processed. While a manager runs
-an older version, no job runs on a schedule, and requests that set a schedule are refused."""
 
 UPGRADE_CHECK_S = 60.0  # the time between checks of whether all managers are upgraded
 

@@ -23,10 +23,11 @@ from pyswarm._core.orchestrator.fit import has_finished_update, meets_constraint
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.format_gates import PULLS_FORMAT
 from pyswarm.model.label_settings import may_retry
 from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.objects import Endpoint, KeptRoom, Service, Task
-from pyswarm.model.pulls import PULLS_FORMAT, PULLS_LABEL
+from pyswarm.model.pulls import PULLS_LABEL
 from pyswarm.model.references import names_in, reference_parts, references, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec

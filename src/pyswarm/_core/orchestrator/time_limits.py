@@ -11,7 +11,7 @@ from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Changes, Reader, Transaction
-from pyswarm.model.formats import TIME_LIMIT_FORMAT
+from pyswarm.model.format_gates import TIME_LIMIT_FORMAT
 from pyswarm.model.label_settings import RETRY_EXIT_CODES, TIME_LIMIT, duration_of
 from pyswarm.model.objects import Task, TaskStatus
 from pyswarm.model.replace import replace

@@ -70,6 +70,7 @@ from pyswarm._core.orchestrator.update_state import Event, advance, with_progres
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.errors import SwarmError
 from pyswarm.model.budgets import Budget
+from pyswarm.model.format_gates import RESERVATIONS_FORMAT
 from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Service, Task, UpdateStatus
 from pyswarm.model.policies import is_gang
@@ -83,7 +84,6 @@ from pyswarm.model.spec_history import (
 )
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder
 
-RESERVATIONS_FORMAT = 4  # older formats do not store the reservations of tasks
 # The maximum length of a refused rollback's reason in the update's status.
 REFUSAL_CHARACTERS_MAX = 500
 

@@ -79,10 +79,11 @@ from pyswarm.model import (
     SwarmSpec,
     TLSInfo,
 )
+from pyswarm.model.format_gates import PULLS_FORMAT
 from pyswarm.model.formats import FORMAT, FORMAT_LABEL
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import RootCAState
-from pyswarm.model.pulls import PULLS_FORMAT, PULLS_LABEL
+from pyswarm.model.pulls import PULLS_LABEL
 from pyswarm.model.session import OVERLAY_LABEL, ManagerAddress
 from pyswarm.raft import force_new_cluster, new_epoch
 

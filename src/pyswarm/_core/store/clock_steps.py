@@ -16,6 +16,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.format_gates import RECORDS_FORMAT
 from pyswarm.model.objects import Resource, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.wire import MALFORMED, packed, unpacked
@@ -25,9 +26,6 @@ RECENT_S = 900.0
 """Times of this age or less move with the clock. This exceeds the lifetime of request records, the
 longest back-off, and the wait before a dead replica is removed."""
 
-RECORDS_FORMAT = 8
-"""The first format in which the records of rollbacks and of failing work move too. Before it, a
-manager of an earlier release may apply the same entry, and must get the same state."""
 
 _TIME_SUFFIXES = ("_at", "_after", "_since")
 _OTHER_TIMES = ("at", "crash_counts_until", "current_until", "finalizer_until", "last_execution")

@@ -23,6 +23,7 @@ from pyswarm._core.store.sizes import EntrySize
 from pyswarm._core.store.table import Table
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
 from pyswarm.model.codegen import copier_of, set_class
+from pyswarm.model.format_gates import CALLERS_FORMAT
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.objects import KINDS, RequestRecord, Task
 from pyswarm.model.replace import stamped, unchanged
@@ -39,7 +40,6 @@ WRITE_WORK, PIECE_WORK = 8, 4
 """A reconciler pauses after ``SLICE_WORK``, which takes about 20 ms. Each selected object counts 1,
 and these are the counts of a write, and of a service, node or task that it examines."""
 
-CALLERS_FORMAT = 3  # the format that introduced callers in requests and in the log
 
 KIND_OF: dict[type, str] = {cls: kind for kind, cls in KINDS.items()}  # class → kind
 _named = frozenset(NAMED_KINDS)

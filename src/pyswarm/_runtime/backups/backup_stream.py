@@ -23,7 +23,7 @@ from pyswarm._runtime.backups.backup_progress import BackupProgress
 from pyswarm._runtime.backups.object_store import BackupLocation
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model.formats import STATED_FORMAT
+from pyswarm.model.format_gates import STATED_FORMAT
 
 FLUSH_TIMEOUT_S = 24.0
 """How long a stop waits for the backup: longer than a recovered swarm waits to take it over, and

@@ -15,10 +15,10 @@ from typing import ClassVar
 import attrs
 
 from pyswarm._base.machine import released_attribute
-from pyswarm.model.code import CODE_FORMAT, CODE_PLUGIN, parts_of
-from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
+from pyswarm.model.code import CODE_PLUGIN, parts_of
+from pyswarm.model.env_secrets import env_secrets_of
+from pyswarm.model.format_gates import CODE_FORMAT, ENV_SECRETS_FORMAT, GRANTS_FORMAT
 from pyswarm.model.formats import FORMAT_LABEL, format_of, release_of
-from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.objects import Network, Node, Task
 from pyswarm.model.platforms import can_run
 from pyswarm.model.policies import untolerated

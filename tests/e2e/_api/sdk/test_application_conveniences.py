@@ -11,7 +11,7 @@ import trio
 
 import pyswarm
 from pyswarm import DeadlineExceeded, InvalidArgument, LocalSwarm, NotFound, OutOfSequence
-from pyswarm.model.immutable import is_immutable
+from pyswarm.model.custom_objects.immutable import is_immutable
 from support.calling_styles import caller as caller, done, entered
 
 

@@ -11,7 +11,6 @@ from pyswarm._core.backups.founding import Empty, Founder, InUse
 from pyswarm._core.backups.layout import Record
 from pyswarm._core.backups.requests import BackupUnavailable, Create
 from pyswarm._core.backups.revocations import Access
-from pyswarm._core.node.checks import CHECKS_FORMAT
 from pyswarm._core.node.coordination import credentials
 from pyswarm._core.node.formation import Join, PeerState
 from pyswarm._core.node.handlers import stack_record
@@ -35,8 +34,9 @@ from pyswarm.model import (
     TaskSpec,
 )
 from pyswarm.model.auth import auth_text, sealed_auth
+from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
+from pyswarm.model.format_gates import CHECKS_FORMAT
 from pyswarm.model.formats import FORMAT
-from pyswarm.model.kinds import RETIRED_VERSION
 from pyswarm.model.objects import RevokedCertificate
 from pyswarm.model.requests import CreateCredential, CreateSecret, Together
 from pyswarm.model.wire import packed, unpacked

@@ -6,7 +6,7 @@ from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.owners import OwnedObjects, discard
 from pyswarm.model import TaskState, replace
 from pyswarm.model.code import CODE_ROOT, KEEP_S, part_name
-from pyswarm.model.kinds import STACK_RECORD
+from pyswarm.model.custom_objects.kinds import STACK_RECORD
 from pyswarm.model.objects import (
     Config,
     Extension,

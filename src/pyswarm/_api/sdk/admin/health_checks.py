@@ -41,11 +41,12 @@ from pyswarm._core.store import Store
 from pyswarm._core.store.view import View
 from pyswarm.model import Lock, Node, NodeState, Resource, Role, Service, Task, TaskState
 from pyswarm.model.faults import LINK, NODE_SICK, OUTAGE_CODE, REJOINING, reported_faults
+from pyswarm.model.format_gates import WORK_FORMAT
 from pyswarm.model.label_settings import affects_health
 from pyswarm.model.problems import SWARM, Finding, kind_of
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
-from pyswarm.model.work import WORK_FORMAT, WORK_KIND
+from pyswarm.model.work import WORK_KIND
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

@@ -10,12 +10,11 @@ from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._io.ioutil.internals import missing_safeguards
 from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
 from pyswarm.errors import Cancelled
+from pyswarm.model.format_gates import HEALTH_FORMAT
 from pyswarm.model.problems import KINDS
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
-
-HEALTH_FORMAT = 5  # a client computes the health of a server from an earlier release itself
 
 
 async def health(cluster: Cluster) -> Health:

@@ -54,8 +54,9 @@ from pyswarm.errors import (
     exception_text,
 )
 from pyswarm.model import Resource, Service, replace
+from pyswarm.model.custom_objects.object_codec import encode_status
+from pyswarm.model.format_gates import OWNERSHIP_FORMAT, RELEASES_FORMAT
 from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
-from pyswarm.model.object_codec import encode_status
 from pyswarm.model.object_names import key_of, name_key
 from pyswarm.model.parse import parse_duration
 
@@ -69,7 +70,6 @@ BATCH_S = 0.02  # how long an outcome waits for further outcomes, so that they s
 REQUEUE_MIN_S = 0.01  # without a pause, a loop of calls would fill a core and stop virtual time
 RETRY_S = 0.5  # the pause after a request that found no leader
 
-OWNERSHIP_FORMAT = 11  # from this format on, a server can tell what a finalizer has created
 
 SHARED_HINT = (
     "it is removed with its owner: create it through cluster.without_owner(), or give each object "
@@ -278,7 +278,7 @@ async def _retry_while_unavailable(
 
 async def _set_finalizer(requests: ObjectRequests, options: ControllerOptions[Any]) -> None:
     """Tell the swarm whether this controller has a finalizer."""
-    knows_versions = requests._backend.peer_format >= core.objects.RELEASES_FORMAT
+    knows_versions = requests._backend.peer_format >= RELEASES_FORMAT
     version = (options.version,) if knows_versions else ()
     await requests._set_finalizer(options.objects.kind, options.finalize is not None, *version)
 
@@ -344,7 +344,7 @@ class _ActiveController(Generic[S]):
     async def _check_may_remove(self) -> None:
         """Raise ``FailedPrecondition`` if removed objects need another controller's finalizer."""
         options = self._options
-        if options.finalize is not None or self._backend.peer_format < core.objects.RELEASES_FORMAT:
+        if options.finalize is not None or self._backend.peer_format < RELEASES_FORMAT:
             return
         if await self._requests._finalizer_version(options.objects.kind) >= options.version:
             # The advice is in the message, because `error` and health checks omit hints.
@@ -621,7 +621,7 @@ class Controller(Singleton):
 
     async def _run_until_outranked(self, lease: Lease) -> None:
         locks = lease._locks
-        knows_ranks = self._backend.peer_format >= core.objects.RELEASES_FORMAT
+        knows_ranks = self._backend.peer_format >= RELEASES_FORMAT
 
         async def yield_when_outranked() -> None:
             await _retry_while_unavailable(locks._wait_outranked, self.name, self._rank)
@@ -649,7 +649,7 @@ class Controller(Singleton):
         requests, options = ObjectRequests(self._backend), self._options
         if options.finalize is not None:
             await _set_finalizer(requests, options)
-        elif self._backend.peer_format >= core.objects.RELEASES_FORMAT:
+        elif self._backend.peer_format >= RELEASES_FORMAT:
             queue = await unfenced_locks(self._cluster).list(self.name)
             self._has_met_finalizer = any(lock.rank > self._rank for lock in queue)
 

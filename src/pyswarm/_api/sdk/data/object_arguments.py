@@ -6,14 +6,13 @@ import sys
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend
-from pyswarm._api.sdk.object_requests import EXPIRY_FORMAT, require_current_daemon
+from pyswarm._api.sdk.object_requests import require_current_daemon
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Resource
+from pyswarm.model.format_gates import EXPIRY_FORMAT, KEYS_FORMAT, RELEASES_FORMAT
 from pyswarm.model.limits import check_ttl
-from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import PERMANENT
 
@@ -113,7 +112,7 @@ def _earlier_arguments(
         return version, expiry.ttl
     if version == stored_version == 1:
         return ()
-    require_current_daemon(backend, f"version {version} of a class", core.objects.RELEASES_FORMAT)
+    require_current_daemon(backend, f"version {version} of a class", RELEASES_FORMAT)
     return (version,)
 
 

@@ -36,8 +36,8 @@ from pyswarm.errors import (
     UndecodableObject,
 )
 from pyswarm.model import Resource
-from pyswarm.model.immutable import is_immutable
-from pyswarm.model.object_codec import ObjectCodec, decode_status
+from pyswarm.model.custom_objects.immutable import is_immutable
+from pyswarm.model.custom_objects.object_codec import ObjectCodec, decode_status
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.serializable import Json
 

@@ -39,10 +39,11 @@ from pyswarm._base.document.place import check_not_octal
 from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, PermissionDenied
 from pyswarm.model import Resource
-from pyswarm.model.converters import dumps
-from pyswarm.model.object_codec import TYPES_KEY, plain_json, serialize_tagged
-from pyswarm.model.object_names import KEYS_FORMAT, name_key, shown_name
-from pyswarm.model.round_trip import ConversionError
+from pyswarm.model.custom_objects.converters import dumps
+from pyswarm.model.custom_objects.object_codec import TYPES_KEY, plain_json, serialize_tagged
+from pyswarm.model.custom_objects.round_trip import ConversionError
+from pyswarm.model.format_gates import KEYS_FORMAT
+from pyswarm.model.object_names import name_key, shown_name
 from pyswarm.model.value import INT_MAX
 
 OUTPUT_FIELDS = (

@@ -1,9 +1,9 @@
 """Keeps the type tags of a spec while a person edits its JSON, without the application's classes.
 
 A printed object has its plain ``spec``, and beside it ``types``: a tree that follows the spec down
-to each value with a tag (:mod:`pyswarm.model.type_tags`). Every node has a checksum of its value.
-That shows which values are unchanged, and so keep their tags, even if they have moved within their
-list or mapping. An edited value keeps its tag if the tag still fits.
+to each value with a tag (:mod:`pyswarm.model.custom_objects.type_tags`). Every node has a checksum
+of its value. That shows which values are unchanged, and so keep their tags, even if they have moved
+within their list or mapping. An edited value keeps its tag if the tag still fits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any
 
 from pyswarm._base.document import Place
-from pyswarm.model.converters import (
+from pyswarm.model.custom_objects.converters import (
     MEMBER_TAG,
     ORDER_TAG,
     dumps,
@@ -25,9 +25,9 @@ from pyswarm.model.converters import (
     is_built_in,
     with_order_tag,
 )
-from pyswarm.model.object_codec import TYPES_KEY, parse_tagged
-from pyswarm.model.round_trip import ConversionError
-from pyswarm.model.type_tags import Tagged, class_name, split_tags, untag
+from pyswarm.model.custom_objects.object_codec import TYPES_KEY, parse_tagged
+from pyswarm.model.custom_objects.round_trip import ConversionError
+from pyswarm.model.custom_objects.type_tags import Tagged, class_name, split_tags, untag
 
 Types = dict[str, Any]
 """A node of the tree. It has ``crc32``, and its value's tag as ``type``. A list has ``items``. A

@@ -40,7 +40,6 @@ from pyswarm._api.sdk.leases.callbacks import arguments_for
 from pyswarm._api.sdk.leases.holds import Claim, Holds
 from pyswarm._api.sdk.leases.locks import RETRY_S
 from pyswarm._api.sdk.object_requests import (
-    EXPIRY_FORMAT,
     ObjectRequests,
     ObjectUpdates,
     case_option,
@@ -79,12 +78,18 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Resource
-from pyswarm.model.immutable import is_immutable
-from pyswarm.model.known_fields import known_fields
+from pyswarm.model.custom_objects.immutable import is_immutable
+from pyswarm.model.custom_objects.known_fields import known_fields
+from pyswarm.model.custom_objects.object_codec import (
+    ObjectCodec,
+    StoredForm,
+    decode_status,
+    plain_json,
+)
+from pyswarm.model.format_gates import EXPIRY_FORMAT, KEYS_FORMAT, RELEASES_FORMAT, REMOVALS_FORMAT
 from pyswarm.model.labels import LabelFilter
-from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.model.object_names import KEYS_FORMAT, key_of, name_key, shown_name
+from pyswarm.model.object_names import key_of, name_key, shown_name
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json, to_json
 from pyswarm.model.strings import printable
@@ -618,7 +623,7 @@ class Objects(ApiObject, Generic[S]):
         ``AlreadyExists`` if the name belongs to an object that is not held.
         """
         timeout = optional_timeout(timeout)
-        require_current_daemon(self._backend, "hold()", core.objects.RELEASES_FORMAT)
+        require_current_daemon(self._backend, "hold()", RELEASES_FORMAT)
         seconds = parse_duration(ttl)
         core.locks.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
@@ -774,7 +779,7 @@ class Objects(ApiObject, Generic[S]):
         name = self._name_to_write(name)
         if if_version is None:
             # An object seems expired while its renewal is committed, so only the leader can tell.
-            is_known = self._backend.peer_format >= core.objects.REMOVALS_FORMAT
+            is_known = self._backend.peer_format >= REMOVALS_FORMAT
             handle = await self._get(name, False, **({"expired": True} if is_known else {}))
             await handle.remove()
             return
@@ -889,7 +894,7 @@ class Objects(ApiObject, Generic[S]):
         """
         if stale:
             require_current_daemon(self._backend, "a stale cache")
-        require_current_daemon(self._backend, "cache()", core.objects.RELEASES_FORMAT)
+        require_current_daemon(self._backend, "cache()", RELEASES_FORMAT)
         block = self._cache(self._filter(label, prefix=prefix), timeout, stale)
         return limited_block(self._backend, "Cache", block)
 

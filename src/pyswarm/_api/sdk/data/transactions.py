@@ -18,12 +18,7 @@ from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.data.object_arguments import KEEP, UNCHANGED, requested_expiry
 from pyswarm._api.sdk.data.objects import ObjectHandle, Objects, S
 from pyswarm._api.sdk.handles import CHANGE_ATTEMPTS, Handle
-from pyswarm._api.sdk.object_requests import (
-    EXPIRY_FORMAT,
-    check_not_worker,
-    has_format,
-    register_finalizers,
-)
+from pyswarm._api.sdk.object_requests import check_not_worker, has_format, register_finalizers
 from pyswarm._api.sdk.operations import ApiObject, writes
 from pyswarm._api.sdk.options import NetworkOptions
 from pyswarm._api.sdk.sources import Source, read_payload, resolved_in_caller
@@ -43,7 +38,8 @@ from pyswarm.errors import (
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed
-from pyswarm.model.formats import JOB_SETTINGS_FORMAT, needs_newer_release
+from pyswarm.model.format_gates import EXPIRY_FORMAT, JOB_SETTINGS_FORMAT
+from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.keyword_rules import uploaded_code
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.strings import trimmed

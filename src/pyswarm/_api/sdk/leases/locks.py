@@ -39,6 +39,7 @@ from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import Cancelled, DeadlineExceeded, LeaseLost, SwarmError, Unavailable
 from pyswarm.model import Lock
+from pyswarm.model.format_gates import RELEASES_FORMAT, WORK_FORMAT
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import (
     AcquireLock,
@@ -48,7 +49,7 @@ from pyswarm.model.requests import (
     RenewLock,
     RequestScope,
 )
-from pyswarm.model.work import WORK_FORMAT, WorkRecord
+from pyswarm.model.work import WorkRecord
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -161,7 +162,7 @@ class Locks(ApiObject, target="locks"):
         if rank:
             # A node that has just started may not know the format yet.
             await self._store_backend.barrier()
-            rank = rank if has_format(self._store_backend, core.objects.RELEASES_FORMAT) else 0
+            rank = rank if has_format(self._store_backend, RELEASES_FORMAT) else 0
         is_singleton = is_singleton and has_format(self._store_backend, WORK_FORMAT)
         node_id = self._store_backend.node_id
         body = AcquireLock(id, name, ttl, node_id, pid, wait, limit, rank, partitions, is_singleton)
@@ -618,7 +619,7 @@ async def _join_queue(lease: Lease, rank: int, partitions: int, *, wait: bool) -
         options["limit"] = lease._limit
     if _overdue_of(lease) is not None:
         options["is_singleton"] = True
-    if rank and lease._backend.peer_format >= core.objects.RELEASES_FORMAT:
+    if rank and lease._backend.peer_format >= RELEASES_FORMAT:
         options["rank"] = rank
     if partitions:
         options["partitions"] = partitions

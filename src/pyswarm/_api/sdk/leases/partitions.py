@@ -28,9 +28,9 @@ from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import SwarmError
 from pyswarm.model import Lock
+from pyswarm.model.format_gates import WORK_FORMAT
 from pyswarm.model.limits import LOCK_QUEUE
 from pyswarm.model.requests import Fence
-from pyswarm.model.work import WORK_FORMAT
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

@@ -39,8 +39,8 @@ from pyswarm.errors import (
     Unavailable,
     exception_text,
 )
+from pyswarm.model.format_gates import WORK_FORMAT
 from pyswarm.model.limits import truncated
-from pyswarm.model.work import WORK_FORMAT
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

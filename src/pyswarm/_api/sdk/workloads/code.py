@@ -29,9 +29,8 @@ from pyswarm.errors import (
     ResourceExhausted,
     shown,
 )
-from pyswarm.model.code import CODE_FORMAT, KEEP_S, is_part_name
-
-QUIET_UPLOAD_FORMAT = 10  # earlier servers lack `_create_part`, and send each part back
+from pyswarm.model.code import KEEP_S, is_part_name
+from pyswarm.model.format_gates import CODE_FORMAT, QUIET_UPLOAD_FORMAT
 
 RENEWED = "pyswarm.renewed"
 """A label whose change renews a part. Its length is fixed, so a full state quota allows that."""

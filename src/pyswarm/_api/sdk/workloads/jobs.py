@@ -57,10 +57,11 @@ from pyswarm.model import Lock, NodeState, SecretReference, SecretSpec, ServiceS
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.commands import program_words
+from pyswarm.model.format_gates import ONE_COMMIT_FORMAT, POLICIES_FORMAT
 from pyswarm.model.functions import RUNNER, function_name
 from pyswarm.model.limits import KEEP_OUTPUT, KIB, Limit
 from pyswarm.model.parse import parse_bytes
-from pyswarm.model.policies import AFFINITIES, POLICIES_FORMAT, affinities_label
+from pyswarm.model.policies import AFFINITIES, affinities_label
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import (
     AcquireLock,
@@ -85,7 +86,6 @@ T = TypeVar("T")
 LEASE_S = 30.0
 """How long a job outlives a caller that has died. It is long enough for several elections."""
 
-ONE_COMMIT_FORMAT = 4  # the format that can acquire a lock and create a job in one request
 
 ARGUMENT_BYTES = Limit(
     "bytes in the arguments of a call", 128 * KIB, "store the data elsewhere and pass its location"

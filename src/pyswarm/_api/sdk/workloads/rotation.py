@@ -46,6 +46,7 @@ from pyswarm.model import (
     UpdateState,
 )
 from pyswarm.model.deferred_updates import is_update_deferred
+from pyswarm.model.format_gates import KEPT_RUNS_FORMAT, RETIRING_FORMAT, ROTATIONS_FORMAT
 from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.mistakes import Mistake
@@ -68,9 +69,6 @@ from pyswarm.model.strings import printable_lines, trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader
-
-RETIRING_FORMAT = 9  # in earlier formats, a removed version cannot return
-KEPT_RUNS_FORMAT = 10  # in earlier formats, every update of a job starts a run
 
 
 def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
@@ -138,7 +136,7 @@ async def _create_versions(
     )
     create: Any = CreateSecret if kind == "secret" else CreateConfig
     is_own = supports(backend, "own_store")
-    can_record = not is_own or has_format(backend, core.rotations.ROTATIONS_FORMAT)
+    can_record = not is_own or has_format(backend, ROTATIONS_FORMAT)
     requests: dict[str, Any] = {}
     for (versions, next_name), sealed in zip(found, payloads.values(), strict=True):
         spec = versions[0].spec

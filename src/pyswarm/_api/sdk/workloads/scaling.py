@@ -55,15 +55,15 @@ from pyswarm.errors import (
     exception_text,
 )
 from pyswarm.model import Lock, Replicated
+from pyswarm.model.format_gates import AUTOSCALING_FORMAT, WORK_FORMAT
 from pyswarm.model.limits import truncated
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import UpdateService
-from pyswarm.model.work import WHOLE, WORK_FORMAT
+from pyswarm.model.work import WHOLE
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
-AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
 
 FINISH_S = 5.0  # how long the end of the block waits for a change that has been sent
 

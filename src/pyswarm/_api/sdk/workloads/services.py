@@ -67,6 +67,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.build import ServiceOptions, service_spec
 from pyswarm.model.change import REFERENCE_REMOVALS, ServiceChanges, changed, edited_networks
+from pyswarm.model.format_gates import LEADER_SCALES_FORMAT
 from pyswarm.model.images import HOST_IMAGE
 from pyswarm.model.keyword_rules import named_tasks
 from pyswarm.model.limits import check_keywords
@@ -88,8 +89,6 @@ from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader, Store
-
-LEADER_SCALES_FORMAT = 10  # from this format on, the leader can set a count without a conflict
 
 
 async def _prepare_scale(service: object, arguments: dict[str, Any]) -> None:

@@ -44,7 +44,6 @@ from pyswarm._api.sdk.workloads.deployment import (
 )
 from pyswarm._api.sdk.workloads.last_lines import outcomes_with_last_lines
 from pyswarm._api.sdk.workloads.mistakes import log_mistakes
-from pyswarm._api.sdk.workloads.scaling import AUTOSCALING_FORMAT
 from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._base.arguments import check_type
@@ -72,6 +71,7 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.model import Config, Network, Secret, Service
+from pyswarm.model.format_gates import AUTOSCALING_FORMAT
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,

@@ -28,13 +28,13 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Node, NodeState, Task, TaskState
 from pyswarm.model.commands import program_words
+from pyswarm.model.format_gates import COMMANDS_FORMAT
 from pyswarm.model.formats import format_of
 from pyswarm.model.limits import KIB, Limit, invalid_string
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store
 
-COMMANDS_FORMAT = 9  # the first format whose nodes run commands for a manager
 
 COMMAND_BYTES = Limit("bytes in a command", 128 * KIB, "pass the data in a config")
 """Linux has the same limit for a single argument."""

@@ -23,10 +23,10 @@ from pyswarm._core.node.base.plugins import ADMISSION, missing_plugins, plugin_n
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, UndecodableObject
 from pyswarm.model import Labels, Network, Node, ResourceSpec, Service, ServiceSpec, Task, replace
-from pyswarm.model.kinds import check_kind
+from pyswarm.model.custom_objects.kinds import check_kind
+from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
 from pyswarm.model.labels import no_labels
 from pyswarm.model.limits import truncated
-from pyswarm.model.object_codec import ObjectCodec, StoredForm
 from pyswarm.model.object_names import full_name
 
 ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in the caller's error

@@ -24,8 +24,7 @@ import attrs
 from pyswarm._base.machine import Reason
 from pyswarm._core.store import Store, Transaction
 from pyswarm.model import Swarm, replace
-
-HISTORY_FORMAT = 6
+from pyswarm.model.format_gates import HISTORY_FORMAT
 
 MARKS_MAX = 64
 """The number of leaders that a state remembers. Each takes about 20 bytes."""

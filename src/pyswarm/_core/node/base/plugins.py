@@ -17,11 +17,11 @@ from functools import partial
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.model import Node, Role, Swarm
+from pyswarm.model.format_gates import PLUGINS_FORMAT
 from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
 from pyswarm.scheduler.policy import MakeScheduler
 
 PLUGINS_LABEL = "pyswarm.plugins"
-PLUGINS_FORMAT = 3  # the format that introduced ``Swarm.plugins``
 ADMISSION, FILTER, STRATEGY, IPAM = "admission:", "filter:", "strategy:", "ipam:"
 SECRET_DRIVER = "secret-driver:"
 

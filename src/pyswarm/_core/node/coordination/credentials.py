@@ -18,8 +18,8 @@ from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, shown
 from pyswarm.model import Grants, Resource, ResourceSpec, replace
+from pyswarm.model.format_gates import KEYS_FORMAT
 from pyswarm.model.limits import CREDENTIALS
-from pyswarm.model.object_names import KEYS_FORMAT
 from pyswarm.model.requests import CreateCredential, RemoveCredential
 from pyswarm.model.wire import packed, unpacked
 

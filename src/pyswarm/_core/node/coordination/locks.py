@@ -23,6 +23,7 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, LeaseLost, NotFound, shown
 from pyswarm.model import Lock, replace
+from pyswarm.model.format_gates import TOKEN_FLOOR_FORMAT
 from pyswarm.model.limits import (
     LOCK_NAME_CHARACTERS,
     LOCK_QUEUE,
@@ -58,7 +59,6 @@ TTL_MIN_S = 0.5
 ERROR_CHARACTERS_MAX = 1024
 """The maximum length of a singleton's error message in an event."""
 
-TOKEN_FLOOR_FORMAT = 5  # the format that introduced `Swarm.token_floor`
 
 RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease or an object's ``ttl``. Events and watches do not

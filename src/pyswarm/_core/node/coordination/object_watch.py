@@ -32,6 +32,7 @@ from pyswarm._core.store.clock_steps import time_fields
 from pyswarm._core.store.indexes import OWNABLE_KINDS
 from pyswarm.errors import Compacted
 from pyswarm.model import Resource, TaskState, replace
+from pyswarm.model.format_gates import STAMPS_FORMAT
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 
 if TYPE_CHECKING:
@@ -48,7 +49,6 @@ of a disk uses the same versions for other commits. They are text because earlie
 pair.
 """
 
-STAMPS_FORMAT = 5  # an earlier manager would take a bookmark with a time for one of another log
 
 Update = tuple[str, Any]
 """One of these pairs, which are plain data so that they can cross the control socket:

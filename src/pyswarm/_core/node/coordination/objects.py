@@ -34,9 +34,12 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, replace
 from pyswarm.model.code import has_code
+from pyswarm.model.custom_objects.kinds import (
+    RESERVED_PREFIX as RESERVED_PREFIX,
+    check_kind as check_kind,
+)
+from pyswarm.model.custom_objects.known_fields import can_replace
 from pyswarm.model.formats import check_within
-from pyswarm.model.kinds import RESERVED_PREFIX as RESERVED_PREFIX, check_kind as check_kind
-from pyswarm.model.known_fields import can_replace
 from pyswarm.model.limits import (
     LOCK_NAME_CHARACTERS,
     NAME_CHARACTERS,
@@ -68,8 +71,6 @@ from pyswarm.model.requests import (
 if TYPE_CHECKING:  # clients use this module's checks, and must not load the scheduler
     from pyswarm._core.node.base.context import Context
 
-RELEASES_FORMAT = 5  # the format that introduced versions of classes, and ranks of controllers
-REMOVALS_FORMAT = 9  # from this format on, the leader checks the labels and deadline of a removal
 
 DEADLINE_MAX = 1e11  # in the year 5138; a larger number is probably in milliseconds
 

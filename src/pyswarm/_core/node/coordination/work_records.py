@@ -15,9 +15,10 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.node.coordination.partitions import count_in_use
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import Lock, Resource, ResourceSpec, replace
+from pyswarm.model.format_gates import WORK_FORMAT
 from pyswarm.model.limits import Limit, truncated
 from pyswarm.model.wire import packed, unpacked
-from pyswarm.model.work import WORK_FORMAT, WORK_KIND, WorkFailure, WorkRecord
+from pyswarm.model.work import WORK_KIND, WorkFailure, WorkRecord
 
 RECORDED = "work-recorded"
 """The reason of a record's changes. They are not reported as events, since the lock's are."""

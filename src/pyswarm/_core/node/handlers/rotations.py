@@ -30,9 +30,6 @@ from pyswarm.model.references import (
 )
 from pyswarm.secretstore.rules import version_of
 
-ROTATIONS_FORMAT = 5  # the format that introduced ``predecessors``
-SHORT_NAMES_FORMAT = 8  # earlier nodes do not find a version whose name was shortened
-
 DIGESTS_MAX = 16
 """How many replaced payloads a version remembers: the first, which a stack file is most likely to
 have, and the latest."""

@@ -28,7 +28,7 @@ from pyswarm._core.node.handlers.rotations import (
 )
 from pyswarm._core.node.handlers.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.handlers.update_order import check_rollback_order, check_update_order
-from pyswarm._core.orchestrator.autoscale import REASON_MAX, SCALED_AT_FORMAT
+from pyswarm._core.orchestrator.autoscale import REASON_MAX
 from pyswarm._core.orchestrator.conditions import (
     awaits_approval,
     check_run_may_continue,
@@ -80,7 +80,12 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.change import changed as changed_spec
-from pyswarm.model.formats import JOB_SETTINGS_FORMAT, check_within
+from pyswarm.model.format_gates import (
+    CONSTRAINT_FORMS_FORMAT,
+    JOB_SETTINGS_FORMAT,
+    SCALED_AT_FORMAT,
+)
+from pyswarm.model.formats import check_within
 from pyswarm.model.label_settings import REMOVE_AFTER, fields_from_labels, pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
@@ -565,7 +570,6 @@ def _network_id(reader: Reader, target: str) -> str:
 
 
 # The format that introduced the constraint forms that Docker Swarm lacks.
-CONSTRAINT_FORMS_FORMAT = 2
 
 
 def check_constraints(view: Reader, spec: ServiceSpec) -> None:

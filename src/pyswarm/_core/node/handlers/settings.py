@@ -9,8 +9,9 @@ from pyswarm._core.node.handlers.lookup import check_version
 from pyswarm._core.store import Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import SealingKey, Swarm, replace
+from pyswarm.model.format_gates import DELEGATION_FORMAT
 from pyswarm.model.requests import UpdateSwarm
-from pyswarm.model.trust import DELEGATION_FORMAT, has_external_certificates
+from pyswarm.model.trust import has_external_certificates
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.secretstore.sealer import KEY_BYTES
 

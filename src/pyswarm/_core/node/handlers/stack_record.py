@@ -14,7 +14,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.model import Resource, ResourceSpec, replace
-from pyswarm.model.kinds import STACK_RECORD
+from pyswarm.model.custom_objects.kinds import STACK_RECORD
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.requests import Step, Together
 from pyswarm.model.wire import packed, unpacked

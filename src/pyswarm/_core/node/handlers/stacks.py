@@ -20,7 +20,6 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm._core.node.handlers.rotations import (
-    SHORT_NAMES_FORMAT,
     Payload as Payload,
     first_name,
     has_replaced,
@@ -39,6 +38,7 @@ from pyswarm.errors import NotFound
 from pyswarm.model import Config, Network, Sealed, Secret, Service, ServiceSpec, TaskSpec
 from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.differences import Difference, differences
+from pyswarm.model.format_gates import SHORT_NAMES_FORMAT
 from pyswarm.model.references import (
     Reference,
     names_in,

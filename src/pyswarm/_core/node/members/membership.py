@@ -24,14 +24,13 @@ from typing import TypeVar
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.history import with_replaced_epochs
 from pyswarm._core.node.base.plugins import plugins_of, plugins_to_record
-from pyswarm._core.node.coordination.locks import TOKEN_FLOOR_FORMAT
 from pyswarm._core.node.handlers.nodes import drop_replica
 from pyswarm._core.node.members.upgrade import is_older_manager
-from pyswarm._core.node.members.voters import REPLICAS_FORMAT
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Change, Reader, Transaction
 from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model import ManagerStatus, Node, NodeState, Role, replace
+from pyswarm.model.format_gates import REPLICAS_FORMAT, TOKEN_FLOOR_FORMAT
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import UpdateNode

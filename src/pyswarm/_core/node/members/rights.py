@@ -20,8 +20,9 @@ from pyswarm._core.node.handlers.nodes import still_needed
 from pyswarm._core.store import Transaction
 from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.model import Demotion, Identity, Node, Role, Swarm, replace
+from pyswarm.model.format_gates import DEMOTIONS_FORMAT
 from pyswarm.model.session import Trust
-from pyswarm.model.trust import DEMOTIONS_FORMAT, has_external_certificates
+from pyswarm.model.trust import has_external_certificates
 
 DEMOTIONS_MAX = 4_096
 """How many former managers a swarm remembers; the oldest are forgotten first. Each replica that

@@ -30,8 +30,6 @@ from pyswarm.model import Node, NodeState
 from pyswarm.model.replicas import ReplicaPolicy, has_stopped, replica_policy
 from pyswarm.raft import DemoteMember, PromoteMember, Replica, Status
 
-REPLICAS_FORMAT = 4  # the first format in which a leader lets replicas stay without a vote
-
 REPLACE_AFTER_S = 4.0
 """A voter that is silent or stores nothing for this long has failed. A restart or a pause is
 usually shorter, and a spare still has the vote within the 5 s that the manual promises."""

@@ -16,11 +16,9 @@ from pyswarm._core.node.base.calls import Done, has_result
 from pyswarm._core.node.base.lanes import FRAGMENT_BYTES
 from pyswarm._core.store import Store, Transaction
 from pyswarm.errors import SwarmError
+from pyswarm.model.format_gates import EARLY_COMMIT_FORMAT, RESULTS_IN_LOG_FORMAT
 from pyswarm.model.limits import size_of
 from pyswarm.raft import Replica
-
-RESULTS_IN_LOG_FORMAT = 5  # the format from which followers take their results from the log
-EARLY_COMMIT_FORMAT = 6
 
 LEADER_FIRST_KINDS = ("node", "swarm")
 """The kinds that no follower may change before the leader does. The leader consults them outside

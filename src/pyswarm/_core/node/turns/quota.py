@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from pyswarm._core.store import Change, Store, Transaction
 from pyswarm._core.store.sizes import STATE_SIZES, replicas_size
 from pyswarm.errors import ResourceExhausted
-from pyswarm.model.kinds import RESERVED_PREFIX
+from pyswarm.model.custom_objects.kinds import RESERVED_PREFIX
 from pyswarm.model.limits import MIB
 from pyswarm.model.problems import KINDS
 

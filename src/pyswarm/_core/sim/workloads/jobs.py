@@ -23,7 +23,7 @@ from pyswarm._core.sim.workloads.services import (
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import GlobalJob, ReplicatedJob, Service
-from pyswarm.model.formats import JOB_SETTINGS_FORMAT
+from pyswarm.model.format_gates import JOB_SETTINGS_FORMAT
 from pyswarm.model.label_settings import REMOVE_AFTER, SCHEDULE
 from pyswarm.model.requests import RemoveService, RemoveTask, UpdateService
 from pyswarm.model.specs import total_completions

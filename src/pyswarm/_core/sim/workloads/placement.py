@@ -48,7 +48,8 @@ from pyswarm.model import (
     TaskState,
     UpdateOrder,
 )
-from pyswarm.model.draining import DRAIN_ORDER, MOVES_FORMAT
+from pyswarm.model.draining import DRAIN_ORDER
+from pyswarm.model.format_gates import MOVES_FORMAT
 
 NAMES = ("cache", "db", "web", "batch", "agent")
 RACKS = ("1", "2", "3")

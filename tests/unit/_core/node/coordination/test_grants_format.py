@@ -4,7 +4,7 @@ import pytest
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import service_spec
-from pyswarm.model.grants import GRANTS_FORMAT
+from pyswarm.model.format_gates import GRANTS_FORMAT
 from pyswarm.model.requests import CreateCredential, CreateService
 from support import stepped_cluster
 from support.format_versions import Versions

@@ -10,11 +10,11 @@ interrupted.
 from __future__ import annotations
 
 from pyswarm._core.node.members.replacement import predecessors
-from pyswarm._core.node.members.voters import REPLICAS_FORMAT
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.forming import PromotionRequest
 from pyswarm.errors import Unavailable
 from pyswarm.model import Node, Request, Role, replace
+from pyswarm.model.format_gates import REPLICAS_FORMAT
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import RemoveNode, UpdateNode
 

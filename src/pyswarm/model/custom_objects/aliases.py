@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from typing import Any
 
-from pyswarm.model.round_trip import is_model
+from pyswarm.model.custom_objects.round_trip import is_model
 
 
 @lru_cache(maxsize=4096)

@@ -13,7 +13,7 @@ from uuid import UUID
 
 import attrs
 
-from pyswarm.model.round_trip import is_model
+from pyswarm.model.custom_objects.round_trip import is_model
 
 _SINGLE_VALUES = (
     *(NoneType, int, float, str, bytes, Decimal, UUID, PurePath),

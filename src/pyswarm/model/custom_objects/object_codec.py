@@ -2,8 +2,8 @@
 
 Versions of an application share objects during a rolling upgrade. A field that the stored JSON
 lacks gets its default, and a field that the class lacks is ignored, and kept by an update
-(:mod:`pyswarm.model.unknown_fields`). Other changes need a new version of the class, with functions
-that convert the JSON (:mod:`pyswarm.model.kinds`).
+(:mod:`pyswarm.model.custom_objects.unknown_fields`). Other changes need a new version of the class,
+with functions that convert the JSON (:mod:`pyswarm.model.custom_objects.kinds`).
 
 Type tags, if there are any, are stored under the key ``$types``. Earlier releases keep that key as
 an unknown field when they change the data, so the tags come with a checksum of the data that they
@@ -23,24 +23,24 @@ from types import NoneType
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, UndecodableObject, exception_text
-from pyswarm.model.converters import dumps, from_data, to_data
-from pyswarm.model.kinds import Kind, kind_of_class
-from pyswarm.model.object_names import shown_name
-from pyswarm.model.round_trip import (
+from pyswarm.model.custom_objects.converters import dumps, from_data, to_data
+from pyswarm.model.custom_objects.kinds import Kind, kind_of_class
+from pyswarm.model.custom_objects.round_trip import (
     ConversionError,
     call_at_root,
     call_at_step,
     check_same,
     is_record,
 )
-from pyswarm.model.type_tags import Tagged, join_tags, split_tags, untag
-from pyswarm.model.unknown_fields import (
+from pyswarm.model.custom_objects.type_tags import Tagged, join_tags, split_tags, untag
+from pyswarm.model.custom_objects.unknown_fields import (
     AmbiguousField,
     Part,
     unknown_paths,
     with_preferred_keys,
     with_unknown,
 )
+from pyswarm.model.object_names import shown_name
 
 T = TypeVar("T")
 

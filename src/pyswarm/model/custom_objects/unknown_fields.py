@@ -14,10 +14,10 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from pyswarm.model.aliases import model_keys
-from pyswarm.model.converters import dumps
-from pyswarm.model.round_trip import is_model, is_record
-from pyswarm.model.type_tags import Tagged, split_tags, untag
+from pyswarm.model.custom_objects.aliases import model_keys
+from pyswarm.model.custom_objects.converters import dumps
+from pyswarm.model.custom_objects.round_trip import is_model, is_record
+from pyswarm.model.custom_objects.type_tags import Tagged, split_tags, untag
 
 IDENTITY_FIELDS = ("id", "name", "key")
 """The fields that identify a nested object across a change. The first that fits is used."""

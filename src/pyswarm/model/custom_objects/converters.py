@@ -6,7 +6,7 @@ same type, or rejected with the path of the field. The data never names a class 
 builds only built-in classes and the classes that its own hints declare.
 
 There is a small converter class for each kind of hint. Where a hint admits several classes, the
-converter adds a tag (:mod:`pyswarm.model.type_tags`).
+converter adds a tag (:mod:`pyswarm.model.custom_objects.type_tags`).
 """
 
 from __future__ import annotations
@@ -33,9 +33,8 @@ from uuid import UUID
 import attrs
 
 from pyswarm._base.signatures import read_annotations, read_signature
-from pyswarm.model.aliases import field_name, model_keys
-from pyswarm.model.labels import FrozenDict
-from pyswarm.model.round_trip import (
+from pyswarm.model.custom_objects.aliases import field_name, model_keys
+from pyswarm.model.custom_objects.round_trip import (
     ConversionError,
     call_at_root,
     call_at_step,
@@ -45,9 +44,8 @@ from pyswarm.model.round_trip import (
     real_class,
     secret_hint,
 )
-from pyswarm.model.strings import with_slashes
-from pyswarm.model.type_hints import evaluate, field_hints, substitute
-from pyswarm.model.type_tags import (
+from pyswarm.model.custom_objects.type_hints import evaluate, field_hints, substitute
+from pyswarm.model.custom_objects.type_tags import (
     Tagged,
     class_name,
     split_tags,
@@ -55,6 +53,8 @@ from pyswarm.model.type_tags import (
     with_detail,
     with_detail_tag,
 )
+from pyswarm.model.labels import FrozenDict
+from pyswarm.model.strings import with_slashes
 
 Format = Literal["json", "msgpack"]
 """MessagePack has bytes and keys of any primitive type. In JSON, both become strings."""
@@ -826,7 +826,7 @@ def _union_rank(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int,
 
 
 def outline_of(cls: type, depth: int) -> Any:
-    """Return ``depth`` levels of a class's outline; see :mod:`pyswarm.model.known_fields`."""
+    """Return ``depth`` levels of a class's outline; see :mod:`.known_fields`."""
     return _outline(_converter(cls, "json"), depth)
 
 

@@ -1,9 +1,9 @@
 """Describes the fields of an application's class to a leader that does not have the class.
 
 ``apply`` must keep the stored fields that its caller's class lacks, and only that class can merge
-them (:mod:`pyswarm.model.unknown_fields`). Usually there are none. The request therefore carries
-the class's *outline*, with which the leader confirms that and replaces the spec. An outline is one
-of these JSON values:
+them (:mod:`pyswarm.model.custom_objects.unknown_fields`). Usually there are none. The request
+therefore carries the class's *outline*, with which the leader confirms that and replaces the spec.
+An outline is one of these JSON values:
 
 - ``{"name": outline, ...}``: a record with these fields.
 - ``[outline]``: a list or a mapping, whose values all have this outline.
@@ -16,8 +16,8 @@ import json
 from functools import lru_cache
 from typing import Any
 
-from pyswarm.model.converters import dumps, outline_of
-from pyswarm.model.object_codec import TYPES_KEY
+from pyswarm.model.custom_objects.converters import dumps, outline_of
+from pyswarm.model.custom_objects.object_codec import TYPES_KEY
 
 OUTLINE_CHARACTERS_MAX = 8192  # every request carries one, and the leader parses it
 DEPTH_MAX = 8  # classes may be recursive
