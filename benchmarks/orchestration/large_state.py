@@ -4,7 +4,7 @@
 objects and a fifth as many locks, and changes one service before each probe. ``collector`` stores
 10,000 and 100,000 objects in a node with ``own_process=True``. ``quota`` creates objects of 1 MB or
 200 bytes on a manager with a disk until it is refused, and then rewrites up to 2,000 of them.
-``burst`` writes 128 objects of 1 MiB three times, removes them, and waits for five seconds. Both
+``burst`` writes 128 objects of 1 MiB three times, removes them, and waits for 15 seconds. Both
 run beside an earlier release. Times are CPU time.
 """
 
@@ -126,7 +126,7 @@ async def kept_memory() -> Figures:
             for letter, number in product("xyz", range(128)):
                 await tenants.apply(f"tenant-{number}", Tenant(letter * (MIB - 1024)))
             await tenants.remove_all(prefix="tenant-")
-            await asyncio.sleep(5)
+            await asyncio.sleep(15)
             return {"memory that stays after a burst": resident_mib() - before}
 
 

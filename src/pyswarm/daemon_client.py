@@ -30,14 +30,15 @@ class Daemon(HostMethods, Closeable):
     @classmethod
     @checks_keywords
     def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
-        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable`` if
-        no daemon answers there."""
+        """Connect to the daemon at the control socket ``unix:///path``, or in a state directory.
+        Raises ``Unavailable`` if no daemon answers there."""
         return Startable("Daemon", cls._connected(absolute_url(url)))
 
     @classmethod
     @asynccontextmanager
     async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with opening.as_cluster(Cluster, remote.open_connection(url)) as cluster:
+        connection = remote.open_connection(opening.resolve_state_dir(url))
+        async with opening.as_cluster(Cluster, connection) as cluster:
             daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
             daemon._backend, daemon.cluster = cluster._backend, cluster
             yield daemon

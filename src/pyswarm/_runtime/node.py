@@ -437,7 +437,7 @@ class RunningNode:
                 ):
                     self._bridge = bridge
                     bridge.names, bridge.networks = self.names, self.overlay
-                    bridge.attachments = self.attachments
+                    bridge.attachments, bridge._observe = self.attachments, self.observe
                     bridge.health.guard.faults = self.plugin_faults
                     bridge.health.guard.task_faults = self.task_faults
                     if self.mesh.is_on:

@@ -2,6 +2,7 @@
 
 A chunk stays in memory only until its slice is synced. The file's first record counts the chunks,
 so it is written last, into space that was left for it. The file has a temporary name until then.
+Its header has the salt of its key and is also written last, so nobody can decrypt a partial file.
 
 The descriptor stays open for as long as anything refers to the chunks. A transfer to a follower can
 therefore go on after a newer snapshot has replaced the file.

@@ -114,6 +114,20 @@ async def test_a_large_removal_compacts_the_log_and_releases_memory(
         await upload(cluster, range(16))
         for number in range(removed):
             await cluster.objects(Upload).remove(f"u-{number}")
-        await trio.sleep(1)
+        await trio.sleep(30)
         assert bool(releases) == is_released
         assert not releases or releases[-1] < (16 - removed + 5) * 201 * KIB
+
+
+@pytest.mark.virtual_time
+async def test_an_idle_swarm_forgets_the_objects_that_its_last_commit_removed(monkeypatch):
+    monkeypatch.setattr("pyswarm._core.store.watch.HISTORY_BYTES_MAX", 1024 * KIB)
+    async with one_node() as cluster:
+        await upload(cluster, range(16))
+        await cluster.objects(Upload).remove_all(prefix="u-")
+        store = manager_of(cluster).store
+        assert store._history.compacted < store.version
+        await trio.sleep(30)
+        assert store._history.compacted == store.version
+        await upload(cluster, [1])
+        assert list(await texts(cluster)) == ["u-1"]

@@ -15,6 +15,7 @@ answers its peers, and keeps its former store.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from math import inf
 
 from pyswarm._core.node.base.config import RecoveredLog
 from pyswarm._core.node.base.effects import ReleaseMemory, SaveSnapshot
@@ -39,6 +40,7 @@ REMOVED_BYTES_MIN = 8 * 1024 * 1024
 """A snapshot is also due once this much has been removed, and a third of the state, because the log
 still holds the removed data in memory."""
 
+RELEASE_DELAY_S = 5.0  # the time that watches get to read a large removal before it is forgotten
 SAVE_RETRY_S = 10.0  # the delay before a retry if saving failed, as on a full disk
 DISK_POLL_S = 0.005  # how often a paused snapshot checks whether the disk has caught up
 
@@ -102,12 +104,13 @@ class Snapshots:
         self._out = out
         self._saving: Snapshot | None = None
         self._required_index: int | None = None
-        self._not_before = float("-inf")
+        self._not_before = -inf
         self._checked_index = -1
         self._keep_entries = 0
         self._size = 0  # the size of the last snapshot that this member took
         self._peak_state_bytes = 0  # the largest size of the store since the last snapshot began
         self._follows_removal = False  # whether the next compaction frees removed data
+        self._release_at = inf
         self._begin = begin
         self._stored: StoredChunks | None = None  # the latest snapshot's, until a read fails
         replica._receive_snapshots_into(begin)
@@ -128,6 +131,10 @@ class Snapshots:
     def work(self, store: Store, now: float) -> None:
         """Begin a snapshot if one is due, or encode the next slice."""
         taker = self.taker
+        if now >= self._release_at:
+            self._release_at = inf
+            store.drop_oversized_history()
+            self._out.add(ReleaseMemory())
         if self._stored is not None and self._stored.read_error:
             error, self._stored = self._stored.read_error, None
             self._out.observe("snapshot.failed", "error", index=self.index, error=error)
@@ -202,7 +209,7 @@ class Snapshots:
         self._out.observe("log.compacted", index=index, size_bytes=snapshot.size)
         if self._follows_removal:
             self._follows_removal = False
-            self._out.add(ReleaseMemory())
+            self._release_at = now + RELEASE_DELAY_S
 
     def on_restore(self, snapshot: Snapshot) -> None:
         """Note that the leader's snapshot replaces the whole store."""

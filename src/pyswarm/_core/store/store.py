@@ -196,6 +196,10 @@ class Store(Reader):
             self.state_bytes += ITEM_BYTES * len(objects)
         self._find_swarm()
 
+    def drop_oversized_history(self) -> None:
+        """Free the objects of a very large last commit, once the watches have had time for it."""
+        self._history.drop_oversized()
+
     def restored(self, version: int, stamp: float) -> None:
         """Set the version and the stamp of a restored store; for :class:`SnapshotReader`."""
         self.version = version

@@ -79,15 +79,21 @@ class CommitHistory:
         self._bytes_of.append(retained_size(commit.changes))
         self._size += len(commit.changes)
         if self._size > self.changes_max or self._bytes > HISTORY_BYTES_MAX:
-            self._trim()
+            self._trim(self.changes_max)
         if self._size > RECENT_CHANGES and abs(commit.stamp - self._packed_at) >= PACK_EVERY_S:
             self._pack(commit.stamp)
         for wake in tuple(self._wakes.values()):
             wake()
 
-    def _trim(self) -> None:
+    def drop_oversized(self) -> None:
+        """Drop the newest commit, and so all, if it exceeds the limit by itself. The next commit
+        would do the same, but an idle swarm has none."""
+        if self._first < len(self._commits) and self._bytes_of[-1] > HISTORY_BYTES_MAX:
+            self._trim(changes_max=0)
+
+    def _trim(self, changes_max: int) -> None:
         commits = self._commits
-        while self._size > self.changes_max or self._bytes > HISTORY_BYTES_MAX:
+        while self._size > changes_max or self._bytes > HISTORY_BYTES_MAX:
             oldest, self._first = self._first, self._first + 1
             commits[oldest] = None  # frees its objects at once
             self._bytes -= self._bytes_of[oldest] if self._first < len(commits) else 0

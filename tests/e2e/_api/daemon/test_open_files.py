@@ -9,8 +9,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 
 from pyswarm import Cluster, Daemon, ResourceExhausted
+from pyswarm._io.ioutil.net.unix_sockets import connect_unix
 from pyswarm.executors.process.executor import ProcessExecutor
 from support.swarms import WAIT_S, one_node, until
 
@@ -59,6 +61,38 @@ async def test_followers_and_clients_leave_files_for_a_job(tmp_path):
             for _ in range(384):
                 await stack.enter_async_context(Cluster.connect(socket))
         assert (await cluster.run(["echo", "result"])).stdout == "result\n"
+
+
+async def test_tasks_wait_before_they_take_the_files_of_the_nodes_disk(tmp_path):
+    async with daemon_with(64, 64, tmp_path) as (_, socket), Cluster.connect(socket) as cluster:
+        many = await cluster.services.create(
+            "many", command=["sleep", "600"], replicas=64, stop_grace_period=0.1
+        )
+
+        async def is_told():
+            return any("limit of 64 open files" in task.err for task in await many.tasks())
+
+        await until(is_told)
+        assert (await cluster.status()).limits_reached["open files"]
+        async with Daemon.connect(tmp_path):  # a state directory stands for its socket
+            await many.remove()
+        assert (await cluster.run(["echo", "result"])).stdout == "result\n"
+
+
+async def test_a_client_waits_while_the_backlog_of_a_socket_is_full(tmp_path):
+    with trio.socket.socket(trio.socket.AF_UNIX) as listener:
+        await listener.bind(path := str(tmp_path / "s"))
+        listener.listen(0)
+        async with await connect_unix(path), trio.open_nursery() as nursery:
+
+            async def connect():
+                async with await connect_unix(path) as stream:
+                    await stream.send_all(b"second")
+
+            nursery.start_soon(connect)
+            await trio.testing.wait_all_tasks_blocked()
+            with (await listener.accept())[0], (await listener.accept())[0] as second:
+                assert await second.recv(9) == b"second"
 
 
 async def test_the_processes_of_many_tasks_start_in_turns(monkeypatch):

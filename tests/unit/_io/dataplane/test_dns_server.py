@@ -352,6 +352,20 @@ async def test_a_slow_answer_does_not_delay_the_next_one_of_a_tcp_connection() -
         nursery.cancel_scope.cancel()
 
 
+async def test_a_name_of_the_swarm_does_not_wait_a_pass_for_each_forwarded_query() -> None:
+    both = sockets()
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.connect(both[0].getsockname())
+        for name in ["a.silent.example"] * 100 + ["web"]:
+            client.send(bytes(DNSRecord.question(name).pack()))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(NameServer(names(), Upstream()).serve, BACK, both)
+            for _ in range(20):
+                await trio.lowlevel.checkpoint()
+            assert b"web" in client.recv(512, socket.MSG_DONTWAIT)
+            nursery.cancel_scope.cancel()
+
+
 class Task:
     """A task's queries for outside names, without sockets so that time can be virtual."""
 

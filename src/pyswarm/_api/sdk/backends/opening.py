@@ -99,7 +99,7 @@ async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
         cluster._closed.set()
 
 
-def _resolve_state_dir(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
+def resolve_state_dir(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
     """Return the control socket of a state directory, and any other address unchanged. A string
     without a slash is the name of a docker context."""
     is_path = isinstance(url, os.PathLike) or (isinstance(url, str) and "/" in url)
@@ -140,7 +140,7 @@ async def _connect(
         )
     from pyswarm._api.sdk.backends import docker, remote
 
-    url = _resolve_state_dir(url)
+    url = resolve_state_dir(url)
     engine = await docker.engine_at(url, certificates)
     if engine is not None:
         async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:

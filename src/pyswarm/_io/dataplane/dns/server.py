@@ -12,6 +12,7 @@ import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import Any
 
 import attrs
@@ -32,6 +33,10 @@ FORWARDED = Limit(
 CONNECTIONS = Limit("TCP connections to a node's DNS server", 1024, "close idle connections")
 QUERY_RATE = Limit("DNS queries of a task in one second", 5000, "cache answers in the task")
 """Further ones wait for the next second: they would take processor time from the node itself."""
+
+READ_BATCH = 64
+"""The datagrams that are read in one pass of the loop. Forwarded queries make each pass slow, and a
+question about the swarm must not wait behind them in the socket's buffer."""
 
 CLIENT_TIMEOUT_S = 10.0  # the timeout for a TCP client to send a question or to read its answer
 ACCEPT_PAUSE_S = 0.1  # the pause in accepting clients when the process can open no more files
@@ -92,12 +97,12 @@ class NameServer:
             self._cache[key] = reply[2:]
         return reply
 
-    def _next_rotation(self, asker: DnsClient, question: DnsQuestion, count: int) -> int:
+    def _next_rotation(self, asker: DnsClient, question: DnsQuestion, size: int) -> int:
         """Return the record to begin with. Each comes first once in a round, and the rounds are
         shuffled, because clients that ask in a regular pattern would always get the same one."""
         remaining = self._rotations.setdefault((asker, question.name.lower(), question.kind), [])
         if not remaining:
-            remaining += self._random.sample(range(count), count)
+            remaining += self._random.sample(range(size), size)
         return remaining.pop()
 
     async def serve(
@@ -112,8 +117,12 @@ class NameServer:
             for sock in sockets:
                 fork.close_on_fork(sock).setblocking(False)
                 enlarge_receive_buffer(sock)
-                serve = self._serve_udp if sock.type == socket.SOCK_DGRAM else self._accept_tcp
-                nursery.start_soon(serve, state, trio.socket.from_stdlib_socket(sock))
+                if sock.type == socket.SOCK_DGRAM:
+                    nursery.start_soon(self._serve_udp, state, sock)
+                else:
+                    nursery.start_soon(
+                        self._accept_tcp, state, trio.socket.from_stdlib_socket(sock)
+                    )
 
     def _is_internal(self, client: DnsClient) -> bool:
         """Return whether all of the client's networks are internal. A network that is not in the
@@ -126,13 +135,18 @@ class NameServer:
 
     # -- UDP
 
-    async def _serve_udp(self, state: _ClientState, sock: trio.socket.SocketType) -> None:
+    async def _serve_udp(self, state: _ClientState, sock: socket.socket) -> None:
         second, question_count = 0, 0
         with sock:
             async with trio.open_nursery() as nursery:
-                while True:
+                for attempt in count():
+                    if attempt % READ_BATCH == 0:
+                        await trio.lowlevel.checkpoint()
                     try:
-                        data, address = await sock.recvfrom(messages.QUESTION_BYTES_MAX + 1)
+                        data, address = sock.recvfrom(messages.QUESTION_BYTES_MAX + 1)
+                    except BlockingIOError:
+                        await trio.lowlevel.wait_readable(sock)
+                        continue
                     except OSError:
                         continue  # an earlier client is gone
                     now = int(trio.current_time())
@@ -145,14 +159,14 @@ class NameServer:
                         nursery.start_soon(self._forward_datagram, state, sock, data, address)
                     elif reply:
                         with suppress(OSError):
-                            await sock.sendto(reply, address)
+                            sock.sendto(reply, address)
 
     async def _forward_datagram(
-        self, state: _ClientState, sock: trio.socket.SocketType, data: bytes, address: Any
+        self, state: _ClientState, sock: socket.socket, data: bytes, address: Any
     ) -> None:
         reply = await self._forward(state, data, by_tcp=False)
         with suppress(OSError):
-            await sock.sendto(reply, address)
+            sock.sendto(reply, address)
 
     async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
         state.is_internal = state.is_internal or self._is_internal(state.client)

@@ -24,6 +24,7 @@ if sys.platform != "win32":
 OPEN_MAX = 10_240  # macOS allows this many where its hard limit is "unlimited", see setrlimit(2)
 
 RESERVED_SHARE = 8  # one in so many files is kept for the node's disk, its peers and new tasks
+DISK_FILES_MIN = 16  # a snapshot, a log segment and a few clients, besides a start in progress
 
 
 class _LimitState:
@@ -99,9 +100,21 @@ def is_half_of_reserve_used(open_fd: int) -> bool:
     return estimate_free(open_fd) <= reserve() // 2
 
 
+def has_files_for_task() -> bool:
+    """Return whether another task may start. Tasks may use more of the reserve than connections,
+    but a manager that cannot open its log's next file could not even remove them again."""
+    kept = max(reserve() // 4, DISK_FILES_MIN)
+    try:
+        descriptor = os.open(os.devnull, os.O_RDONLY)
+    except OSError:
+        return False
+    os.close(descriptor)
+    return soft_limit() - descriptor > kept  # a new descriptor gets the lowest free number
+
+
 def shortage() -> Limit:
     """Return the limit to report when only the reserve is left."""
-    hint = "close some logs or connections, or raise the node's limit, as with `ulimit -n`"
+    hint = "end some logs, connections or tasks, or raise the node's limit, as with `ulimit -n`"
     return Limit("open files", soft_limit(), hint)
 
 

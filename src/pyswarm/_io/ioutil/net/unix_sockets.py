@@ -7,11 +7,12 @@ everything else uses the real path, and a cleaner of temporary files cannot brea
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import trio
 
@@ -19,6 +20,7 @@ from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.paths import SOCKET_PATH_BYTES_MAX
 from pyswarm._io.ioutil.platforms import require_unix
 
+BACKLOG_WAIT_S, BACKLOG_RETRY_S = 10.0, 0.1
 _ALIAS_LENGTH = 20  # a directory with a shorter path gains nothing from an alias
 
 
@@ -43,6 +45,14 @@ def socket_address(path: str | os.PathLike[str]) -> Iterator[str]:
 
 
 async def connect_unix(path: str | os.PathLike[str]) -> trio.SocketStream:
-    """Connect to the socket at ``path``. Raises ``OSError``."""
-    with socket_address(path) as address:
-        return await trio.open_unix_socket(address)
+    """Connect to the socket at ``path``, and wait while its backlog is full. Raises ``OSError``."""
+    with socket_address(path) as address, trio.move_on_after(BACKLOG_WAIT_S):
+        while True:
+            stream = await trio.open_unix_socket(address)
+            # Linux answers EAGAIN for a full backlog, which trio takes for a connection.
+            with suppress(OSError):
+                stream.socket.getpeername()
+                return stream
+            stream.socket.close()
+            await trio.sleep(BACKLOG_RETRY_S)
+    raise OSError(errno.EAGAIN, "too many other clients wait to be accepted")
