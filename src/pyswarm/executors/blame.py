@@ -6,6 +6,7 @@ of a read-only disk, can make its node sick (:mod:`pyswarm._core.orchestrator.fa
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -23,20 +24,40 @@ _NEEDS_OF_SPECS = re.compile(
 )
 """Docker and Podman report most of these as internal errors, so only the text tells them apart."""
 
-_FULL_DISK = "no space left on device"  # it can strike while an engine sets up any of those
+_FAULTS_OF_NODES = re.compile(
+    "no space left on device|disk quota exceeded|too many open files|cannot allocate memory"
+    "|logging driver.*(read-only file system|input/output error)"
+)
+"""These can strike while an engine sets up any of those needs. Elsewhere than in the engine's own
+files, a read-only file system may be just where the spec points."""
+
+_ENGINE_DEFAULTS = {"logging driver": "LogConfig", "sysctl": "Sysctls"}
+"""What an engine also sets up for a spec that does not ask for it, with its ``HostConfig`` key."""
+
+_ERRNOS_OF_NODES = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO, errno.EMFILE, errno.ENFILE)
 
 
 @contextmanager
 def explained_by_spec(kind: type[TaskRejected | TaskFailed] = TaskRejected) -> Iterator[None]:
-    """Mark each error of this kind that a check of the spec raises. An ``OSError`` passes."""
+    """Mark each error of this kind that a check of the spec raises. An ``OSError`` passes, and
+    so does an error that stands for a broken disk or a lack of files."""
     try:
         yield
     except kind as error:
-        error.details.update(SPEC_ERROR)
+        cause = error.__context__
+        if not (isinstance(cause, OSError) and cause.errno in _ERRNOS_OF_NODES):
+            error.details.update(SPEC_ERROR)
         raise
 
 
-def details_of_refusal(message: str, status: int) -> Mapping[str, object]:
-    """Return the ``details`` of the error for a container that an engine has refused."""
+def details_of_refusal(
+    message: str, status: int, host_config: Mapping[str, object] | None = None
+) -> Mapping[str, object]:
+    """Return the ``details`` of the error for a container that an engine has refused.
+    ``host_config`` is what the container was created with, if that is known."""
     is_explained = status == HTTPStatus.BAD_REQUEST or _NEEDS_OF_SPECS.search(message)
-    return SPEC_ERROR if is_explained and _FULL_DISK not in message else {}
+    is_default = host_config is not None and any(
+        words in message and not host_config.get(key) for words, key in _ENGINE_DEFAULTS.items()
+    )
+    is_fault_of_node = is_default or _FAULTS_OF_NODES.search(message)
+    return SPEC_ERROR if is_explained and not is_fault_of_node else {}

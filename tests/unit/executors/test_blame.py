@@ -1,10 +1,15 @@
 """Which failed starts the built-in executors put down to the spec, and when they pull early."""
 
+import errno
+from types import SimpleNamespace
+
 import pytest
 
+from pyswarm.errors import TaskRejected
 from pyswarm.executors import ContainerExecutor
-from pyswarm.executors.blame import details_of_refusal
+from pyswarm.executors.blame import details_of_refusal, explained_by_spec
 from pyswarm.executors.guard import ExecutorGuard
+from pyswarm.executors.process.supervised import start_error
 from pyswarm.model import Task, TaskSpec
 
 
@@ -18,10 +23,43 @@ from pyswarm.model import Task, TaskSpec
         (500, "mkdir /var/lib/docker/overlay2/1f-init: read-only file system", False),
         (500, "error creating mount source path '/srv/a': no space left on device", False),
         (500, "failed to create shim task: OCI runtime create failed: cannot fork", False),
+        (500, "error creating mount source path '/srv/a': read-only file system", True),
+        (500, "error creating mount source path '/srv/a': too many open files", False),
+        (500, "failed to initialize logging driver: open 1f.log: read-only file system", False),
     ],
 )
 def test_only_a_need_of_the_spec_explains_an_engines_refusal(status, message, is_explained):
     assert bool(details_of_refusal(message, status)) is is_explained
+
+
+@pytest.mark.parametrize(
+    ("message", "setting"),
+    [
+        ("failed to initialize logging driver: connection refused", "LogConfig"),
+        ("open sysctl net.ipv4.ip_unprivileged_port_start file: permission denied", "Sysctls"),
+    ],
+)
+def test_a_default_of_the_engine_is_no_need_of_the_spec(message, setting):
+    assert details_of_refusal(message, 500, {setting: {"some": "value"}})
+    assert not details_of_refusal(message, 500, {setting: None})
+
+
+@pytest.mark.parametrize(
+    ("number", "is_explained"), [(errno.EINVAL, True), (errno.EROFS, False), (errno.ENOSPC, False)]
+)
+def test_a_fault_of_the_node_during_a_check_of_the_spec_is_not_excused(number, is_explained):
+    with pytest.raises(TaskRejected) as raised, explained_by_spec():
+        try:
+            raise OSError(number, "failed")
+        except OSError:
+            raise TaskRejected("the socket for its grants cannot be made") from None
+    assert bool(raised.value.details) is is_explained
+
+
+@pytest.mark.parametrize(("directory", "is_explained"), [("/srv/app", True), ("/own", False)])
+def test_only_a_directory_of_the_spec_explains_a_failed_start(directory, is_explained):
+    launch = SimpleNamespace(argv=("app",), directory=directory, own_directory="/own")
+    assert bool(start_error(launch, "chdir", errno.ENOENT, "").details) is is_explained
 
 
 class Pulling(ContainerExecutor):

@@ -118,7 +118,7 @@ class TaskContainer:
             state = fields(await self.inspect(), "State")
             implied = (code for end, code in START_ERRORS.items() if refusal.message.endswith(end))
             code = int(state.get("ExitCode") or next(implied, 0))
-            cause = details_of_refusal(refusal.message, refusal.status)
+            cause = details_of_refusal(refusal.message, refusal.status, self.requested_host_config)
             raise TaskFailed(refusal.message, exit_code=code, details=cause) from None
         mounted()
         details = await self._inspect_started()

@@ -432,7 +432,8 @@ def start_error(launch: Launch, step: str, number: int, detail: str) -> TaskFail
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
     reason = describe_step_error(step, number, launch.argv[0], launch.directory, detail)
-    details = SPEC_ERROR if step in STEPS_OF_SPEC else None
+    lacks_own_directory = step == "chdir" and launch.directory == launch.own_directory
+    details = SPEC_ERROR if step in STEPS_OF_SPEC and not lacks_own_directory else None
     return TaskFailed(f"starting container failed: {reason}", exit_code=code, details=details)
 
 
