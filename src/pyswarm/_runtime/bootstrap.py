@@ -723,7 +723,7 @@ async def reopen_disk(
     state_dir: StateDir | Storage | None, options: ReopenOptions
 ) -> tuple[Disk, RecoveredState]:
     """Open the disk. A directory is read in a thread, because a large directory takes seconds."""
-    read = partial(open_disk, state_dir, unlock_key=options.unlock_key)
+    read = partial(open_disk, state_dir, unlock_key=options.unlock_key, in_memory=False)
     if isinstance(state_dir, MemoryDirectory | None):
         return read()
     # A storage may hang, and has no lock that an abandoned thread would keep.

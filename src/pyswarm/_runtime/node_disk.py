@@ -118,10 +118,14 @@ class Disk:
 
     is_lasting = is_persistent  # the name in earlier releases
 
-    def load(self) -> RecoveredState:
+    def load(self, *, in_memory: bool = True) -> RecoveredState:
         """Return the stored state. Blocking; call it once, before anything is written. Raises
         ``MissingFile``, the errors of :meth:`.FileStorage.load`, and ``InvalidArgument`` for a
-        record that is not a node's."""
+        record that is not a node's.
+
+        Without ``in_memory``, the snapshot's chunks stay in their file, and can be read only until
+        the disk is closed.
+        """
         if self._format > FORMAT:
             raise NewerFormat(
                 f"the node's state is in format {self._format}; this version reads up to {FORMAT}",
@@ -143,7 +147,7 @@ class Disk:
                 raise MissingFile("raft")
             storage = self._open_log()
             if isinstance(storage, FileStorage):
-                recovered = storage._load(in_memory=False)
+                recovered = storage._load(in_memory=in_memory)
             else:
                 recovered = storage.load()
             # A Raft member that has written nothing yet has its epoch from the record.
@@ -423,9 +427,10 @@ def open_disk(
     *,
     unlock_key: UnlockKey | None = None,
     entropy: Entropy = system_entropy,
+    in_memory: bool = True,
 ) -> tuple[Disk, RecoveredState]:
     """Open the disk at ``state_dir`` (None: in memory, lost with the process); return it and its
-    contents.
+    contents. For ``in_memory``, see :meth:`Disk.load`.
 
     Blocking, so it may be called in a worker thread. Raises the errors of
     :meth:`FileDirectory.open` and :meth:`FileStorage.load`, after releasing the directory.
@@ -441,7 +446,7 @@ def open_disk(
         directory = KeyValueDirectory(state_dir, unlock_key)
     disk = Disk(directory)
     try:
-        return disk, disk.load()
+        return disk, disk.load(in_memory=in_memory)
     except BaseException:
         if isinstance(directory, FileDirectory):
             directory.close()

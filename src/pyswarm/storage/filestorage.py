@@ -191,6 +191,7 @@ class FileStorage:
         being saved is abandoned."""
         for slices in list(self._saving.values()):
             slices.close()
+        self._snapshots.close()
         self._wal.close()
 
     # -- on the disk's thread

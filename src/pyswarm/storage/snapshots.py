@@ -10,6 +10,7 @@ import contextlib
 import re
 from collections.abc import Generator, Sequence
 from pathlib import Path
+from weakref import WeakSet
 
 import attrs
 
@@ -44,6 +45,7 @@ class SnapshotFiles:
     identity: Identity
     ring: KeyRing | None
     files: Files
+    _open: WeakSet[SnapshotFile] = attrs.field(factory=WeakSet, init=False, eq=False, repr=False)
 
     def read(self, index: int, term: int, *, in_memory: bool = True) -> tuple[Snapshot, int]:
         """Return the snapshot, and the id of its data key. Without ``in_memory``, its chunks are
@@ -69,7 +71,8 @@ class SnapshotFiles:
                 raise damaged(name, scan.end, scan.torn)
             snapshot = decode_snapshot(scan.records, name)
         else:
-            snapshot = SnapshotFile(path, codec, self.files).open()
+            self._open.add(file := SnapshotFile(path, codec, self.files))
+            snapshot = file.open()
         if (snapshot.index, snapshot.term) != (index, term):
             raise damaged(name, HEADER_BYTES, "it is another snapshot")
         return snapshot, header.key_id
@@ -84,6 +87,7 @@ class SnapshotFiles:
         tag = head.term if run is None else int.from_bytes(system_entropy(8))
         file = SnapshotFile(path, codec, self.files, SLICE_BYTES, run)
         file.begin(head, self.directory / f"{snapshot_name(head.index, tag)}.tmp")
+        self._open.add(file)
         return file
 
     def save_in_slices(self, snapshot: Snapshot) -> Generator[object, None, int]:
@@ -109,6 +113,12 @@ class SnapshotFiles:
         key_id = self.ring.current_id if self.ring else 0
         is_own = file.is_new and file.path.parent == self.directory
         return is_own and file.codec.header.key_id == key_id
+
+    def close(self) -> None:
+        """Close all files, even if something still refers to their chunks. An open file would keep
+        its space after its removal, and its volume from being unmounted."""
+        for file in list(self._open):
+            file.close()
 
     def remove_partial(self) -> None:
         """Remove the partial files that a crash has left, while no snapshot is being written."""

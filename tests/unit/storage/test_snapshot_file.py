@@ -70,8 +70,17 @@ def test_a_replaced_snapshot_can_be_read_until_its_transfer_ends(tmp_path):
     log = Log(tmp_path)
     log.put(batch(snap=(old := streamed(log))))
     log.put(batch(snap=snapshot(3)))
-    log.close()
+    log.storage.disk.close()
     assert names(tmp_path) == ["snap"] and tuple(old.chunks) == CHUNKS
+    log.close()
+
+
+def test_a_closed_log_leaves_no_partial_file_of_a_transfer_in_progress(tmp_path):
+    log = Log(tmp_path)
+    received = streamed(log)
+    log.close()
+    received.chunks.append(CHUNKS[0] * 2)
+    assert names(tmp_path) == []
 
 
 def test_an_abandoned_transfer_and_a_crash_leave_no_partial_file(tmp_path):
@@ -141,9 +150,8 @@ def test_damage_is_found_when_the_file_is_opened_and_when_it_is_read(tmp_path):
 def test_a_forked_child_leaves_the_partial_file_alone(tmp_path, monkeypatch):
     log = Log(tmp_path)
     chunks = streamed(log).chunks
-    log.close()
     descriptor = chunks._fd
     monkeypatch.setattr(os, "getpid", lambda: -1)
-    chunks.close()
+    log.close()
     assert names(tmp_path) == ["snap.tmp"]
     QuietFiles().close(descriptor)

@@ -135,7 +135,7 @@ def restored_address(text: str, *, has_certificate: bool) -> str:
 
 async def make_sole_manager(path: Path, key: UnlockKey | None, advertise_addr: str | None) -> str:
     """Make the node at ``path`` the only manager of its swarm, on disk."""
-    disk, recovered = open_disk(path, unlock_key=key)
+    disk, recovered = open_disk(path, unlock_key=key, in_memory=False)
     async with aclosing(disk):
         if recovered.record is None:
             raise FailedPrecondition(f"{path} holds no node")

@@ -252,7 +252,7 @@ async def _write_directory(
     swarm, log = await with_valid_root(swarm, log, record.identity.node_id)
     with staged_directory(state_dir, "the state directory") as staged:
         unlock_key = UnlockKey(swarm.unlock_key) if swarm.unlock_key else None
-        disk, _ = open_disk(staged, unlock_key=unlock_key)
+        disk, _ = open_disk(staged, unlock_key=unlock_key, in_memory=False)
         async with aclosing(disk):
             if has_certificate:
                 await certify_restored(disk, swarm, record.identity)
