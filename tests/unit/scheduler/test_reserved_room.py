@@ -457,17 +457,23 @@ def test_a_new_global_task_does_not_take_room_that_a_higher_priority_has_reserve
     assert (swarm.where("large"), swarm.where("agent")) == ("(a)", "-")
 
 
-@pytest.mark.parametrize(
-    ("mode", "expected"), [("replicated", "(a)(b)(c)"), ("replicated-job", "(a)(b)-")]
-)
-def test_the_first_tasks_reserve_the_room_of_stopping_tasks_before_that_of_jobs(mode, expected):
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+def test_the_first_tasks_reserve_the_room_of_stopping_tasks_before_that_of_jobs(mode):
     swarm = SchedulerHarness(a=1, b=1, c=1)
     swarm.add("old", 1, on="ab")
     swarm.job("batch", 1)
     swarm.stop("old.1")
     swarm.stop("old.2")
     swarm.add("new", 1, 3, mode=mode)
-    assert swarm.where("new") == expected
+    assert swarm.where("new") == "(a)(b)(c)"
+
+
+def test_nothing_is_preempted_for_room_that_the_rest_of_an_earlier_job_will_reserve():
+    swarm = SchedulerHarness(a=4, b=8)
+    swarm.add("middle", 2, on="a")
+    swarm.add("low", 1, on="b", priority=-1)
+    swarm.add("urgent", 3, 4, mode="replicated-job", priority=2)
+    assert swarm.where("urgent") == "bb(a)(b)"
 
 
 def test_services_with_the_same_needs_each_get_a_reservation():

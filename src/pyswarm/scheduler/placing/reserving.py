@@ -125,7 +125,7 @@ class Reserving:
             waiting = self._needing_room(waiting, max(limit - len(decisions), 1))
             groups[0].keeps_reservations &= not waiting
         own = self._taken_over_by(task for _, task in waiting)
-        is_ready = is_unfinished = False
+        is_ready = is_unfinished = has_rest_of_job = False
         if waiting and (may_preempt or own):
             search = Preemption(state, self._answers, policy.priority, own)
             yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
@@ -154,11 +154,18 @@ class Reserving:
                 is_unfinished = len(found) == len(waiting)
             elif not found:
                 found = yield from self._backfill(waiting if policy.is_gang else waiting[:1], own)
+            else:
+                # Parked jobs must get the same result, and those with limits or filters would not.
+                has_rest_of_job = not (groups[0].has_limits or state.filters)
         for group in groups:
             group.counts = state.counts_of(group.service_id)
             if group.tasks:
                 state.note_full_labels(group)
         self.record(groups, found, decisions)
+        if has_rest_of_job and len(decisions) < limit:
+            # Three tasks of a job have preempted, and the fourth must wait for one of them to end.
+            # It reserves at once, or a later task would preempt for that room, and then lose it.
+            yield from self.set_room_aside(groups, decisions, limit)
         # A task with room of its own has more choices than others, so its failure says little.
         if waiting and not found and not own:
             self._note_refusal(*waiting[0])
