@@ -1,4 +1,4 @@
-"""The time to place tasks, beside SwarmKit's figures.
+"""The time to place tasks.
 
 The workload is that of SwarmKit's own benchmark: ``--nodes`` ready nodes without reservations, and
 ``--tasks`` tasks, each of its own service or divided among ``--services``. With ``--constraints``,
@@ -35,17 +35,17 @@ from pyswarm.store import Store
 NOW = 1_000_000.0
 WHY = Because("benchmark")
 PLAIN = TaskSpec()
-# SwarmKit (Go) on a machine of this size, seconds by (nodes, tasks, services, constraints).
-SWARMKIT = {
-    (1_000, 1_000, 0, False): 0.22,
-    (1_000, 10_000, 0, False): 1.93,
-    (1_000, 100_000, 0, False): 25.0,
-    (100_000, 1_000, 0, False): 33.0,
-    (1_000, 10_000, 0, True): 2.3,
-    (5_000, 100_000, 0, True): 114.0,
-    (1_000, 10_000, 100, False): 0.74,
-    (1_000, 100_000, 100, False): 9.0,
-}
+WORKLOADS = (  # nodes, tasks, services and constraints
+    (1_000, 1_000, 0, False),
+    (1_000, 10_000, 0, False),
+    (1_000, 100_000, 0, False),
+    (100_000, 1_000, 0, False),
+    (1_000, 10_000, 0, True),
+    (5_000, 100_000, 0, True),
+    (1_000, 10_000, 100, False),
+    (1_000, 100_000, 100, False),
+    (100_000, 100_000, 0, False),
+)
 
 
 class World:
@@ -143,14 +143,14 @@ def make_tasks(
     ]
 
 
-def swarmkit_row(nodes: int, tasks: int, services: int, plugin: bool) -> Row:
+def placement_row(nodes: int, tasks: int, services: int, plugin: bool) -> Row:
     world = World(nodes, plugin=plugin)
     changes = world.add(make_tasks(tasks, services, plugin=plugin))
     took, cpu, turns, full = world.timed(changes)
     assert world.assigned() == tasks
     kind = f"{services} services" if services else "distinct services"
     need = ", needing a plugin of a third of the nodes" if plugin else ""
-    found: Row = {
+    return {
         "what": f"place {tasks} tasks on {nodes} nodes",
         "value": round(took, 4),
         "unit": "s",
@@ -159,10 +159,6 @@ def swarmkit_row(nodes: int, tasks: int, services: int, plugin: bool) -> Row:
         "cpu_s": round(cpu, 4),
         "full_collections": full,
     }
-    peer = SWARMKIT.get((nodes, tasks, services, plugin))
-    if peer:
-        found |= {"swarmkit_s": peer, "times_faster": round(peer / took, 1)}
-    return found
 
 
 def group_row(what: str, world: World, tasks: list[Task], workload: str) -> Row:
@@ -430,10 +426,10 @@ def measure(
     nodes: int = 0, tasks: int = 10_000, services: int = 0, constraints: bool = False
 ) -> Iterator[Row]:
     if nodes:
-        yield swarmkit_row(nodes, tasks, services, constraints)
+        yield placement_row(nodes, tasks, services, constraints)
         return
-    for key in (*SWARMKIT, (100_000, 100_000, 0, False)):
-        yield swarmkit_row(*key)
+    for key in WORKLOADS:
+        yield placement_row(*key)
     yield from one_service_rows()
     for workload in (preferences_row, reservations_row, failure_row, single_row):
         yield workload()
