@@ -136,7 +136,8 @@ class NodeHandle(Handle[Node], target="node"):
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
-        both name the tasks, and the node stays drained.
+        both name the tasks, and the node stays drained. A task that waits for its service's budget
+        keeps the call waiting, even if an earlier task's successor has found no node.
         """
         timeout = optional_timeout(timeout)
         if timeout is not None and not wait:

@@ -49,7 +49,7 @@ from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
-from pyswarm._base.steps import SERVICE_COST, Steps, compute, convert
+from pyswarm._base.steps import SERVICE_COST, Steps, compute, convert, select
 from pyswarm._core.node.handlers.stack_undo import (
     identify_deployment,
     own_rollback_request,
@@ -340,7 +340,9 @@ class _StackWatcher:
         """Return the outcomes, once all are decided."""
         obstacles = core.Obstacles(view, self._backend.make_scheduler)
         by_service: dict[str, core.Outcome | None] = {}
-        for name, watcher in self._watchers.items():
+        # Another deployment may prune services. If none is left, their watchers raise NotFound.
+        remaining = yield from select(lambda item: item[1].exists(view), self._watchers.items())
+        for name, watcher in remaining or self._watchers.items():
             by_service[name] = yield from watcher.check_in_steps(view, obstacles)
         services = yield from convert(partial(view.by_name, "service"), by_service)
         awaited = {id for service in services for id, _, _ in service.ordered_after}

@@ -108,6 +108,10 @@ class ConvergenceWatcher:
         self._uncounted: Service | None = None
         """The service of the last check, until its progress is computed."""
 
+    def exists(self, view: Reader) -> bool:
+        """Return whether the service has not been removed."""
+        return view.service(self._id) is not None
+
     def progress(self, view: Reader) -> Steps[Progress]:
         """Return the progress as of the last check, or else compute it from ``view``."""
         if (service := self._uncounted) is not None:

@@ -474,3 +474,17 @@ async def test_automatically_rolled_back_update_is_not_reapplied(tmp_path: Path)
                     await shop.rollback()
         (web,) = await shop.services()
         assert web.spec.task.container.image == "sleeper:latest"
+
+
+@pytest.mark.virtual_time
+async def test_a_wait_continues_without_a_service_that_another_caller_has_pruned():
+    async with one_node() as cluster, trio.open_nursery() as nursery:
+        endless = service("old", mode="replicated-job")
+        shop = await cluster.stacks.deploy("shop", stack(service("web"), endless))
+
+        async def prune():
+            await trio.sleep(5)
+            await cluster.stacks.deploy("shop", stack(service("web")), prune=True)
+
+        nursery.start_soon(prune)
+        assert len((await shop.wait_converged()).outcomes) == 1
