@@ -40,6 +40,7 @@ from pyswarm.model import (
     ServiceSpec,
     TaskSpec,
 )
+from pyswarm.model.specs import ReplicatedJob
 from pyswarm.testing import LocalSwarm
 from support.swarms import WAIT_S, executor, one_node, sleeper
 
@@ -479,7 +480,7 @@ async def test_automatically_rolled_back_update_is_not_reapplied(tmp_path: Path)
 @pytest.mark.virtual_time
 async def test_a_wait_continues_without_a_service_that_another_caller_has_pruned():
     async with one_node() as cluster, trio.open_nursery() as nursery:
-        endless = service("old", mode="replicated-job")
+        endless = attrs.evolve(service("old"), mode=ReplicatedJob())
         shop = await cluster.stacks.deploy("shop", stack(service("web"), endless))
 
         async def prune():
