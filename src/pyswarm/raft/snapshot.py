@@ -54,7 +54,7 @@ class StoredChunks(Sequence[bytes]):
 
     size: int
     """The size of all chunks in bytes."""
-    read_error: str = ""
+    read_error: str
     """Why a chunk could not be read, once that has happened."""
 
     @abstractmethod

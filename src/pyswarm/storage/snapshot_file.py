@@ -59,7 +59,8 @@ class SnapshotFile(StoredChunks):
     ) -> None:
         self.path = path
         self.codec = codec
-        self.size = 0
+        self.size: int = 0
+        self.read_error: str = ""
         self._files = files
         self._slice_bytes = slice_bytes
         self._run = run
