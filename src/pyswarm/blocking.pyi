@@ -1473,8 +1473,8 @@ class Daemon(HostMethods, Block[Daemon]):
     cluster: Cluster
     @classmethod
     def connect(cls, url: str | PathLike[str]) -> Self:
-        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable`` if
-        no daemon answers there.
+        """Connect to the daemon at the control socket ``unix:///path``, or in a state directory.
+        Raises ``Unavailable`` if no daemon answers there.
         """
 
 class NetworkHandle(Handle[Network]):
@@ -1576,7 +1576,8 @@ class NodeHandle(Handle[Node]):
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
-        both name the tasks, and the node stays drained.
+        both name the tasks, and the node stays drained. A task that waits for its service's budget
+        keeps the call waiting, even if an earlier task's successor has found no node.
         """
     def maintenance(
         self,

@@ -423,7 +423,7 @@ def preempts_its_equals(patch: Patch) -> None:
         "_may_preempt",
         lambda self, task: (
             isinstance(task, Task)
-            and self._state.can_evict(task)
+            and self._state.settings.can_evict(task)
             and task.state is TaskState.RUNNING
         ),
     )

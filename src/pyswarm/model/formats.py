@@ -30,6 +30,7 @@ from pyswarm.model.code import has_code
 from pyswarm.model.env_secrets import env_secrets_of
 from pyswarm.model.format_gates import (
     BUDGETS_FORMAT,
+    CALLS_FORMAT as CALLS_FORMAT,  # released here
     CODE_FORMAT,
     ENV_SECRETS_FORMAT,
     JOB_SETTINGS_FORMAT,

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.model.format_gates import DIGESTS_FORMAT as DIGESTS_FORMAT, KEPT_FORMAT as KEPT_FORMAT
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.objects import Network, Node, NodeDescription, Sealed, Task, TaskStatus
 from pyswarm.model.specs import Driver, PortConfig
