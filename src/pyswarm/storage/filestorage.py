@@ -168,7 +168,7 @@ class FileStorage:
         snapshot then completes that file."""
         if not self._has_begun_snapshot:
             self._has_begun_snapshot = True
-            self.disk.run(self._snapshots.remove_partial, lambda error: None)
+            self.disk.run(self._snapshots.remove_partial)  # the disk's thread logs an error
         return self._snapshots.begin(head, self.disk.run_in_slices)
 
     def _limit_segments(self, size: int) -> None:
