@@ -38,7 +38,7 @@ from pyswarm._api.sdk.workloads.last_lines import (
     timeout_with_last_lines,
 )
 from pyswarm._api.sdk.workloads.logs import LogOptions, TaskLine, read_logs
-from pyswarm._api.sdk.workloads.mistakes import log_mistakes
+from pyswarm._api.sdk.workloads.mistakes import log_mistakes, logger
 from pyswarm._api.sdk.workloads.pinning import pin_image
 from pyswarm._api.sdk.workloads.tasks import TaskHandle, Tasks
 from pyswarm._api.sdk.workloads.update_status import UpdateSource, UpdateStep
@@ -293,7 +293,9 @@ class ServiceHandle(Handle[Service], target="service"):
         await self._change(request)
         idle = idle_rollback_warnings(before, self.value) if last_good else ()
         self.warnings = rollback_warnings(self.value)
-        log_mistakes((*self.warnings, *idle))
+        log_mistakes(self.warnings)
+        for warning in idle:  # each call is told, unlike with a mistake in a spec
+            logger.warning("%s", warning)
         if not has_returned_to_last_good(before):  # a repeated call has the result of the first
             self.warnings += idle
 

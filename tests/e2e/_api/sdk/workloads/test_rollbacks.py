@@ -98,13 +98,15 @@ async def test_a_rollback_to_a_failed_spec_warns_and_pauses_and_last_good_recove
             assert ("nothing was rolled back" in caplog.text) is is_repeated
 
 
-async def test_last_good_warns_if_the_service_has_that_spec_already():
+async def test_last_good_warns_if_the_service_has_that_spec_already(caplog):
     async with open_world(1) as world:
         web = await create(world)
         await release(web, "bad1")
         await web.rollback().wait_converged(monitored=True, check=True)
         await web.rollback(last_good=True)
         assert ["nothing was rolled back" in text for text in web.warnings] == [True]
+        await web.rollback(last_good=True)
+        assert caplog.text.count("nothing was rolled back") == 2
 
 
 async def test_last_good_is_refused_if_no_spec_has_worked():
