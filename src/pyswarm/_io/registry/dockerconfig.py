@@ -115,16 +115,23 @@ async def _run_helper(
     """Return the answer of ``docker-credential-HELPER get``, or None if it has none, with a warning
     if the helper failed."""
     program = f"docker-credential-{helper}"
+
+    # trio.run_process would wait for one of the threads that an application may have taken.
+    def run() -> subprocess.CompletedProcess[bytes]:
+        return subprocess.run(
+            [program, "get"],
+            input=key.encode(),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            env=dict(env),
+            timeout=HELPER_TIMEOUT_S,
+        )
+
     try:
-        with trio.fail_after(HELPER_TIMEOUT_S):
-            result = await trio.run_process(
-                [program, "get"],
-                stdin=key.encode(),
-                capture_stdout=True,
-                stderr=subprocess.DEVNULL,
-                check=False,
-                env=dict(env),
-            )
+        try:
+            result = await in_thread(run, abandon=True)
+        except subprocess.TimeoutExpired:
+            raise trio.TooSlowError from None
         if result.returncode:
             has_none = b"credentials not found" in result.stdout
             return None, "" if has_none else f"{program} gave no credentials for {key}"

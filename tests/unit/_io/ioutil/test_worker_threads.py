@@ -10,6 +10,7 @@ import trio
 
 import pyswarm
 from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.registry.dockerconfig import _run_helper
 
 
 @pytest.mark.real_time
@@ -19,6 +20,18 @@ async def test_a_call_gets_a_thread_while_the_application_has_all_of_trios():
     async with shared:
         with trio.fail_after(60):
             assert await in_thread(sum, (1, 2)) == 3
+
+
+@pytest.mark.real_time
+async def test_a_credential_helper_runs_while_the_application_has_all_threads(tmp_path):
+    helper = tmp_path / "docker-credential-own"
+    helper.write_text("""#!/bin/sh\necho '{"Username": "ada", "Secret": "s"}'\n""")
+    helper.chmod(0o755)
+    shared = trio.to_thread.current_default_thread_limiter()
+    shared.total_tokens = 1
+    async with shared:
+        credentials, warning = await _run_helper("own", "host", {"PATH": str(tmp_path)})
+    assert credentials is not None and not warning
 
 
 def test_no_part_of_a_node_uses_trios_shared_limiter():
