@@ -574,8 +574,8 @@ class FailedStart:
     starts_elsewhere: bool = False
     """Whether another node has started such a task, so that this node is to blame."""
     excused: tuple[str, ...] = attrs.field(default=(), metadata=since(11))
-    """In the record of a sickness that has expired, the services that have caused it. Their further
-    failures prove nothing new."""
+    """In the record of a sickness that has expired, the services that have caused it. Their
+    restarts and reruns cannot bring it back."""
 
 
 @value

@@ -193,6 +193,49 @@ async def test_the_services_that_made_a_working_node_sick_do_not_keep_it_so():
         assert await on_sick_node(cluster, await cluster.services.create("web", image="serve"))
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("change", [{"env": {"VERSION": "2"}}, {"replicas": 4}])
+async def test_a_change_of_the_same_services_finds_a_node_that_is_still_broken(change):
+    async with swarm_of(2) as (cluster, trouble):
+        trouble.errors[SICK] = READ_ONLY
+        options = {"image": "serve", "replicas": 2}
+        services = [await cluster.services.create(name, **options) for name in ("web", "db")]
+        await trio.sleep(10)
+        for service in services:
+            assert await reports(cluster)
+            await trio.sleep(330)
+            assert not await reports(cluster)
+            await service.update(**change)
+            await trio.sleep(10)
+        assert await reports(cluster)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"mode": "global"},
+        {"mode": "global", "update_order": "start-first"},
+        {"replicas": 2, "max_replicas_per_node": 1},
+    ],
+)
+async def test_an_update_that_fails_on_a_working_node_makes_it_sick_only_once(options):
+    async with swarm_of(2) as (cluster, trouble):
+        options = {"restart_delay": 45, "update_failure_action": "continue", **options}
+        agents = [await cluster.services.create(name, image="serve", **options) for name in "ab"]
+        await trio.sleep(10)
+        trouble.errors[SICK] = "no such device"
+        for version in "12":
+            for agent in agents:
+                await agent.update(env={"VERSION": version})
+            await trio.sleep(120)
+            assert await reports(cluster)
+            await trio.sleep(300)
+            for _ in range(4):
+                assert not await reports(cluster)
+                await trio.sleep(30)
+
+
 async def test_a_node_stays_sick_when_the_report_of_its_failing_executor_expires():
     async with swarm_of(2) as (cluster, trouble):
         trouble.errors[SICK], trouble.kind = READ_ONLY, OSError

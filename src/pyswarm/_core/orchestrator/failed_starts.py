@@ -7,9 +7,10 @@ its disk recovers, or after five minutes.
 
 A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
 A sick node gets no task whose start could clear it, so the services that have made it sick must
-not keep it so. They are *excused*: their failures neither extend the sickness nor bring it back,
-and only steer their own tasks. Work that such a failure could end for good is never excused,
-because only the sickness keeps the rest of its queue away from a node that is really broken.
+not keep it so. They are *excused*: their failures do not extend the sickness, and their restarts
+and reruns, which could go on for ever, do not bring it back. Their updates and new replicas do,
+since a node that is still broken may get no other work. Work that a failure could end for good is
+never excused, because only the sickness keeps the rest of its queue away from such a node.
 """
 
 from __future__ import annotations
@@ -29,8 +30,9 @@ from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.sickness import SERVICES_MIN, disk_fault, observed_sickness, program_of_run
-from pyswarm.model.states import NodeState, RestartCondition, TaskState
+from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
+from pyswarm.scheduler.matching.group import is_job
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
@@ -118,7 +120,7 @@ class FailedStarts:
     def _on_failure(self, tx: Transaction, node: Node, task: Task) -> None:
         name, program, since = task.service_name, _program_of(task), tx.now - RECENT_S
         alike = [record for record in node.failed_starts if record.program == program]
-        if is_job := task.is_in_replicated_job and KEEP_OUTPUT not in task.service_labels:
+        if is_queued := task.is_in_replicated_job and KEEP_OUTPUT not in task.service_labels:
             name += f".{task.slot}"  # like runs, each of these is a piece of work that can be lost
         recent = [record.service for record in alike if record.at > since]
         if name in recent or len(recent) >= SERVICES_MIN:
@@ -129,7 +131,7 @@ class FailedStarts:
             or PROBATION in proven
             or (program not in self._unproven and _starts_elsewhere(tx, task, since))
         )
-        if is_job and not is_proven:
+        if is_queued and not is_proven:
             is_proven = self._presume_start(tx, task, program)
         others = [record for record in node.failed_starts if record.service != name]
         others.sort(key=lambda record: record.starts_elsewhere)  # the first are dropped
@@ -180,7 +182,10 @@ def is_suspect(view: Reader, task: Task, failed: int) -> bool:
 
 
 def _is_excused(task: Task, node: Node) -> bool:
-    return not _may_be_lost(task) and _source_of(_program_of(task)) in _excused(node)
+    if _may_be_lost(task) or _source_of(_program_of(task)) not in _excused(node):
+        return False
+    is_restart = task.origin is TaskOrigin.RESTARTED or task.failed_before > 0
+    return is_restart or is_job(task) or bool(observed_sickness(node))
 
 
 def _may_be_lost(task: Task) -> bool:

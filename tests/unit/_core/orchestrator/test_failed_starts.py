@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm._core.orchestrator.failed_starts import FailedStarts, is_suspect
-from pyswarm.model import NodeState, RestartPolicy, Task, TaskSpec, TaskState, replace
+from pyswarm.model import NodeState, RestartPolicy, Task, TaskOrigin, TaskSpec, TaskState, replace
 from pyswarm.model.faults import fault_labels
 from pyswarm.model.label_settings import RETRY_EXIT_CODES
 from pyswarm.model.sickness import observed_sickness
@@ -183,32 +183,45 @@ def test_a_failure_that_the_spec_explains_is_not_recorded_but_steers_at_once(nod
 
 def job_with(**restart):
     spec = replace(make_spec().task, restart=RestartPolicy(**restart))
-    return {"is_in_replicated_job": True, "spec": spec}
+    return {"is_in_replicated_job": True, "job_iteration": 1, "spec": spec}
 
 
 @pytest.mark.parametrize(
     ("fields", "is_sick"),
     [
-        ({}, False),
-        ({"spec_version": 2}, False),
+        ({}, True),
+        ({"origin": TaskOrigin.UPDATED, "spec_version": 2}, True),
+        ({"origin": TaskOrigin.RESTARTED}, False),
+        ({"failed_before": 1}, False),  # a drain's retry has the origin of a new task
+        ({"job_iteration": 2, "spec_version": 2}, False),
         (job_with(), False),
         (job_with(condition="none"), True),
         (job_with(max_attempts=3), True),
         ({**job_with(), "service_labels": {RETRY_EXIT_CODES: "75"}}, True),
     ],
 )
-def test_a_service_renews_its_own_verdict_only_if_it_could_lose_work(nodes, fields, is_sick):
+def test_a_restart_or_rerun_renews_a_verdict_only_if_it_could_lose_work(nodes, fields, is_sick):
     nodes.blame("web", "db")
     nodes.run(301)
     nodes.fail("web", **fields)
     assert bool(observed_sickness(nodes.store.node("n1"))) is is_sick
 
 
+def test_new_tasks_of_the_same_services_do_not_extend_a_sickness(nodes):
+    nodes.blame("web", "db")
+    nodes.run(200)
+    nodes.blame("web", "db")
+    nodes.run(101)
+    assert not observed_sickness(nodes.store.node("n1"))
+
+
 def test_services_stay_excused_for_as_long_as_they_fail(nodes):
     nodes.blame("web", "db")
     for _ in range(8):
         nodes.run(1000)
-        nodes.blame("web", "db")
+        for service in "web", "db":
+            nodes.start(service, "n2")
+            nodes.fail(service, origin=TaskOrigin.RESTARTED)
         assert not observed_sickness(nodes.store.node("n1"))
 
 
