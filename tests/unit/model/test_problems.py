@@ -43,6 +43,15 @@ HEALTHY = {
     "rotation-stuck": (ALARMS, "a_rotation_that_takes_an_hour_but_keeps_advancing"),
     "network": (ALARMS, "a_lone_laptop_that_joins_another_network"),
     "subnet-overlap": (ALARMS, "the_bridges_of_a_container_engine_hide_no_hosts"),
+    "disk": (ALARMS, "a_slow_storage_that_is_never_idle"),
+    "executor": (ALARMS, "a_slow_engine_behind_a_proxy_that_cuts_idle_streams"),
+    "node": (ALARMS, "nodes_keep_no_old_message_after_an_absence_or_an_election"),
+    "stopped": (ALARMS, "a_manager_that_is_demoted_and_promoted_has_not_stopped"),
+    "older-leader": (ALARMS, "a_leader_of_an_earlier_release_that_knows_every_option"),
+    "output-lost": (ALARMS, "a_task_whose_log_rotates_constantly_and_is_deleted_by_a_cleaner"),
+    "second-swarm": (ALARMS, "a_stale_name_that_lists_a_replica_of_an_unrelated_swarm"),
+    "safeguard-off": (ALARMS, "an_application_whose_tracer_wraps_asyncio"),
+    "unresponsive": (ALARMS, "a_caller_that_stands_still_does_not_blame_its_node"),
     "disk-full disk-filling": (
         "e2e/_runtime/test_disk_space.py",
         "cephfs_is_not_full_although_it_reports_no_free_inodes",
@@ -88,12 +97,6 @@ HEALTHY = {
 }
 """For each detector, a test in which something comes close to the problem, but works."""
 
-FACTS = """
-    disk executor node older-leader output-lost safeguard-off second-swarm stopped unresponsive
-"""
-"""The codes that infer nothing. They report a call that has failed or timed out, or a fact such as
-a version or another swarm's id."""
-
 
 def test_the_manual_lists_every_problem_with_its_severity():
     page = (ROOT / "docs/reference/health.md").read_text(encoding="utf-8")
@@ -115,7 +118,7 @@ def test_a_new_code_waits_for_a_new_format():
 
 
 def test_every_detector_has_a_healthy_counterexample():
-    assert sorted(" ".join([*HEALTHY, FACTS]).split()) == sorted(KINDS)
+    assert sorted(" ".join(HEALTHY).split()) == sorted(KINDS)
     for path, name in HEALTHY.values():
         assert f"def test_{name}(" in (ROOT / "tests" / path).read_text(encoding="utf-8")
 

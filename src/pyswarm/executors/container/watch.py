@@ -188,15 +188,17 @@ class EngineWatch:
             self.outage = ""
             self._is_open.set()
             self._notify_all()
-            async for event in reply.values():
-                action = str(event.get("Action") or event.get("status") or "")
-                container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
-                if event.get("Type") == "plugin":
-                    with suppress(SwarmError):  # the next periodic refresh tries again
-                        await self._refresh()
-                elif action == "create":
-                    self._leftovers.remove_if_abandoned(
-                        container_id, fields(event, "Actor", "Attributes")
-                    )
-                elif action.partition(":")[0] in STATE_EVENTS:
-                    self.notify(container_id)
+            # A proxy cuts idle streams. It is an outage only if the stream cannot be opened again.
+            with suppress(Unavailable):
+                async for event in reply.values():
+                    action = str(event.get("Action") or event.get("status") or "")
+                    container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
+                    if event.get("Type") == "plugin":
+                        with suppress(SwarmError):  # the next periodic refresh tries again
+                            await self._refresh()
+                    elif action == "create":
+                        self._leftovers.remove_if_abandoned(
+                            container_id, fields(event, "Actor", "Attributes")
+                        )
+                    elif action.partition(":")[0] in STATE_EVENTS:
+                        self.notify(container_id)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from pyswarm._api.sdk.admin.health import Health, Problem
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.internals import missing_safeguards
 from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
 from pyswarm.errors import Cancelled
@@ -15,6 +16,9 @@ from pyswarm.model.problems import KINDS
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
+
+TIMEOUT_STEPS = 10
+"""The timeout passes in steps, so that a pause of the caller's own process uses up only one."""
 
 
 async def health(cluster: Cluster) -> Health:
@@ -49,14 +53,20 @@ def _safeguard_warnings() -> list[Problem]:
 
 
 async def _health_within(cluster: Cluster, timeout_s: float) -> Health:
-    with trio.move_on_after(timeout_s):
-        if cluster._backend.peer_format >= HEALTH_FORMAT:
-            return await cluster._health()
-        from pyswarm._api.sdk.admin import health_checks  # slow to import in a client
+    async def expire() -> None:
+        for _ in range(TIMEOUT_STEPS):
+            await trio.sleep(timeout_s / TIMEOUT_STEPS)
+        scope.cancel()
 
-        status = await cluster.status()
-        contents = await health_checks.listed_contents(cluster, status)
-        return health_checks.assess(status, contents)
+    with trio.CancelScope() as scope:
+        async with run_alongside(expire):
+            if cluster._backend.peer_format >= HEALTH_FORMAT:
+                return await cluster._health()
+            from pyswarm._api.sdk.admin import health_checks  # slow to import in a client
+
+            status = await cluster.status()
+            contents = await health_checks.listed_contents(cluster, status)
+            return health_checks.assess(status, contents)
     message = (
         f"the node has not answered within {timeout_s:g} s; check whether its process is "
         "paused, overloaded or cut off"

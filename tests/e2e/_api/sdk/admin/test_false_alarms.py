@@ -1,24 +1,43 @@
 """Unusual swarms that work, and so have no problem. Most have caused alarms in similar systems."""
 
+import asyncio
+import functools
+import shutil
+import threading
 import time
 from contextlib import asynccontextmanager
+from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import anyio
+import anyio.lowlevel
 import pytest
 import trio
+from trio.testing import MockClock
 
-from pyswarm import CallableExecutor, Cluster
+import pyswarm
+from pyswarm import CallableExecutor, Cluster, Health, Unavailable
+from pyswarm._api.sdk.admin import health_queries
+from pyswarm._core.replicas import supervisor
 from pyswarm._core.sim.network import NetworkFaults
+from pyswarm._io.ioutil import internals
 from pyswarm._io.ioutil.net import addresses
 from pyswarm._runtime import certificate_check, network_check
 from pyswarm._runtime.certificate_check import CertificateCheck
+from pyswarm._runtime.node_disk import HANG_CHECKS, open_disk
 from pyswarm._runtime.self_check import REPORT_AFTER_S
-from pyswarm.model import Node
+from pyswarm.executors import ProcessExecutor
+from pyswarm.model import Node, replace
+from pyswarm.model.formats import FORMAT, FORMAT_LABEL
 from pyswarm.testing import LocalSwarm
+from support.fake_engine import Engines, Reply
+from support.format_versions import found_swarms_in
 from support.pki import Authority
+from support.replicas import replicas
 from support.stepped_cluster import SteppedCluster
-from support.swarms import executor, until
+from support.storages import DictStorage
+from support.swarms import WAIT_S, executor, until
 
 
 async def serve(task):
@@ -157,3 +176,172 @@ def test_the_bridges_of_a_container_engine_hide_no_hosts(monkeypatch):
     found = [interface("eth0", "192.0.2.7"), interface("docker_gwbridge", "10.0.1.1")]
     monkeypatch.setattr(addresses, "interfaces", lambda: found)
     assert addresses.host_addresses() == ["192.0.2.7/24"]
+
+
+async def test_a_slow_storage_that_is_never_idle():
+    writes, storage = threading.Semaphore(0), DictStorage()
+    begun, write = [], storage.write
+
+    def slow_write(changes):
+        begun.append(changes)
+        writes.acquire(timeout=WAIT_S)
+        write(changes)
+
+    storage.write = slow_write
+    disk, _ = open_disk(storage)
+    try:
+        disk.save("task/first", b"x")
+        for number in range(1, 4):
+            await until(lambda count=number: len(begun) == count)
+            disk.save(f"task/{number}", b"x")
+            for _ in range(HANG_CHECKS):
+                disk.check()
+                assert not disk.problem
+            writes.release()
+    finally:
+        writes.release(10)
+        await disk.aclose()
+
+
+@pytest.mark.long
+async def test_a_slow_engine_behind_a_proxy_that_cuts_idle_streams(caplog):
+    async def cut_stream():
+        await trio.sleep(30)
+        raise Unavailable("the connection was closed in the middle of the answer")
+        yield
+
+    def behind_proxy(name):
+        made, answer = engines.executor(name), engines[name]._answer
+
+        async def forward(route, query, body):
+            await trio.sleep(3)
+            is_stream = route == ("GET", "events")
+            return Reply(cut_stream()) if is_stream else await answer(route, query, body)
+
+        engines[name]._answer = forward
+        return made
+
+    engines = Engines()
+    async with swarm_of(executor=behind_proxy) as swarm:
+        cluster = await swarm.leader()
+        web = await cluster.services.create("web", image="app:1")
+        await web.wait_converged(timeout=120)
+        async with no_problem(cluster, every_s=1):
+            await trio.sleep(120)
+    assert "takes no tasks" not in caplog.text
+
+
+@pytest.mark.long
+async def test_nodes_keep_no_old_message_after_an_absence_or_an_election():
+    absences = ["node-down", "manager-unreachable", "no-leader", "quorum-lost", "no-session"]
+    async with swarm_of(3, 1) as swarm:
+        leader = await swarm.leader()
+        observer = next(one for one in swarm.managers if one is not leader)
+        async with no_problem(observer, every_s=0.2, ignoring=absences):
+            for node in "node-4", leader:
+                await swarm.pause(node, 40)
+                await trio.sleep(10)
+        assert not (await observer.health()).problems
+
+
+@pytest.mark.long
+async def test_a_manager_that_is_demoted_and_promoted_has_not_stopped():
+    async with swarm_of(3) as swarm:
+        leader = await swarm.leader()
+        other = next(one for one in swarm.managers if one is not leader)
+        node = await leader.nodes.get(other.node_id)
+        async with no_problem(other, every_s=0.01, ignoring=["no-session", "no-leader"]):
+            for change, is_manager in (node.demote, False), (node.promote, True):
+                await change()
+                await trio.sleep(3)
+                assert other.is_manager is is_manager
+
+
+@pytest.mark.long
+async def test_a_leader_of_an_earlier_release_that_knows_every_option(monkeypatch):
+    class Earlier(CallableExecutor):
+        def describe(self):
+            description = super().describe()
+            labels = {**description.engine_labels, FORMAT_LABEL: str(FORMAT - 1)}
+            return replace(description, engine_labels=labels)
+
+    def make(name):
+        return (Earlier if name == "node-1" else CallableExecutor)(IMAGES, own_thread=False)
+
+    found_swarms_in(monkeypatch, FORMAT - 1)
+    async with swarm_of(executor=make, admission=[lambda spec, request: None]) as swarm:
+        upgraded = await swarm.join("upgraded", "manager")
+        async with no_problem(upgraded, every_s=0.1):
+            await trio.sleep(10)
+        assert swarm["node-1"].is_leader and (await upgraded.status()).format == FORMAT - 1
+
+
+@pytest.mark.long
+async def test_a_task_whose_log_rotates_constantly_and_is_deleted_by_a_cleaner(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("pyswarm._api.sdk.backends.local.startup.CHECK_EVERY_S", 0.02)
+    script = "while :; do seq 2000; sleep 0.05; done"
+    options = {"log_driver": "json-file", "log_options": {"max-size": "4k", "max-file": "1"}}
+
+    def generations():
+        return [int(log.suffix[1:]) for log in tmp_path.rglob("log.*[0-9]")]
+
+    async with Cluster.init(executor=ProcessExecutor(tmp_path)) as cluster:
+        talker = await cluster.services.create("talker", command=["sh", "-c", script], **options)
+        await talker.wait_converged(timeout=WAIT_S)
+        async with no_problem(cluster, every_s=0.02, ignoring=["disk-filling"]):
+            await until(lambda: any(tmp_path.rglob("log.*[0-9]")))
+            directory = next(tmp_path.rglob("log.*[0-9]")).parent
+            before = max(generations(), default=0)
+            shutil.rmtree(directory, ignore_errors=True)
+            await until(lambda: max(generations(), default=0) > before + 50)
+
+
+@pytest.mark.long
+async def test_a_stale_name_that_lists_a_replica_of_an_unrelated_swarm(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr(supervisor, "WATCH_EVERY_S", 0.05)
+    rounds, describe = [], supervisor.foreign_problem
+    monkeypatch.setattr(
+        supervisor, "foreign_problem", lambda *args: rounds.append(1) or describe(*args)
+    )
+    async with replicas(tmp_path, 2) as group:
+        await group.start(0, managers=1, bootstrap_expect=1)
+        await group.start(1, peers=[group.addrs[1]], secret=pyswarm.new_secret())
+        rounds.clear()
+        async with no_problem(*group.running.values(), every_s=0.05, ignoring=["disk-filling"]):
+            await until(lambda: len(rounds) > 10)
+    assert "form.foreign-peer" not in caplog.text
+
+
+def test_an_application_whose_tracer_wraps_asyncio(monkeypatch, request):
+    def traced(function):
+        return functools.wraps(function)(lambda *args, **options: function(*args, **options))
+
+    async def main():
+        await anyio.lowlevel.checkpoint()  # this loads anyio's backend, which is then checked too
+        async with Cluster.init(executor=CallableExecutor({})) as cluster:
+            assert not (await cluster.health()).problems
+
+    for name in "wait_for", "shield", "gather", "create_task":
+        monkeypatch.setattr(asyncio, name, traced(getattr(asyncio, name)))
+    internals.is_available.cache_clear()
+    request.addfinalizer(internals.is_available.cache_clear)
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("answer_s", "codes"), [(1, []), (inf, ["unresponsive"])])
+def test_a_caller_that_stands_still_does_not_blame_its_node(answer_s, codes):
+    async def ask():
+        await trio.sleep(0.01)
+        clock.jump(60)  # as when another thread keeps the interpreter's lock
+        await trio.sleep(answer_s)
+        return Health(True, ())
+
+    clock = MockClock(autojump_threshold=0)
+    cluster = SimpleNamespace(_health=ask, _backend=Mock(peer_format=FORMAT))
+    health = trio.run(health_queries._health_within, cluster, 1.5, clock=clock)
+    assert [problem.code for problem in health.problems] == codes
+    assert clock.current_time() < 62
