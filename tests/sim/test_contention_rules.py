@@ -80,3 +80,8 @@ def test_no_service_may_overtake_a_reservation_that_waits_only_for_a_job(monkeyp
 @pytest.mark.release
 def test_a_gang_has_the_age_of_a_slot_that_is_requeued_and_placed_in_one_commit():
     assert not Plan(workload="contention", seconds=40).play(772009).violations
+
+
+@pytest.mark.release
+def test_a_gang_may_lose_its_reservations_and_regain_them_in_one_commit():
+    assert not Plan(workload="contention", managers=1).play(7125140).violations

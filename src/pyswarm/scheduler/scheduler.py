@@ -40,6 +40,7 @@ from pyswarm.scheduler.placing.placement import NO_LIMIT, Decision, GroupPlaceme
 from pyswarm.scheduler.placing.pool_cache import Rankings
 from pyswarm.scheduler.placing.reserving import Reserving
 from pyswarm.scheduler.placing.rewrites import Rewrites
+from pyswarm.scheduler.placing.sparing import spare_needless_victims
 from pyswarm.scheduler.queueing.job_lines import JobLines
 from pyswarm.scheduler.queueing.progress import Progress
 from pyswarm.scheduler.queueing.reasons import Reasons
@@ -274,6 +275,7 @@ class Scheduler(ReleasedMembers):
         state.regroup_changed()
         yield from self._lines.fill_fronts(state)
         yield from self._wakeups.begin_call()
+        kept_rooms = len(state.reservations.kept)
         while len(decisions) < limit and not self._agenda.must_retry_all:
             start = len(decisions)
             preassigned = yield from self._wakeups.begin_pass()
@@ -282,6 +284,8 @@ class Scheduler(ReleasedMembers):
                 break
         if state.reservations.owners:
             state.reservations.update_nodes()
+        if self._rewrites.preempted and len(state.reservations.kept) < kept_rooms:
+            yield from spare_needless_victims(state, self._rewrites.preempted, decisions)
         yield from self._reasons.write(decisions, limit)
         self._lines.write_reasons(state, decisions, limit)
         if state.filters:  # they may have read more for the reasons

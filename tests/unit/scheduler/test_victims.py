@@ -278,3 +278,51 @@ def test_a_victim_is_not_spared_if_the_reservations_fit_beside_it_only_one_at_a_
     swarm.add("low", 2)
     swarm.add("urgent", 1, 2, priority=1, gang=gang)
     assert swarm.evicted == ["low.1"]
+
+
+def with_a_slot_that_leaves(**low):
+    """Node a is full. One call serves `urgent`, and then moves the successor of `web` to b."""
+    swarm = SchedulerHarness(a=4, b=1)
+    swarm.add("web", 2, on="a", priority=1)
+    swarm.add("low", 2, on="a", **low)
+    swarm.service("urgent", 2, priority=1)
+    return swarm
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+@pytest.mark.parametrize("constraints", [[], ["node.id==b"]], ids=["moves", "must move"])
+def test_a_victim_is_spared_if_a_later_slot_frees_its_kept_room(has_ended, constraints):
+    swarm = with_a_slot_that_leaves()
+    with swarm.batch():
+        swarm.task("urgent", created_at=1.0)
+        swarm.service("web", 1, priority=1, constraints=constraints)
+        swarm.update("web.1")
+        if has_ended:
+            swarm.end("web.1")
+    assert (swarm.where("web"), swarm.where("urgent")) == ("b", "a" if has_ended else "(a)")
+    assert (swarm.evicted, swarm.tasks["low.1"].preemptions) == ([], 0)
+
+
+def test_a_victim_is_not_spared_if_the_kept_room_that_is_freed_is_too_small():
+    swarm = with_a_slot_that_leaves()
+    with swarm.batch():
+        swarm.service("urgent", 2, 2, priority=1)
+        swarm.task("urgent", created_at=1.0)
+        swarm.task("urgent", created_at=1.0)
+        swarm.service("web", 1, priority=1)
+        swarm.update("web.1")
+    assert (swarm.where("urgent"), swarm.evicted) == ("(a)(a)", ["low.1"])
+
+
+def test_a_victim_is_not_spared_once_a_sibling_has_taken_its_place_under_a_limit():
+    swarm = SchedulerHarness(a=5, b=1)
+    swarm.add("web", 3, on="a", priority=1)
+    swarm.add("low", 1, on="a", max_replicas_per_node=1, constraints=["node.id==a"])
+    swarm.service("urgent", 2, priority=1)
+    with swarm.batch():
+        swarm.task("urgent", created_at=1.0)
+        swarm.task("low")
+        swarm.service("web", 1, priority=1)
+        swarm.update("web.1")
+        swarm.end("web.1")
+    assert swarm.where("low") == "a"

@@ -144,7 +144,8 @@ class _Decisions:
             return  # it backs off
         lifted = self._tentative_owners(task) if self._may_have_run(task) else []
         is_binding = all(owner.id != ahead.id for owner in lifted)
-        if ahead.reserved_on == previous.reserved_on == node_id and free < need and is_binding:
+        has_kept_node = ahead.reserved_on == previous.reserved_on == node_id
+        if has_kept_node and free < need and is_binding and not self._is_displaced_gang(ahead):
             yield Violation("reservations", f"{task.name} took the room of {ahead.name}")
         if self._policy(ahead).is_gang or ahead.node_id or self._policy(task).is_gang:
             return
@@ -160,6 +161,19 @@ class _Decisions:
             and not any(other.reserved_on or other.kept_room for other in self._waiting)
         ):
             yield Violation("starvation", f"{task.name} overtook {ahead.name}, which reserves none")
+
+    def _is_displaced_gang(self, task: Task) -> bool:
+        """Return whether an earlier task has taken a node that a waiting gang had reserved. A gang
+        reserves for all its tasks or none, so it may have had no room for a part of the commit."""
+        if not self._policy(task).is_gang:
+            return False
+        members = filter(None, map(self._previous, self._peers(task)))
+        return any(
+            self._queue_position(other) < self._queue_position(member)
+            for member in members
+            for other in self._tasks_on(member.reserved_on)
+            if (before := self._previous(other)) is None or not _occupies_node(before)
+        )
 
     def _is_healthy(self, node_id: str) -> bool:
         node = self._view.node(node_id)

@@ -64,7 +64,7 @@ class Reserving:
     def begin_call(self) -> None:
         """Forget what is valid only within one call of ``schedule``."""
         self._refused.clear()
-        self._rewrites.highest_evicted = -inf
+        self._rewrites.highest_evicted, self._rewrites.preempted = -inf, []
 
     def end_call(self) -> None:
         """Have a task that gave way served again, since the successors may never be reported."""

@@ -23,6 +23,8 @@ class Rewrites:
         self.has_rewritten: bool = False  # whether a task may be in more than one decision
         self.highest_evicted: float = -inf  # the highest priority among the victims of this call
         self.evicted: list[Task] = []  # the first of those victims
+        self.preempted: list[Task] = []
+        """The preempted tasks of this call that no successor waits for, as they were before."""
 
     def rewrite(self, task: Task, decisions: list[Decision], **changes: object) -> None:
         """Change fields of a task that keeps waiting, and record that as a decision."""
@@ -57,6 +59,8 @@ class Rewrites:
                 self._agenda.restart_pass()
             elif task.desired_state <= TaskState.COMPLETE and state.settings.can_evict(task):
                 self._evict_task(task, reason, decisions, winner)
+                if winner is not None and keeper is None:
+                    self.preempted.append(task)
             self._agenda.repeat_pass()
 
     def _evict_task(

@@ -79,6 +79,10 @@ class Backoff:
             self.recent[slot] = record
         return record.recorded_in(victim)
 
+    def forget(self, victim: Task) -> None:
+        """Forget the preemptions of a slot whose latest one was taken back."""
+        self.recent.pop((victim.service_id, victim.slot), None)
+
     def expire(self, now: float) -> None:
         while self.recent and self.recent[slot := next(iter(self.recent))].counts_until <= now:
             del self.recent[slot]
