@@ -85,3 +85,8 @@ def test_a_gang_has_the_age_of_a_slot_that_is_requeued_and_placed_in_one_commit(
 @pytest.mark.release
 def test_a_gang_may_lose_its_reservations_and_regain_them_in_one_commit():
     assert not Plan(workload="contention", managers=1).play(7125140).violations
+
+
+@pytest.mark.release
+def test_an_update_may_replace_a_member_in_the_commit_that_places_its_gang():
+    assert not Plan(workload="contention", seconds=40).play(7125168).violations

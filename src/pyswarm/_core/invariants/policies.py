@@ -28,7 +28,7 @@ def check_policies(view: Reader, commit: Commit) -> Iterator[Violation]:
         if _is_placement(change):
             yield from _check_sticky(view, commit, service, task)
             if service.id not in changed:
-                yield from _check_placement(view, service, task)
+                yield from _check_placement(view, commit, service, task)
         elif change.because.code == "evicted" and service.id not in changed:
             yield from _check_preemption(view, service, task, changed)
 
@@ -45,14 +45,24 @@ def is_active(task: Task) -> bool:
     return task.desired_state <= TaskState.COMPLETE
 
 
-def _check_placement(view: Reader, service: Service, task: Task) -> Iterator[Violation]:
+def _check_placement(
+    view: Reader, commit: Commit, service: Service, task: Task
+) -> Iterator[Violation]:
     policy, node = policy_of(service.spec), view.node(task.node_id)
     if node is None:
         return
     if taints := untolerated(node.spec.labels, policy.tolerations):
         yield Violation("taints", f"{task.name} was placed on a node tainted {taints[0]}")
+    # An update may begin to replace a member in the commit that places the whole gang.
+    replaced = {
+        change.id
+        for change in commit.changes
+        if change.because.code == "update-old-task" and not (change.old and change.old.node_id)
+    }
     siblings = [
-        other for other in view.tasks_of_service(service.id) if is_active(other) and other.node_id
+        other
+        for other in view.tasks_of_service(service.id)
+        if (is_active(other) or other.id in replaced) and other.node_id
     ]
     if len(siblings) < policy.gang_size:
         yield Violation(
