@@ -33,6 +33,7 @@ RESPONSE_TIMEOUT_S = 3.0  # the timeout for a node, which reads a few files or q
 MEASURING_S = RESPONSE_TIMEOUT_S * 0.8  # after this time, a node answers with what it has
 MEASURED = Limit("tasks that are measured at once", 256, "the other tasks are measured afterwards")
 """Each may take a connection to the engine, and Docker 20.10 needs a second or two to answer."""
+STARTED_PER_STEP = 20  # the measurements that are started before the node does other work
 MEASURED_MIN = 8  # the number on nodes before 1.4, and in a process with few files
 
 
@@ -124,8 +125,10 @@ class UsageBroker(Broker):
 
         with first_error(), trio.move_on_after(limit_s):
             async with trio.open_nursery() as nursery:
-                for task_id in ids:
+                for count, task_id in enumerate(ids, 1):
                     nursery.start_soon(measure, task_id)
+                    if count % STARTED_PER_STEP == 0:
+                        await trio.lowlevel.checkpoint()
         return tuple(usages)
 
     async def _measure_task(self, task_id: str) -> TaskUsage:

@@ -8,9 +8,10 @@ follower keeps trying a node that does not answer, until the swarm declares that
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from math import isfinite
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -122,7 +123,7 @@ INCOMPLETE = (
 )
 
 BATCHES_AHEAD = 4  # batches fetched before the reader asks for them
-READERS_PER_STEP = 20  # the logs that are opened before the node does other work
+READERS_PER_STEP = 20  # the logs that are opened or closed before the node does other work
 READS_PER_NODE = 8  # the logs that one stream reads from a node at once, besides those it follows
 RETRY_S = 2.0  # the pause before a follower asks a node again
 
@@ -187,7 +188,10 @@ class _LogStreamSource:
         self._log_query = query
         self._is_single_task = bool(query.task_id)
         self._display = display
-        self._scope = trio.CancelScope()
+        self._scope = trio.CancelScope()  # cancelling it stops the readers, a few at a time
+        self._reader_scopes: dict[trio.CancelScope, None] = {}
+        self._readers_ended = trio.lowlevel.ParkingLot()
+        self._is_closed = False
         self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
         self._seen: dict[str, None] = {}
         self._unread: defaultdict[str, deque[tuple[Task, core.LogQuery]]] = defaultdict(deque)
@@ -201,17 +205,30 @@ class _LogStreamSource:
         self._backend.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
-        with self._scope, self._send:
+        with self._send:
             try:
                 async with trio.open_nursery() as nursery:
-                    try:
-                        await self._follow_tasks(nursery)
-                    except SwarmError as error:
-                        self._error = error
-                        if isinstance(error, FailedPrecondition):  # the manager was demoted
-                            nursery.cancel_scope.cancel()
+                    with self._scope:
+                        await self._read_all(nursery)
+                    for count, scope in enumerate(list(self._reader_scopes), 1):
+                        scope.cancel()
+                        if count % READERS_PER_STEP == 0:
+                            await trio.lowlevel.checkpoint()
             except* Exception as bugs:  # a bug or a malformed handle ends this stream, not the node
                 self._error = Internal("; ".join(map(exception_text, leaves(bugs))))
+        if self._is_closed:
+            self._receive.close()
+
+    async def _read_all(self, nursery: trio.Nursery) -> None:
+        """Start the readers, and wait until they have ended or must be stopped."""
+        try:
+            await self._follow_tasks(nursery)
+        except SwarmError as error:
+            self._error = error
+            if isinstance(error, FailedPrecondition):  # the manager was demoted
+                return
+        if self._reader_scopes:
+            await self._readers_ended.park()
 
     async def _follow_tasks(self, nursery: trio.Nursery) -> None:
         """Open a source for each task that has started and, while following, for each task that
@@ -245,12 +262,27 @@ class _LogStreamSource:
     def _start_reading(self, nursery: trio.Nursery, task: Task, query: core.LogQuery) -> None:
         """Follow a task at once. A log that has an end waits for its turn."""
         if query.follow and task.state <= TaskState.RUNNING:
-            nursery.start_soon(self._read, task, attrs.evolve(query, task_id=task.id))
+            own_query = attrs.evolve(query, task_id=task.id)
+            self._start_reader(nursery, partial(self._read, task, own_query))
             return
         self._unread[task.node_id].append((task, query))
         if self._readers[task.node_id] < READS_PER_NODE:
             self._readers[task.node_id] += 1
-            nursery.start_soon(self._read_in_turn, task.node_id)
+            self._start_reader(nursery, partial(self._read_in_turn, task.node_id))
+
+    def _start_reader(self, nursery: trio.Nursery, read: Callable[[], Awaitable[object]]) -> None:
+        """Run ``read`` in its own scope, since a shared one would cancel all in a single step."""
+        scope = trio.CancelScope()
+        self._reader_scopes[scope] = None
+
+        async def run() -> None:
+            with scope:
+                await read()
+            del self._reader_scopes[scope]
+            if not self._reader_scopes:
+                self._readers_ended.unpark_all()
+
+        nursery.start_soon(run)
 
     async def _read_in_turn(self, node_id: str) -> None:
         unread = self._unread[node_id]
@@ -329,8 +361,10 @@ class _LogStreamSource:
 
     def close(self) -> None:
         """Stop the sources."""
+        self._is_closed = True
         self._scope.cancel()
-        self._receive.close()
+        if not self._reader_scopes:  # otherwise, this would wake all that wait to send
+            self._receive.close()
 
 
 @exported_by("pyswarm")
