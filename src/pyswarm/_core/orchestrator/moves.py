@@ -22,7 +22,7 @@ restarted until one runs. A forced drain stops the incumbent after the first fai
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -128,6 +128,7 @@ class Moves(LoadsInSteps):
         """Create the reconciler, tracking every task that may have to move."""
         self._services: dict[str, _ServiceMoves] = {}
         self._due: Backlog[str] = Backlog()  # services to check
+        self._paused: Iterator[None] | None = None  # the rest of a call, for the next slice
         self._start_loading(self._load(view), in_steps)
 
     def _load(self, view: Reader) -> Iterator[None]:
@@ -141,23 +142,28 @@ class Moves(LoadsInSteps):
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Check the services whose tasks are to move."""
+        work, self._paused = self._paused or self._reconcile(tx, changed, rng), None
+        for _ in work:
+            if tx.must_pause():
+                self._paused = work
+                return
+
+    def _reconcile(self, tx: Transaction, changed: Changes, rng: Rng) -> Iterator[None]:
+        """Yield before each piece of work. Beginning again after a pause would instead change the
+        order in which slots get the budget."""
         for change in changed:
             if change.kind == "task":
                 self._on_task(tx, change)
             elif change.kind == "service":
-                self._on_service(tx, change)
+                yield from self._on_service(tx, change)
             elif change.kind == "node" and may_change_fit(change.old, change.new):
-                self._touch_affected(tx, tx.tasks_of_node(change.id))
-        while (
-            self._due
-            and tx.writes_left > 0
-            and not tx.must_pause()
-            and (service_id := self._due.pop()) is not None
-        ):
+                yield from self._touch_all_affected(tx, tx.tasks_of_node(change.id))
+        while self._due and tx.writes_left > 0 and (service_id := self._due.pop()) is not None:
+            yield
             service = tx.service(service_id)
             if service is None or not is_replicated(service):
                 del self._services[service_id]
-            elif not self._check(tx, service, rng):
+            elif not (yield from self._check(tx, service, rng)):
                 self._due.add(service_id)
             elif not self._services[service_id].slots:
                 del self._services[service_id]
@@ -167,20 +173,24 @@ class Moves(LoadsInSteps):
         if task.service_id in self._services or task.move_to or task.takes_over:
             self._touch(task)  # any task can change the budget
         elif change.old is None and task.state >= TaskState.ASSIGNED:
-            self._touch_affected(tx, [task])  # a fleet has adopted an existing task
+            self._touch_affected(tx, task)  # a fleet has adopted an existing task
 
-    def _on_service(self, tx: Transaction, change: Change) -> None:
+    def _on_service(self, tx: Transaction, change: Change) -> Iterator[None]:
         if (moves := self._services.get(change.id)) is not None:
             moves.touched.update(moves.slots)
             self._due.add(change.id)
         if _has_budget_and_new_constraints(change):
-            self._touch_affected(tx, tx.tasks_of_service(change.id))
+            yield from self._touch_all_affected(tx, tx.tasks_of_service(change.id))
 
-    def _touch_affected(self, view: Reader, tasks: list[Task]) -> None:
-        """Touch the tasks that must leave, or that may count differently against a budget now."""
+    def _touch_all_affected(self, view: Reader, tasks: list[Task]) -> Iterator[None]:
         for task in tasks:
-            if task.service_id in self._services or _must_leave(view, task):
-                self._touch(task)
+            yield
+            self._touch_affected(view, task)
+
+    def _touch_affected(self, view: Reader, task: Task) -> None:
+        """Touch a task that must leave, or that may count differently against a budget now."""
+        if task.service_id in self._services or _must_leave(view, task):
+            self._touch(task)
 
     def _touch(self, task: Task) -> None:
         if task.service_id not in self._services:
@@ -190,15 +200,17 @@ class Moves(LoadsInSteps):
 
     # -- one service
 
-    def _check(self, tx: Transaction, service: Service, rng: Rng) -> bool:
+    def _check(self, tx: Transaction, service: Service, rng: Rng) -> Generator[None, None, bool]:
         """Take all steps that the budget allows. Return False if the turn is full."""
         moves = self._services[service.id]
         if policy_of(service.spec).is_gang:  # the steps of its members depend on each other
             moves.touched.update(moves.slots)
         while tx.writes_left > 0 and (number := moves.touched.pop()) is not None:
+            yield
             self._review(tx, service, number, rng)
         for request, queue in sorted(moves.queues.items()):
             while tx.writes_left > 0 and (number := queue.first()) is not None:
+                yield
                 slot = _slot(tx, service, number)
                 is_current = _request(tx, service, slot) == request
                 if is_current and not _take_step(tx, service, slot, request, moves, rng):

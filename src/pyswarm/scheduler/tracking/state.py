@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from math import inf
+from operator import attrgetter
 
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
@@ -223,12 +224,10 @@ class ClusterState:
 
     def active_tasks_of(self, service_id: str) -> list[Task]:
         """Return the tasks of a service that are on a node and should run, by slot."""
-        infos = (self.nodes[index] for index in self.services.get(service_id, ()))
-        tasks = (task for info in infos if info is not None for task in info.tasks.values())
-        of_service = (task for task in tasks if task.service_id == service_id)
-        return sorted(
-            (t for t in of_service if t.desired_state <= COMPLETE), key=lambda t: (t.slot, t.id)
-        )
+        infos = [self.nodes[index] for index in self.services.get(service_id, ())]
+        tasks = [task for info in infos if info is not None for task in info.tasks.values()]
+        active = [t for t in tasks if t.service_id == service_id and t.desired_state <= COMPLETE]
+        return sorted(active, key=attrgetter("slot", "id"))
 
     def room_holders_of(self, service_id: str) -> list[Holder]:
         """Return the active tasks of a service, and the reservations and stopping tasks that keep

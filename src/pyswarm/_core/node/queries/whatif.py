@@ -16,7 +16,7 @@ import attrs
 from pyswarm._base.arguments import as_strings, check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
-from pyswarm._base.steps import SERVICE_COST, Steps, compute
+from pyswarm._base.steps import SERVICE_COST, Steps, batches, compute
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers import control
@@ -427,8 +427,10 @@ def _apply_hypothesis(
             )
         case Rebalance(services, max_moves):
             moves = yield from plan_moves_in_steps(tx, services, max_moves, tx.now, make_scheduler)
-            marks = tuple((move.task_id, move.target_id) for move in moves)
-            control.run(tx, MoveTasks(marks), context)
+            for batch in batches(moves, SERVICE_COST):
+                marks = tuple((move.task_id, move.target_id) for move in batch)
+                control.run(tx, MoveTasks(marks), context)
+                yield SERVICE_COST * len(batch)
         case Together():
             for _ in control.run_batch(tx, change, context):
                 yield SERVICE_COST
