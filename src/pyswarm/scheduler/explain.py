@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from functools import cached_property
+from typing import Any, TypeVar
 
 import attrs
 
 from pyswarm._base.arguments import check_type
 from pyswarm._base.notebook import table
+from pyswarm._base.steps import Steps, batches, convert, finish, select
 from pyswarm.model.objects import Task
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState
@@ -25,12 +27,14 @@ from pyswarm.model.value import since
 from pyswarm.scheduler.matching.filters import FILTERS, Filter
 from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, holders, without
-from pyswarm.scheduler.matching.reservation import Holder, Reservation, is_set_aside, task_of
+from pyswarm.scheduler.matching.reservation import Holder, is_set_aside, task_of
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.ranking.plugins import GuardedStrategy
 from pyswarm.scheduler.ranking.strategy import Path, affinity, count_branches, paths_of
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.tracking.backoff import preemption_of
+
+T = TypeVar("T")
 
 RANKED = 5  # how many of the best nodes an explanation shows
 SHOWN_MAX = 5  # rejected nodes shown in text for each filter; all are in `rejections`
@@ -202,7 +206,11 @@ def rejection_of(
 def waits_behind(scheduler: Scheduler, group: TaskGroup, node_id: str = "") -> tuple[str, ...]:
     """Return the other services whose reserved or kept room a task of ``group`` could take, on
     any node or on ``node_id``."""
-    ahead: list[Reservation] = []
+    return finish(_waits_behind(scheduler, group, node_id))
+
+
+def _waits_behind(scheduler: Scheduler, group: TaskGroup, node_id: str) -> Steps[tuple[str, ...]]:
+    ahead: set[str] = set()
     if not scheduler.reservations.owners:
         return ()
     turn, owners = scheduler.turn_of(group.task), scheduler.reservations.owners
@@ -215,8 +223,9 @@ def waits_behind(scheduler: Scheduler, group: TaskGroup, node_id: str = "") -> t
         ]
         if others and node_id in ("", info.id) and scheduler.rejected_by(info, group):  # noqa: SIM102
             if scheduler.rejected_by(without(info, is_set_aside), group) is None:
-                ahead += others
-    return _services(ahead)
+                ahead.update(_services(others))
+        yield None
+    return tuple(sorted(ahead))
 
 
 def describe_reservation(scheduler: Scheduler, task: Task) -> str:
@@ -250,12 +259,19 @@ def rejections_of(
 ) -> dict[str, tuple[Rejected, ...]]:
     """Return the nodes that cannot take a task of ``group``, by the first rejecting filter. For a
     task that was created for the node ``node_id``, other nodes do not matter."""
+    return finish(_rejections_of(scheduler, group, node_id))
+
+
+def _rejections_of(
+    scheduler: Scheduler, group: TaskGroup, node_id: str
+) -> Steps[dict[str, tuple[Rejected, ...]]]:
     by_filter: dict[str, list[Rejected]] = {}
     without_own_room = scheduler.without_own_room(group)
     for info in filter(None, map(scheduler.by_id.get, [node_id] if node_id else scheduler.by_id)):
         rejected = rejection_of(scheduler, group, without_own_room.get(info.index, info))
         if rejected is not None:
             by_filter.setdefault(rejected[0], []).append(rejected[1])
+        yield None
     filters = (*FILTERS, *scheduler.guarded_filters)
     return {f.name: tuple(by_filter[f.name]) for f in filters if f.name in by_filter}
 
@@ -270,34 +286,46 @@ class GroupView:
         self.scheduler = scheduler
         self.group = group
         self.penalties: dict[str, int] = scheduler.failures.penalties.get(group.key[:2], {})
+        self._results: dict[str, Any] = {}
 
-    @cached_property
-    def rejections(self) -> dict[str, tuple[Rejected, ...]]:
-        """The nodes that cannot take a task of the group, by filter."""
-        return rejections_of(self.scheduler, self.group)
+    def _once(self, name: str, steps: Steps[T]) -> Steps[T]:
+        """Run the steps, unless their result is known under this name."""
+        if name not in self._results:
+            self._results[name] = yield from steps
+        result: T = self._results[name]
+        return result
 
-    @cached_property
-    def behind(self) -> tuple[str, ...]:
-        """The services behind which the group's tasks wait."""
-        return waits_behind(self.scheduler, self.group)
+    def rejections(self) -> Steps[dict[str, tuple[Rejected, ...]]]:
+        """Return the nodes that cannot take a task of the group, by filter."""
+        return self._once("rejections", _rejections_of(self.scheduler, self.group, ""))
 
-    @cached_property
-    def fitting(self) -> list[NodeInfo]:
-        """The nodes that can take one more task of the group."""
-        infos = self.scheduler.by_id.values()
-        return [info for info in infos if self.scheduler.rejected_by(info, self.group) is None]
+    def behind(self) -> Steps[tuple[str, ...]]:
+        """Return the services behind which the group's tasks wait."""
+        return self._once("behind", _waits_behind(self.scheduler, self.group, ""))
 
-    @cached_property
-    def order(self) -> list[tuple[tuple[float, ...], int]]:
-        """The ranks and indexes of the nodes that fit, best first, with all tasks counted."""
-        everything = self.levels(None)
-        return sorted((self.rank(info, None, everything), info.index) for info in self.fitting)
+    def _fitting(self) -> Steps[list[NodeInfo]]:
+        """Return the nodes that can take one more task of the group."""
 
-    def levels(self, own: NodeInfo | None) -> dict[Path, int]:
+        def fits(info: NodeInfo) -> bool:
+            return self.scheduler.rejected_by(info, self.group) is None
+
+        return self._once("fitting", select(fits, self.scheduler.by_id.values()))
+
+    def _order(self, own: NodeInfo | None) -> Steps[list[tuple[tuple[float, ...], int]]]:
+        """Return the ranks and indexes of the nodes that fit, best first."""
+        levels, fitting = (yield from self.levels(own)), (yield from self._fitting())
+        ranks = yield from convert(lambda info: (self.rank(info, own, levels), info.index), fitting)
+        return sorted(ranks)
+
+    def levels(self, own: NodeInfo | None) -> Steps[dict[Path, int]]:
         """Return the number of the service's tasks in each branch, less one task on ``own``."""
-        counts = self.group.counts
-        omitted = [own.index] if own is not None and own.index in counts else []
-        return count_branches(self.group, self.scheduler.nodes, counts, omitted)
+        group, nodes = self.group, self.scheduler.nodes
+        omitted = [own.index] if own is not None and own.index in group.counts else []
+        totals = Counter(count_branches(group, nodes, {}, omitted))
+        for counts in batches(group.counts.items() if group.levels else ()):
+            totals.update(count_branches(group, nodes, dict(counts), ()))
+            yield len(counts)
+        return totals
 
     def candidate(
         self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[Path, int]
@@ -326,23 +354,25 @@ class GroupView:
             score = (*score[:-2], score[-2] - is_own, score[-1] - is_own)
         return (info.index in self.scheduler._tracked.sick, *branches, *score)
 
-    @cached_property
-    def errors(self) -> tuple[str, ...]:
-        """The failures of a custom strategy on the nodes that fit."""
+    def errors(self) -> Steps[tuple[str, ...]]:
+        """Return the failures of a custom strategy on the nodes that fit."""
         strategy = self.scheduler._plugins.strategy
         if not isinstance(strategy, GuardedStrategy):
             return ()
-        return tuple(filter(None, (strategy.failure(info, self.group) for info in self.fitting)))
+        fitting = yield from self._fitting()
+        failures = convert(lambda info: strategy.failure(info, self.group), fitting)
+        return tuple(filter(None, (yield from self._once("failures", failures))))
 
-    def ranking(self, own: NodeInfo | None, counted: bool) -> tuple[Candidate, ...]:
+    def ranking(self, own: NodeInfo | None, counted: bool) -> Steps[tuple[Candidate, ...]]:
         """Return the best nodes for a task on ``own``, as if it were placed now, best first.
 
         ``own`` is added at the end if it is no longer among the best.
         """
         vacated = own if counted else None
-        levels, order = self.levels(vacated), self.order
+        levels = yield from self.levels(vacated)
+        order = yield from self._once("order", self._order(None))
         if vacated is not None and self.group.levels:  # one task less in a branch changes all ranks
-            order = sorted((self.rank(i, vacated, levels), i.index) for i in self.fitting)
+            order = yield from self._order(vacated)
         best, place = [index for _, index in order[: RANKED + 1]], 0
         # The rank of this node changes without the task, and it may not have been listed.
         if own is not None:
@@ -358,7 +388,7 @@ class GroupView:
             at = place + 1 if info is own else number
             rows.append(attrs.evolve(shown, chosen=info is own, place=at))
         if sick := self.scheduler._tracked.sick:  # these come last, but are worth seeing
-            ranked = enumerate((index for _, index in order), 1)
+            ranked = enumerate([index for _, index in order], 1)
             for at, index in [pair for pair in ranked if pair[1] in sick][:SHOWN_MAX]:
                 if (
                     index not in best[:RANKED]
@@ -382,6 +412,9 @@ class Explainer:
         The ranking may therefore differ from the ranking at the time of the decision.
         """
         check_type("task", task, Task, "a Task")
+        return finish(self._explain_in_steps(task))
+
+    def _explain_in_steps(self, task: Task) -> Steps[Explanation]:
         scheduler = self._scheduler
         group = scheduler.group_of(task)
         key = group.key, group.shape, group.max_replicas, group.levels
@@ -404,19 +437,18 @@ class Explainer:
             if not task.node_id:
                 return attrs.evolve(
                     explanation,
-                    rejections=view.rejections,
-                    ranking=view.ranking(None, False),
-                    errors=view.errors,
-                    behind=view.behind,
+                    rejections=(yield from view.rejections()),
+                    ranking=(yield from view.ranking(None, False)),
+                    errors=(yield from view.errors()),
+                    behind=(yield from view.behind()),
                 )
-            rejections = rejections_of(scheduler, group, task.node_id)
-            behind = waits_behind(scheduler, group, task.node_id)
+            rejections = yield from _rejections_of(scheduler, group, task.node_id)
+            behind = yield from _waits_behind(scheduler, group, task.node_id)
             return attrs.evolve(explanation, rejections=rejections, behind=behind)
         own = info if task.id in scheduler.tasks else None
         counted = own is not None and task.desired_state <= TaskState.COMPLETE
-        return Explanation(
-            task.id, name, "", {}, view.ranking(own, counted), note, errors=view.errors
-        )
+        ranking = yield from view.ranking(own, counted)
+        return Explanation(task.id, name, "", {}, ranking, note, errors=(yield from view.errors()))
 
 
 def explain(scheduler: Scheduler, task: Task) -> Explanation:

@@ -141,7 +141,7 @@ def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> Steps[list[Task]]:
     """Sort one service's tasks in removal order: each next task comes from the branch and node that
     then have the most tasks."""
     view = GroupView(scheduler, scheduler.group_of(tasks[0]))
-    group, levels = view.group, view.levels(None)
+    group, levels = view.group, (yield from view.levels(None))
     keys: dict[str, tuple[int, ...]] = {}
     taken: Counter[str] = Counter()
     for task in tasks:
@@ -192,7 +192,7 @@ def _advantage(
     if rejecting_filter is not None:
         return 0, rejecting_filter.missing(here, group)
     view = GroupView(scheduler, group)
-    levels = view.levels(None)
+    levels = finish(view.levels(None))
     if view.rank(there, None, levels) >= view.rank(here, None, levels):
         return 0, ""
     old, new = view.candidate(here, None, levels), view.candidate(there, None, levels)

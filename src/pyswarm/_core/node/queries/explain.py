@@ -11,7 +11,7 @@ from itertools import filterfalse
 
 import attrs
 
-from pyswarm._base.steps import Steps, compute
+from pyswarm._base.steps import SERVICE_COST, Steps, compute
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import budget_waits
 from pyswarm._core.orchestrator.conditions import service_note as service_note
@@ -66,9 +66,9 @@ class TaskExplainer:
                 waits = yield from compute(len(others), budget_waits, service, others, view.node)
             failures = yield from compute(len(others), last_failures, others)
             for task in filterfalse(_is_new, tasks):
-                found = explainer.explain(task)
+                found = yield from explainer._explain_in_steps(task)
                 explanations[task.id] = self._with_notes(found, task, waits, failures)
-                yield view.count("node")
+                yield SERVICE_COST
         return [explanations[task.id] for task in tasks]
 
     def _load(self) -> Steps[Explainer]:
