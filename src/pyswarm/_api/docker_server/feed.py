@@ -14,7 +14,7 @@ import trio
 
 from pyswarm._api.sdk import Member
 from pyswarm._base.env import Clock
-from pyswarm._base.steps import STEP_OBJECTS
+from pyswarm._base.steps import STEP_OBJECTS, batches
 from pyswarm._core.docker_api.operations import FollowCommits
 from pyswarm._core.node.coordination.listeners import interest_in_kinds
 from pyswarm._core.store import Commit
@@ -27,8 +27,8 @@ NO_SWARM_PAUSE_S = 1.0
 async def follow_commits(
     member: Callable[[], Member], clock: Clock, operation: FollowCommits
 ) -> AsyncGenerator[Commit, None]:
-    """Yield the commits. Raises ``Compacted`` for a reader that is too slow, and after a snapshot
-    replaced the store."""
+    """Yield the commits, a large one in parts. Raises ``Compacted`` for a reader that is too slow,
+    and after a snapshot replaced the store."""
     since, opened_at = operation.since, clock.realtime()
     until = math.inf if operation.until is None else operation.until
     while True:
@@ -51,7 +51,10 @@ async def follow_commits(
                     if commit.stamp > until:
                         return
                     if since is None or commit.stamp >= since:
-                        yield commit
+                        for number, changes in enumerate(batches(commit.changes)):
+                            if number:
+                                await trio.lowlevel.checkpoint()
+                            yield commit._replace(changes=tuple(changes))
                 if commits is not None:
                     await trio.lowlevel.checkpoint()  # skipping a long history must not block
                 elif (left := until - clock.realtime()) > 0:

@@ -8,7 +8,7 @@ resume from there on any manager. Events hold no keys, tokens or payloads.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
@@ -192,16 +192,17 @@ class Event(Serializable):
         return describe_event(self.kind, self.name, self.old, self.new, self.because)
 
 
-def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
-    """Return the events of one log entry, in order."""
+def events_of(commit: Commit, epoch: int = 0) -> Iterator[Event]:
+    """Yield the events of one log entry, in order."""
+    unreported = core.locks.RENEWED, core.work_records.RECORDED
     changes = [
         change
         for change in commit.changes
-        if change.kind != "request"
-        and change.because.code not in (core.locks.RENEWED, core.work_records.RECORDED)
+        if change.kind != "request" and change.because.code not in unreported
     ]
     last = len(changes) - 1
-    return [_event(commit, change, index == last, epoch) for index, change in enumerate(changes)]
+    for index, change in enumerate(changes):
+        yield _event(commit, change, index == last, epoch)
 
 
 def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Event:
@@ -293,6 +294,9 @@ class _EventSource:
         self._epoch = 0
         self._wait_reason = ""
         self._is_behind = False  # whether the last part has left commits in the watch
+        # A read that is cancelled during the conversion leaves these to the next one.
+        self._unconverted: Iterator[Event] | None = None
+        self._converted: list[Event] = []
 
     async def open(self) -> None:
         """Start the watch. Raises ``Compacted`` if the history does not reach back far enough."""
@@ -336,6 +340,20 @@ class _EventSource:
 
     async def take(self) -> list[Event] | None:
         """Return the events committed since the last call; None once the node has stopped."""
+        if self._unconverted is None:
+            if (commits := await self._next_commits()) is None:
+                return None
+            self._unconverted = (event for one in commits for event in events_of(one, self._epoch))
+        return await self._backend.run_steps(self._convert(self._unconverted))
+
+    def _convert(self, unconverted: Iterator[Event]) -> steps.Steps[list[Event]]:
+        for batch in steps.batches(unconverted):
+            self._converted += batch
+            yield len(batch)
+        converted, self._converted, self._unconverted = self._converted, [], None
+        return converted
+
+    async def _next_commits(self) -> list[Commit] | None:
         backend = self._backend
         while (watch := self._watch) is None:
             try:
@@ -354,7 +372,7 @@ class _EventSource:
                 )
             interest = core.interest_in_kinds(self._kinds, watch.version)
             watch.skip_to(await backend.wait_changed(interest) - 1)
-        return [event for commit in commits for event in events_of(commit, self._epoch)]
+        return commits
 
     async def _take_new(self, watch: core.Watch) -> list[Commit]:
         while True:

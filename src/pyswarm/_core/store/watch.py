@@ -192,7 +192,7 @@ class CommitHistory:
 
 
 def _with_only(kinds: frozenset[str], commit: Commit) -> Commit:
-    return commit._replace(changes=tuple(one for one in commit.changes if one.kind in kinds))
+    return commit._replace(changes=tuple([one for one in commit.changes if one.kind in kinds]))
 
 
 class Watch:
