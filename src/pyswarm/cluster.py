@@ -905,8 +905,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
         ``stale``, no leader is needed."""
         require(self._backend, "objects")
-        resources = await sdk.ObjectRequests(self._backend)._list_all(stale)
-        return sorted({resource.spec.kind for resource in resources})
+        return await sdk.ObjectRequests(self._backend)._all_kinds(stale)
 
     @reads
     async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[pyswarm.Task, str]:

@@ -90,6 +90,7 @@ QUIET_UPLOAD_FORMAT = 10  # earlier servers lack `_create_part`, and send each p
 SICKNESS_FORMAT = 10  # the format that stores failed starts
 
 JOB_SETTINGS_FORMAT = 11  # the format that introduced the labels in `JOB_SETTINGS`
+KINDS_FORMAT = 11  # earlier servers cannot name the kinds of objects without sending all objects
 LOG_READERS_FORMAT = 11  # the first format whose nodes accept the name of a log's reader
 OWNERSHIP_FORMAT = 11  # from this format on, a server can tell what a finalizer has created
 SPEC_ERRORS_FORMAT = 11  # the format that stores `is_spec_error` and `excused`

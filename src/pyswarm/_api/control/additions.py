@@ -72,9 +72,10 @@ ADDITIONS = {
         stack.rollback:only_own
     """,
     11: """
-        objects._created_by_finalizer service.cancel service.outcome service.update:affects_health
-        service.update:remove_after service.update:rerun service.update:retry_exit_codes
-        services.apply:affects_health services.apply:remove_after services.apply:retry_exit_codes
-        services.create:affects_health services.create:remove_after services.create:retry_exit_codes
+        objects._created_by_finalizer objects._kinds service.cancel service.outcome
+        service.update:affects_health service.update:remove_after service.update:rerun
+        service.update:retry_exit_codes services.apply:affects_health services.apply:remove_after
+        services.apply:retry_exit_codes services.create:affects_health services.create:remove_after
+        services.create:retry_exit_codes
     """,
 }

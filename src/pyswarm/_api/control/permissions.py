@@ -177,6 +177,10 @@ def _seen_objects(access: Access, resources: Sequence[Resource]) -> list[Resourc
     return [resource for resource in resources if access.sees(resource)]
 
 
+def _seen_kinds(access: Access, kinds: Sequence[str]) -> list[str]:
+    return [kind for kind in kinds if kind in access.readable_kinds]
+
+
 def _seen_updates(access: Access, updates: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
     """Filter a batch of an ``ObjectCursor``. Each listed object has a ``put`` in the same batch."""
     kept = [
@@ -327,6 +331,7 @@ METHODS: Mapping[str, Permission] = {
     "objects._find": Permission(_read_name),
     "objects._list": Permission(_read_kind, _seen_objects, cost=_visible_objects),
     "objects._list_all": Permission(show=_seen_objects, cost=_visible_objects),
+    "objects._kinds": Permission(show=_seen_kinds, cost=_visible_objects),
     "objects._updates": Permission(_read_kind, _seen_updates, cost=_visible_objects),
     "objects._last_change": Permission(_read_kind),
     "objects._wait_changed": Permission(_by_id("read"), is_by_id=True),

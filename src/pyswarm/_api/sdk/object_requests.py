@@ -40,6 +40,7 @@ from pyswarm.model.format_gates import (
     APPLICATIONS_FORMAT,
     EXPIRY_FORMAT,
     KEYS_FORMAT,
+    KINDS_FORMAT,
     RELEASES_FORMAT,
     REMOVALS_FORMAT,
 )
@@ -204,19 +205,23 @@ class ObjectRequests(ApiObject, target="objects"):
     @reads(in_any_loop=True)
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
-        if (access := self._access()) is not None:
-            searches = [core.ObjectSearch(kind, access=access) for kind in access.readable_kinds]
-            return await self._store_backend.read(
-                lambda store: [found for one in searches for found in one.run(store)], stale=stale
-            )
-        objects = await self._store_backend.read(
-            lambda store: list(store.all("resource")), stale=stale
-        )
-        return [
-            resource
-            for resource in objects
-            if not resource.spec.kind.startswith(core.objects.RESERVED_PREFIX)
-        ]
+        search = partial(_all_objects, self._access())
+        return await self._store_backend.read_in_steps(search, stale=stale)
+
+    async def _all_kinds(self, stale: bool) -> list[str]:
+        """Return the result of :meth:`_kinds`, from a server of any release."""
+        while (format := self._backend.peer_format) >= KINDS_FORMAT:
+            try:
+                return await self._kinds(stale)
+            except (FailedPrecondition, InvalidArgument):
+                if self._backend.peer_format >= format:  # otherwise the call has failed over
+                    raise
+        return _kinds_of(await self._list_all(stale))
+
+    @reads(in_any_loop=True)
+    async def _kinds(self, stale: bool = False) -> list[str]:
+        """Return the kinds of the objects that :meth:`_list_all` returns, sorted."""
+        return _kinds_of(await self._list_all(stale))
 
     @writes(in_any_loop=True)
     async def _create(
@@ -411,12 +416,11 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _last_change(
         self, kind: str, after: core.Bookmark, where: ObjectFilter = EVERYTHING
     ) -> core.Bookmark:
-        check_not_worker(self._store_backend, "objects")
-        store = await self._store_backend.barrier()
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        store = await member.barrier()
         cursor = core.ObjectCursor(kind, after=after, where=where, access=self._access())
-        return cursor.last_change(
-            store, self._store_backend.epoch, self._store_backend.is_watch_idle
-        )
+        return await member.run_steps(cursor.last_change(store, member.epoch, member.is_watch_idle))
 
     @streams
     def _updates(
@@ -440,6 +444,24 @@ class ObjectRequests(ApiObject, target="objects"):
         cursor = core.ObjectCursor(kind, after=after, is_builtin=True)
         source = _StoreUpdates(self._store_backend, cursor, is_builtin=True)
         return Stream(self._store_backend.loop, source)
+
+
+def _all_objects(access: core.Access | None, store: Store) -> steps.Steps[list[Resource]]:
+    found: list[Resource] = []
+    if access is None:
+        reserved = core.objects.RESERVED_PREFIX
+        for batch in steps.batches(store.all("resource")):
+            found += [one for one in batch if not one.spec.kind.startswith(reserved)]
+            yield len(batch)
+        return found
+    for kind in access.readable_kinds:
+        search = core.ObjectSearch(kind, access=access)
+        found += yield from steps.compute(sum(search.size(store)), search.run, store)
+    return found
+
+
+def _kinds_of(resources: Iterable[Resource]) -> list[str]:
+    return sorted({resource.spec.kind for resource in resources})
 
 
 def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:

@@ -5,7 +5,9 @@ import random
 import attrs
 import pytest
 
+from pyswarm._base import steps
 from pyswarm._base.machine import Caller, Reason
+from pyswarm._base.steps import finish
 from pyswarm._core.node.coordination.object_watch import ObjectCursor, ObjectMirror
 from pyswarm._core.store import Change, Commit, Store, watch
 from pyswarm._core.store.packing import pack
@@ -85,7 +87,7 @@ def test_a_cursor_reads_a_long_backlog_in_parts_and_reaches_the_last_change():
     churn(store, 1)
     parts = [cursor.take(store)]
     churn(store, 1100)
-    target = ObjectCursor("Note", after=parts[0][-1][1]).last_change(store)
+    target = finish(ObjectCursor("Note", after=parts[0][-1][1]).last_change(store))
     parts += iter(lambda: cursor.take(store), [])
     changes = [change for part in parts for update in part for change in mirror.apply(update)]
     assert (len(parts), len(changes), parts[-1][-1]) == (3, 1101, ("at", target))
@@ -118,3 +120,14 @@ def test_a_cursor_moves_on_to_a_store_that_a_later_snapshot_has_replaced():
     restored = Store.restore(ahead.snapshot().chunks())
     assert cursor.take(restored)[-1][1][1] == restored.version
     assert cursor.take(restored) == []
+
+
+def test_the_search_for_the_last_change_survives_a_compaction_during_its_pause(monkeypatch):
+    monkeypatch.setattr(steps, "STEP_OBJECTS", 10)
+    store = Store(history_changes_max=100)
+    churn(store, 30, seconds=0.0)
+    search = ObjectCursor("Note").last_change(store)
+    next(search)
+    paused_at = store.version
+    churn(store, 100, seconds=0.0)
+    assert paused_at < store.compacted <= finish(search)[1] <= store.version

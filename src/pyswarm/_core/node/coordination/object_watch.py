@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
+from pyswarm._base import steps
 from pyswarm._core.node.base.history import Position, Relation, compare
 from pyswarm._core.node.coordination.listeners import (
     Interest,
@@ -133,7 +134,7 @@ class ObjectCursor:
 
     def last_change(
         self, store: Store, epoch: int = 0, is_idle: Callable[[Interest, Store], bool] | None = None
-    ) -> Bookmark:
+    ) -> steps.Steps[Bookmark]:
         """Return the bookmark at which this cursor will have delivered all its changes in
         ``store``. The cursor reaches that bookmark even if nothing more is committed.
 
@@ -144,10 +145,18 @@ class ObjectCursor:
         version = max(self._reported if is_known else 0, store.recent)
         if is_idle and is_idle(Interest(self._topic, None, version, self._query), store):
             return log, version
+        end = store.version
         with closing(store.watch(version, (self._table,))) as watch:
-            for commit in _drain(watch):
-                if any(map(self._is_reported, commit.changes)):
-                    version = commit.version
+            while watch.version < end and (part := watch.take_part(steps.STEP_OBJECTS)) is not None:
+                for commit in part:
+                    for changes in steps.batches(commit.changes):
+                        if any(map(self._is_reported, changes)):
+                            version = commit.version
+                            break
+                        yield len(changes)
+                yield steps.STEP_OBJECTS if watch.version < end else None
+                if watch.version < store.recent:  # the history has moved on during a pause
+                    watch.skip_to(version := store.recent)
         return log, version
 
     def interest(self, store: Store) -> Interest | None:

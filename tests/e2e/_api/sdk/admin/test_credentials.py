@@ -103,6 +103,7 @@ ANY_GRANT = """
     objects._create objects._find objects._is_permanent objects._last_change objects._list
     objects._list_all objects._remove objects._update objects._updates objects._wait_changed
     objects._apply objects._is_case_sensitive objects._remove_together objects._renew
+    objects._kinds
     locks._acquire locks._release locks._release_partitions locks._renew locks._wait_granted
     locks._wait_share locks._check_grant locks._records locks.list
 """
