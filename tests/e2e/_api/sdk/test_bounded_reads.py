@@ -16,23 +16,30 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from pyswarm import Grants, Rebalance
+from pyswarm import Drain, Grants, Rebalance
+from pyswarm._api.control import server
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._api.sdk.admin.rescue import Rescue
+from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._api.sdk.operations import all_targets, remote_methods
 from pyswarm._api.sdk.workloads import deployment
 from pyswarm._api.web.lists import TABLES
 from pyswarm._api.web.server import WebServer
 from pyswarm._base import steps
+from pyswarm._base.env import Rng
 from pyswarm._core.docker_api.host_operations import HostState, HostStatus
 from pyswarm._core.node.handlers import control
+from pyswarm._core.node.queries.whatif import predict
 from pyswarm._core.node.turns import reconcilers
-from pyswarm._core.store import indexes, snapshot, transaction, watch
+from pyswarm._core.orchestrator import place
+from pyswarm._core.store import Store, indexes, snapshot, transaction, watch
 from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
+from pyswarm.model import Resource
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.testing import LocalSwarm
+from support.credentials import Report, manager_and_task
 
 pytestmark = pytest.mark.long
 
@@ -72,6 +79,12 @@ async def drained(stream):
     await briefly(read())
 
 
+async def followed(stream):
+    """Follow a log for a moment, and wait until its readers have ended."""
+    await drained(stream)
+    await trio.sleep(0.2)
+
+
 async def failing(error, call):
     with pytest.raises(error):
         await call
@@ -85,6 +98,12 @@ async def each(*calls):
 async def get(server, target):
     response = await server.respond("GET", target, {"host": "localhost"}, b"")
     assert response.status == 200, response.body
+
+
+async def engine_events(w):
+    answer = await w.engine.respond("GET", f"/v1.44/events?until={w.backend.now():.0f}", {}, b"")
+    async with aclosing(answer.items) as commits:
+        assert any([answer.head.encode(commit) async for commit in commits])
 
 
 async def view_feed(w):
@@ -108,13 +127,11 @@ READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "cluster.ca_rotation": lambda w: w.cluster.ca_rotation(),
     "cluster.check": lambda w: w.cluster.check(),
     "cluster.events": lambda w: drained(w.cluster.events(w.objects_since)),
-    "cluster.explain": lambda w: each(w.cluster.explain("big.1"), w.cluster.explain("shop_part0")),
-    "cluster.join_token": lambda w: w.cluster.join_token(),
-    "cluster.plan": lambda w: each(
-        w.cluster.plan(scale={"shop_part1": 2}),
-        w.cluster.plan(drain=w.node.id),
-        w.cluster.plan(Rebalance(["big"])),
+    "cluster.explain": lambda w: each(
+        w.cluster.explain("big.1"), w.cluster.explain("shop_part0"), w.cluster.explain("spread.1")
     ),
+    "cluster.join_token": lambda w: w.cluster.join_token(),
+    "cluster.plan": lambda w: w.cluster.plan(scale={"shop_part1": 2}),
     "cluster.resolve": lambda w: each(
         w.cluster.resolve("big"),
         w.cluster.resolve("tasks.big"),
@@ -166,11 +183,12 @@ READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "objects._find": lambda w: w.keys.get("key0"),
     "objects._is_case_sensitive": lambda w: w.objects._is_case_sensitive("Key", False),
     "objects._is_permanent": lambda w: w.objects._is_permanent(w.key.id),
-    "objects._last_change": lambda w: w.objects._last_change("Key", w.bookmark),
+    "objects._kinds": lambda w: w.cluster.object_kinds(),
+    "objects._last_change": lambda w: w.objects._last_change("Other", ("", 0)),
     "objects._list": lambda w: each(
         w.keys.list(), w.keys.list(prefix="key"), w.keys.list(label="a"), w.keys.list(limit=5)
     ),
-    "objects._list_all": lambda w: w.cluster.object_kinds(),
+    "objects._list_all": lambda w: w.objects._list_all(),
     "objects._problems": lambda w: w.objects._problems(),
     "objects._updates": lambda w: each(
         drained(w.objects._updates("Key", True)),
@@ -205,6 +223,10 @@ WITHOUT_SWARM = {"daemon.state", "process._attach", "process._updates"}
 
 ENGINE_LISTS = ("nodes", "services", "services?status=true", "tasks", "secrets", "configs")
 OTHER_READS = {
+    "followed logs": lambda w: followed(w.service.logs(follow=True)),
+    "plan of a drain": lambda w: w.cluster.plan(drain=w.node.id),
+    "plan of a graceful drain": lambda w: w.cluster.plan(Drain(w.node.id, graceful=True)),
+    "plan of a rebalance": lambda w: w.cluster.plan(Rebalance(["big"])),
     "rebalance": lambda w: w.cluster.rebalance(dry_run=True),
     "dashboard feed": view_feed,
     "dashboard metrics": lambda w: get(w.web, "/metrics"),
@@ -216,6 +238,7 @@ OTHER_READS = {
         f"engine {path}": lambda w, path=path: get(w.engine, f"/v1.44/{path}")
         for path in (*ENGINE_LISTS, "networks")
     },
+    "engine events": engine_events,
     "scrape": scrape,
 }
 
@@ -264,7 +287,7 @@ async def populated(swarm, exits, directory, scale):
     cluster = await swarm.leader()
     w = SimpleNamespace(cluster=cluster, backend=cluster._backend, keys=cluster.objects(Key))
     w.objects, w.web = ObjectRequests(w.backend), WebServer(lambda: cluster)
-    w.node, w.stuck_node = (await cluster.nodes.list(role="worker"))[:2]
+    w.node, w.stuck_node = await cluster.nodes.list(role="worker")
     async with cluster.transaction() as tx:
         for number in range(10 * scale):
             tx.secrets.create(f"secret{number}", b"1")
@@ -274,15 +297,18 @@ async def populated(swarm, exits, directory, scale):
         await cluster.credentials.create(f"client{number}", Grants(monitor=True))
         await exits.enter_async_context(cluster.lock(f"lock{number}", ttl=3600))
     pinned = {"image": "idle", "constraints": [f"node.id=={w.stuck_node.id}"]}
-    stays = await cluster.services.create("stays", replicas=5, **pinned)
-    await stays.wait_converged(check=True)
+    for number in range(2 * scale):  # each is small, since `Updates` reads it in one step
+        stays = await cluster.services.create(f"stays{number}", replicas=5, **pinned)
+        await stays.wait_converged(check=True)
     await w.stuck_node.drain(order="start-first")
     await cluster.networks.create("wide", subnet="10.99.0.0/16")
     w.service = await cluster.services.create(
         "big", image="idle", replicas=25 * scale, networks=["wide"]
     )
     w.unplaced = await cluster.services.create("unplaced", replicas=10 * scale, **pinned)
-    w.job = await cluster.services.create("job", image="idle", mode="replicated-job")
+    w.job = await cluster.services.create(
+        "job", image="idle", mode="replicated-job", replicas=10 * scale
+    )
     parts = [
         PART.format(number=number, constraint="node.role==worker" if number % 2 else "node.id==x")
         for number in range(6 * scale)
@@ -292,16 +318,22 @@ async def populated(swarm, exits, directory, scale):
     w.changed_file = directory / "changed.yml"
     w.changed_file.write_text(file.read_text().replace("replicas: 1", "replicas: 2", 2))
     w.objects_since = w.backend.store.version
-    for number in range(30 * scale):
-        w.key = await w.keys.create(f"key{number}", Key(number), labels={"a": "b"})
+    async with cluster.transaction() as tx:
+        for number in range(60 * scale):
+            tx.objects(Key).create(f"key{number}", Key(number), labels={"a": "b"})
+    w.key = await w.keys.get("key0")
+    await w.objects._created_by_finalizer(w.key.id)  # only its first call builds an index
     w.rotation = await cluster.rotate_ca()
     await w.rotation.wait()
+    for number in range(7 * scale):  # these come late, so that `w.node` has many tasks
+        await swarm.join(f"late{number}")
+    await cluster.services.create(
+        "spread", image="idle", replicas=10 * scale, preferences=["spread=node.labels.zone"]
+    )
     await swarm.advance(10)
     w.task = next(task for task in await w.service.running() if task.node_id != cluster.node.id)
     w.secret, w.config = await cluster.secrets.get("secret0"), await cluster.configs.get("config0")
     (w.lock,) = await cluster.locks.list("lock0")
-    async with w.objects._updates("Key", False) as updates:
-        w.bookmark = (await updates.take(1000))[-1][1]
     w.engine = Engine(engine_host(w.backend))
     return w
 
@@ -318,7 +350,7 @@ def engine_host(member):
 
 async def longest_steps(directory, scale, monkeypatch):
     options = {"images": {"idle": idle}, "virtual_time": True, "heartbeat_period": 600}
-    async with LocalSwarm(1, 2 * scale, seed=1, **options) as swarm, AsyncExitStack() as exits:
+    async with LocalSwarm(1, 2, seed=1, **options) as swarm, AsyncExitStack() as exits:
         w = await populated(swarm, exits, directory, scale)
         with monkeypatch.context() as patch:
             patch.setattr(Pacer, "_call", staticmethod(as_if_in_thread))
@@ -327,6 +359,8 @@ async def longest_steps(directory, scale, monkeypatch):
             patch.setattr(snapshot, "CHUNK_OBJECTS_MAX", 20)
             patch.setattr(steps, "STEP_OBJECTS", 20)
             patch.setattr(transaction, "SLICE_WORK", 100)
+            patch.setattr(place, "SLICE_WORK", 100)
+            patch.setitem(Store.begin.__kwdefaults__, "changes_max", 20)
             patch.setattr(reconcilers, "SLICE_CHANGES", 10)
             patch.setattr(control, "STEPS_PER_SLICE", 2)
             meter = LongestStep()
@@ -367,6 +401,65 @@ async def test_functions_of_the_application_stay_in_the_nodes_thread(monkeypatch
         await web.explain()
         await cluster.rebalance(dry_run=True)
     assert threads["filter"] == threads["admission"] == {threading.get_ident()}
+
+
+async def test_a_read_that_is_cancelled_within_a_large_commit_loses_no_event(monkeypatch):
+    monkeypatch.setattr(steps, "STEP_OBJECTS", 10)
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        cluster, names = await swarm.leader(), [f"config{number}" for number in range(100)]
+        events = cluster.events(kinds=["config"])
+        async with cluster.transaction() as tx:
+            for name in names:
+                tx.configs.create(name, b"1")
+        batches = []
+
+        async def read():
+            batches.append(await events.take(1000))
+
+        attempts = 0
+        while not batches:
+            attempts += 1
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(read)
+                for _ in range(4):
+                    await trio.lowlevel.checkpoint()
+                nursery.cancel_scope.cancel()
+        assert attempts > 1 and [event.name for event in batches[0]] == names
+
+
+@pytest.mark.parametrize(("format", "sent"), [(11, str), (10, Resource)])
+async def test_only_a_server_of_an_earlier_release_sends_objects_to_name_their_kinds(
+    monkeypatch, format, sent
+):
+    answers, encode = [], server._ClientSession._encode
+
+    async def noting(session, value):
+        answers.append(value)
+        return await encode(session, value)
+
+    async with manager_and_task() as (_, cluster, connected):
+        await cluster.objects(Report).create("eu-1", Report())
+        await cluster.objects(Key).create("hidden", Key())
+        monkeypatch.setattr(RemoteBackend, "peer_format", format)
+        monkeypatch.setattr(server._ClientSession, "_encode", noting)
+        assert await connected.object_kinds() == ["Report"]
+        assert [type(item) for item in answers[-1]] == [sent]
+
+
+async def test_pauses_do_not_change_the_prediction_of_a_drain(monkeypatch):
+    async with LocalSwarm(1, 3, images={"idle": idle}, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        for name, options in ("paced", {"max_unavailable": 2}), ("gang", {"gang": True}):
+            service = await cluster.services.create(name, image="idle", replicas=16, **options)
+            await service.wait_converged()
+        drain = Drain(where="node.role==worker", graceful=True)
+        results = []
+        for work in 10**9, 1:
+            monkeypatch.setattr(transaction, "SLICE_WORK", work)
+            store, now = cluster._backend.store, cluster._backend.store.stamp
+            prediction = steps.finish(predict(store, drain, now, Rng(1)))
+            results.append(steps.finish(prediction.settled_result()).changes)
+        assert len(results[0]) > 40 and results[0] == results[1]
 
 
 async def test_the_longest_step_of_a_read_does_not_grow_with_the_swarm(tmp_path, monkeypatch):
