@@ -287,7 +287,8 @@ class _GrantedItems:
         _check_not_repeated()
         if (batch := await self._source.take()) is None:
             return None
-        granted: Sequence[Any] = self._permission.show(guard.access, batch)
+        show = self._permission.show
+        granted: Sequence[Any] = await guard._member.compute(len(batch), show, guard.access, batch)
         if skipped := len(batch) - len(granted):
             await guard.searches.spend(OBJECT_S * skipped)
         await guard.work.spend(OBJECT_S * len(granted))

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from pyswarm import Drain, Grants, Rebalance
+from pyswarm import Cluster, Drain, Grants, Rebalance
 from pyswarm._api.control import server
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._api.sdk.admin.rescue import Rescue
@@ -223,6 +223,7 @@ WITHOUT_SWARM = {"daemon.state", "process._attach", "process._updates"}
 
 ENGINE_LISTS = ("nodes", "services", "services?status=true", "tasks", "secrets", "configs")
 OTHER_READS = {
+    "events of a limited client": lambda w: drained(w.limited.events(w.objects_since)),
     "followed logs": lambda w: followed(w.service.logs(follow=True)),
     "plan of a drain": lambda w: w.cluster.plan(drain=w.node.id),
     "plan of a graceful drain": lambda w: w.cluster.plan(Drain(w.node.id, graceful=True)),
@@ -330,6 +331,7 @@ async def populated(swarm, exits, directory, scale):
     await cluster.services.create(
         "spread", image="idle", replicas=10 * scale, preferences=["spread=node.labels.zone"]
     )
+    await cluster.services.create("client", image="connect", grants=Grants(read=[Key]))
     await swarm.advance(10)
     w.task = next(task for task in await w.service.running() if task.node_id != cluster.node.id)
     w.secret, w.config = await cluster.secrets.get("secret0"), await cluster.configs.get("config0")
@@ -349,9 +351,18 @@ def engine_host(member):
 
 
 async def longest_steps(directory, scale, monkeypatch):
-    options = {"images": {"idle": idle}, "virtual_time": True, "heartbeat_period": 600}
+    connections = []
+
+    async def connect(task):
+        async with Cluster.connect() as cluster:
+            connections.append(cluster)
+            await trio.sleep_forever()
+
+    images = {"idle": idle, "connect": connect}
+    options = {"images": images, "virtual_time": True, "heartbeat_period": 600}
     async with LocalSwarm(1, 2, seed=1, **options) as swarm, AsyncExitStack() as exits:
         w = await populated(swarm, exits, directory, scale)
+        (w.limited,) = connections
         with monkeypatch.context() as patch:
             patch.setattr(Pacer, "_call", staticmethod(as_if_in_thread))
             patch.setattr(deployment, "run_blocking", as_if_in_thread)
@@ -359,6 +370,7 @@ async def longest_steps(directory, scale, monkeypatch):
             patch.setattr(snapshot, "CHUNK_OBJECTS_MAX", 20)
             patch.setattr(steps, "STEP_OBJECTS", 20)
             patch.setattr(transaction, "SLICE_WORK", 100)
+            patch.setattr(server, "ITEMS_MAX", 10)
             patch.setattr(place, "SLICE_WORK", 100)
             patch.setitem(Store.begin.__kwdefaults__, "changes_max", 20)
             patch.setattr(reconcilers, "SLICE_CHANGES", 10)

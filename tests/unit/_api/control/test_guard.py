@@ -48,6 +48,7 @@ def guard():
     state, everyone = State(Lock(LEASE, "my-lock", 9.0)), []
     member = SimpleNamespace(store=state.store, is_manager=True, barrier=step("barrier"), loop=None)
     member.observe = lambda *event: None
+    member.compute = AsyncMock(side_effect=lambda objects, function, *args: function(*args))
     own = guards.Guard(
         access.find_access(state.store, state.grant()),
         member,
