@@ -218,7 +218,9 @@ class Guard:
         result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
             await self.confirm_valid()
-        await self.wait_to_send(result := permission.show(self.access, result))
+        objects = len(result) if isinstance(result, list) else 1
+        result = await self._member.compute(objects, permission.show, self.access, result)
+        await self.wait_to_send(result)
         if search_cost and isinstance(result, list):
             await self.work.spend(OBJECT_S * len(result))
         return result

@@ -1,8 +1,10 @@
-"""Lets a new leader rebuild a reconciler over several steps."""
+"""Lets a reconciler spread long work over several steps: its rebuilding, and its part of a turn."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+
+from pyswarm._core.store import Transaction
 
 
 class LoadsInSteps:
@@ -17,3 +19,19 @@ class LoadsInSteps:
         self.loading = loading
         for _ in () if in_steps else loading:
             pass
+
+
+class SlicedWork:
+    """A reconciler's part of a turn, which continues in the next slice where it has paused.
+    Beginning again would instead read the same tasks, or serve slots in another order."""
+
+    def __init__(self) -> None:
+        self._paused: Iterator[None] | None = None
+
+    def run(self, tx: Transaction, work: Iterator[None]) -> None:
+        """Do the rest of the paused work, or else ``work``, which yields before each piece."""
+        work, self._paused = self._paused or work, None
+        for _ in work:
+            if tx.must_pause():
+                self._paused = work
+                return

@@ -38,7 +38,7 @@ from pyswarm._core.orchestrator.leaving import (
     must_leave,
     waits_for_successor,
 )
-from pyswarm._core.orchestrator.loading import LoadsInSteps
+from pyswarm._core.orchestrator.loading import LoadsInSteps, SlicedWork
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.restart import restart, why_stopped
 from pyswarm._core.orchestrator.rollout import settings
@@ -128,7 +128,7 @@ class Moves(LoadsInSteps):
         """Create the reconciler, tracking every task that may have to move."""
         self._services: dict[str, _ServiceMoves] = {}
         self._due: Backlog[str] = Backlog()  # services to check
-        self._paused: Iterator[None] | None = None  # the rest of a call, for the next slice
+        self._work = SlicedWork()
         self._start_loading(self._load(view), in_steps)
 
     def _load(self, view: Reader) -> Iterator[None]:
@@ -142,15 +142,9 @@ class Moves(LoadsInSteps):
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Check the services whose tasks are to move."""
-        work, self._paused = self._paused or self._reconcile(tx, changed, rng), None
-        for _ in work:
-            if tx.must_pause():
-                self._paused = work
-                return
+        self._work.run(tx, self._reconcile(tx, changed, rng))
 
     def _reconcile(self, tx: Transaction, changed: Changes, rng: Rng) -> Iterator[None]:
-        """Yield before each piece of work. Beginning again after a pause would instead change the
-        order in which slots get the budget."""
         for change in changed:
             if change.kind == "task":
                 self._on_task(tx, change)

@@ -39,6 +39,7 @@ has the origin UPDATED and a ``start_after`` that is not before ``started_at``.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import Enum
 from itertools import pairwise
 from math import inf
@@ -48,6 +49,7 @@ from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.budget import BudgetTracker, after_claims
 from pyswarm._core.orchestrator.conditions import awaits_approval, is_kept
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
+from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm._core.orchestrator.task import (
     Outdated,
@@ -205,10 +207,10 @@ def _order_of(key: Key, tasks: list[Task], reader: Reader) -> Order:
     return has_no_node, node.hostname if node is not None else "", key
 
 
-class Rollout:
+class Rollout(LoadsInSteps):
     """The state of one service's update; a cache of its tasks."""
 
-    def __init__(self, service: Service, reader: Reader) -> None:
+    def __init__(self, service: Service, reader: Reader, *, in_steps: bool = False) -> None:
         self.service: Service = service
         self.settings: UpdateConfig = settings(service)
         self._monitor_s = monitor(self.settings, rollback=is_rollback(service))
@@ -232,16 +234,22 @@ class Rollout:
         self._dirty: dict[Key, Order] = {}
         self._queue: Backlog[Order] = Backlog()  # the values of `_dirty`
         self._unplaced: dict[Key, Order] = {}
-        slots: dict[Key, list[Task]] = {}
-        for task in reader.tasks_of_service(service.id):
-            slots.setdefault(slot_key(task), []).append(task)
         self._origins = [TaskOrigin.UPDATED]  # of the tasks that it answers for
+        self._start_loading(self._load(reader), in_steps)
+
+    def _load(self, reader: Reader) -> Iterator[None]:
+        slots: dict[Key, list[Task]] = {}
+        for task in reader.tasks_of_service(self.service.id):
+            yield
+            slots.setdefault(slot_key(task), []).append(task)
         for key, tasks in slots.items():
+            yield
             self._classify_slot(key, tasks, reader)
         if not (self.dirty or self.busy or self.up) and self._has_fallback():
             # Restarts have replaced every failed task, so only they can test the restored spec.
             self._origins.append(TaskOrigin.RESTARTED)
             for key in slots:
+                yield
                 self.refresh(key, reader)
 
     def _has_fallback(self) -> bool:

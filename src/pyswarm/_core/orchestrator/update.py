@@ -25,7 +25,7 @@ rollback, and if that refuses the spec, the update pauses with the reason.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator
 from itertools import chain
 
 from pyswarm._base.deadlines import Deadlines
@@ -35,6 +35,7 @@ from pyswarm._core.orchestrator.candidates import Candidates
 from pyswarm._core.orchestrator.conditions import is_update_deferred
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import may_change_fit
+from pyswarm._core.orchestrator.loading import SlicedWork
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.retired import restore_versions
 from pyswarm._core.orchestrator.rollbacks import rollback_record
@@ -114,6 +115,7 @@ class Updates:
         self._candidates: dict[str, Candidates] = {}  # by service, while it has any
         self._deadlines: Deadlines[str] = Deadlines()
         self._deferred: dict[str, dict[str, None]] = {}  # by service: the updates that wait for it
+        self._work = SlicedWork()
         for service in view.services():
             if not is_job(service):
                 self._unread[service.id] = self._due[service.id] = None
@@ -124,6 +126,9 @@ class Updates:
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Process changed services, slots and nodes, and deadlines that have passed."""
+        self._work.run(tx, self._reconcile(tx, changed, now, rng))
+
+    def _reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng) -> Iterator[None]:
         for change in changed:
             if self._deferred and change.kind in ("task", "service"):
                 id = (change.new or change.old).service_id if change.kind == "task" else change.id
@@ -137,13 +142,14 @@ class Updates:
             elif change.kind == "service":
                 self._on_service(change)
             elif change.kind == "node":
-                self._on_node(tx, change)
+                yield from self._on_node(tx, change)
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
         for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
-            if tx.writes_left <= 0 or tx.must_pause():
+            if tx.writes_left <= 0:
                 return
-            if self._reconcile_service(tx, service_id, now, rng):
+            yield
+            if (yield from self._reconcile_service(tx, service_id, now, rng)):
                 self._due.pop(service_id, None)
 
     # -- handling changes
@@ -175,10 +181,11 @@ class Updates:
         if live and not is_wanted(live[0]) and Outdated(service)(live[0], tx):
             self._unread[service.id] = self._due[service.id] = None
 
-    def _on_node(self, tx: Transaction, change: Change) -> None:
+    def _on_node(self, tx: Transaction, change: Change) -> Iterator[None]:
         if not may_change_fit(change.old, change.new):
             return
         for task in tx.tasks_of_node(change.id):
+            yield
             if task.service_id in self._rollouts or task.service_id in self._candidates:
                 self._touch(task)
             service = tx.service(task.service_id)
@@ -203,8 +210,10 @@ class Updates:
 
     # -- one service
 
-    def _reconcile_service(self, tx: Transaction, service_id: str, now: float, rng: Rng) -> bool:
-        """Reconcile one service. Return False if the turn is full, or must pause."""
+    def _reconcile_service(
+        self, tx: Transaction, service_id: str, now: float, rng: Rng
+    ) -> Generator[None, None, bool]:
+        """Reconcile one service. Return False if the turn is full."""
         service = tx.service(service_id)
         if service is None or is_job(service):
             self._forget(service_id)
@@ -214,42 +223,49 @@ class Updates:
         touched = self._touched.pop(service_id, {})
         if service_id in self._unread:
             tasks = tx.tasks_of_service(service_id)
-            if _is_up_to_date(service, tasks):
+            if (yield from _is_up_to_date(service, tasks)):
                 self._forget(service_id)
                 return True
-            touched = {slot_key(task): None for task in tasks}
+            touched = {}
+            for task in tasks:
+                yield
+                touched[slot_key(task)] = None
         candidates = self._candidates.get(service_id) or Candidates()
         touched = candidates.with_due(tx, service, touched)
-        keys = chain(candidates.stopping_first(), touched)
-        slots = (Slot(tx.tasks_of_slot(service_id, *key)) for key in keys)
-        may_make_room = is_updating(service) and any(_may_make_room(tx, service, s) for s in slots)
+        may_make_room = False
+        for key in chain(candidates.stopping_first(), touched) if is_updating(service) else ():
+            yield
+            slot = Slot(tx.tasks_of_slot(service_id, *key))
+            if may_make_room := _may_make_room(tx, service, slot):
+                break
         if may_make_room:
             # A failure in the same turn may roll the update back, and so spare the old task.
-            if (rollout := self._current_rollout(tx, service, touched, now)) is None:
+            if (rollout := (yield from self._current_rollout(tx, service, touched, now))) is None:
                 self._rollouts.pop(service_id, None)
-            elif not _count_failures(tx, rollout, touched, self._admit):
+            elif not (yield from _count_failures(tx, rollout, touched, self._admit)):
                 return True
-        written = self._settle_candidates(tx, service, touched, candidates)
+        written = yield from self._settle_candidates(tx, service, touched, candidates)
         if may_make_room:
             touched = written  # the others have just been read
-        rollout = self._current_rollout(tx, service, touched, now)
+        rollout = yield from self._current_rollout(tx, service, touched, now)
         if rollout is None:
             self._rollouts.pop(service_id, None)
             self._deadlines.discard(service_id)
             return True
-        if not _count_failures(tx, rollout, touched, self._admit):
+        if not (yield from _count_failures(tx, rollout, touched, self._admit)):
             return True  # paused or rolling back: the service changed, so it is due again
         taken: dict[Key, None] = {}
         while (key := rollout.next_slot(now, tx)) is not None and key not in taken:
-            if tx.writes_left <= 0 or (taken and tx.must_pause()):
+            if tx.writes_left <= 0:
                 return False
+            yield
             taken[key] = None
             _update_slot(tx, rollout, key, now, rng, self.pulls_first)
-            candidates.on_slot_change(key)  # after a pause, this turn goes on without the changes
             rollout.refresh(key, tx)
         for key in rollout.unplaced_slots():
             if tx.writes_left <= 0:
                 return False
+            yield
             _replace_unplaced(tx, rollout.service, key, rng)
             rollout.refresh(key, tx)
         self._complete_or_wait(tx, rollout, now)
@@ -266,11 +282,12 @@ class Updates:
 
     def _settle_candidates(
         self, tx: Transaction, service: Service, touched: dict[Key, None], remaining: Candidates
-    ) -> dict[Key, None]:
+    ) -> Generator[None, None, dict[Key, None]]:
         """Promote or withdraw the candidates of these slots, and remember those that remain.
         Return the slots that this has changed."""
         outdated, written = Outdated(service), dict[Key, None]()
         for key in sorted(touched):
+            yield
             remaining.discard(key)
             live = list(filter(is_wanted, tasks := tx.tasks_of_slot(service.id, *key)))
             if len(live) < 2:
@@ -289,25 +306,28 @@ class Updates:
 
     def _current_rollout(
         self, tx: Transaction, service: Service, touched: dict[Key, None], now: float
-    ) -> Rollout | None:
+    ) -> Generator[None, None, Rollout | None]:
         """Return the service's rollout, up to date; None without an update in progress."""
         if service.id not in self._unread:
             rollout = self._rollouts.get(service.id)
             if rollout is not None:
                 for key in touched:
+                    yield
                     rollout.refresh(key, tx)
             return rollout
         del self._unread[service.id]
         status = service.update_status
         if status is not None and not status.state.is_under_way:
             return None
-        rollout = Rollout(service, tx)
+        rollout = Rollout(service, tx, in_steps=True)
+        yield from rollout.loading
         if status is None or not status.slots_total:
             if not (slots := rollout.dirty + len(rollout.behind) + len(rollout.busy)):
                 if status is not None:
                     _complete(tx, service, now)
                 return None
-            rollout = Rollout(_record_start(tx, service, slots, now), tx)
+            rollout = Rollout(_record_start(tx, service, slots, now), tx, in_steps=True)
+            yield from rollout.loading
         self._rollouts[service.id] = rollout
         return rollout
 
@@ -394,16 +414,20 @@ def _complete(tx: Transaction, service: Service, now: float) -> None:
     tx.update(advance(service, Event.COMPLETE, now), because("update-completed"))
 
 
-def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
+def _is_up_to_date(service: Service, tasks: list[Task]) -> Generator[None, None, bool]:
     """Return whether the service obviously needs no update: none is in progress, every task is of
     the current spec, and no slot has a candidate. For a new leader, nearly all services are in this
     state.
     """
     if is_updating(service):
         return False
-    if any(not task.spec_version or task.spec_version != service.spec_version for task in tasks):
-        return False
-    wanted = [slot_key(task) for task in tasks if is_wanted(task)]
+    wanted = []
+    for task in tasks:
+        yield
+        if not task.spec_version or task.spec_version != service.spec_version:
+            return False
+        if is_wanted(task):
+            wanted.append(slot_key(task))
     return len(set(wanted)) == len(wanted)
 
 
@@ -611,7 +635,7 @@ def _keep_task(
 
 def _count_failures(
     tx: Transaction, rollout: Rollout, keys: dict[Key, None], admit: AdmitRollback
-) -> bool:
+) -> Generator[None, None, bool]:
     """Record new failures and act on them. Return False if the update does not continue."""
     service = rollout.service
     status = service.update_status
@@ -619,13 +643,11 @@ def _count_failures(
     if rollout.settings.failure_action is FailureAction.CONTINUE:
         return True
     counted = dict.fromkeys(status.failed)
-    slots = (tx.tasks_of_slot(service.id, *key) for key in sorted(keys))
-    failed = [
-        task
-        for tasks in slots
-        for task in tasks
-        if rollout.has_failed(task, tasks, tx) and task.id not in counted
-    ]
+    failed: list[Task] = []
+    for key in sorted(keys):
+        yield
+        tasks = tx.tasks_of_slot(service.id, *key)
+        failed += [t for t in tasks if rollout.has_failed(t, tasks, tx) and t.id not in counted]
     for task in failed:
         counted[task.id] = None
         service = with_progress(service, failed=tuple(counted), slots_done=len(rollout.up))

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from pyswarm import Cluster, Drain, Grants, Rebalance
+from pyswarm import ChangeService, Cluster, Drain, Grants, Rebalance
 from pyswarm._api.control import server
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._api.sdk.admin.rescue import Rescue
@@ -36,7 +36,7 @@ from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, indexes, snapshot, transaction, watch
 from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
-from pyswarm.model import Resource
+from pyswarm.model import Resource, replace
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, manager_and_task
@@ -113,6 +113,11 @@ async def view_feed(w):
             if message.startswith(b"event: status"):
                 break
         nursery.cancel_scope.cancel()
+
+
+def changed(service):
+    spec = service.spec
+    return replace(spec, task=replace(spec.task, force_update=1))
 
 
 async def scrape(w):
@@ -227,6 +232,10 @@ OTHER_READS = {
     "followed logs": lambda w: followed(w.service.logs(follow=True)),
     "plan of a drain": lambda w: w.cluster.plan(drain=w.node.id),
     "plan of a graceful drain": lambda w: w.cluster.plan(Drain(w.node.id, graceful=True)),
+    "plan of a loss": lambda w: w.cluster.plan(lose=w.node.id),
+    "plan of an update": lambda w: w.cluster.plan(ChangeService(changed(w.service))),
+    "plan of a removal": lambda w: w.cluster.plan(remove="big"),
+    "plan of a scaling": lambda w: w.cluster.plan(scale={"big": 1}),
     "plan of a rebalance": lambda w: w.cluster.plan(Rebalance(["big"])),
     "rebalance": lambda w: w.cluster.rebalance(dry_run=True),
     "dashboard feed": view_feed,
@@ -298,9 +307,8 @@ async def populated(swarm, exits, directory, scale):
         await cluster.credentials.create(f"client{number}", Grants(monitor=True))
         await exits.enter_async_context(cluster.lock(f"lock{number}", ttl=3600))
     pinned = {"image": "idle", "constraints": [f"node.id=={w.stuck_node.id}"]}
-    for number in range(2 * scale):  # each is small, since `Updates` reads it in one step
-        stays = await cluster.services.create(f"stays{number}", replicas=5, **pinned)
-        await stays.wait_converged(check=True)
+    stays = await cluster.services.create("stays", replicas=10 * scale, **pinned)
+    await stays.wait_converged(check=True)
     await w.stuck_node.drain(order="start-first")
     await cluster.networks.create("wide", subnet="10.99.0.0/16")
     w.service = await cluster.services.create(
