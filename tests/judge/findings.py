@@ -17,6 +17,7 @@ FINDINGS = {
     "order": "A new job started before an equal, older one.",
     "victim": "A task was preempted for one that did not start, or that is not above it.",
     "victim-returns": "A victim is back on its node, so its room was not needed.",
+    "victim-diverted": "A victim's room went to a task that had reserved another node.",
     "budget": "Preemption exceeded a budget for a task that had waited, or had another choice.",
     "starved": "A task that needs only jobs to end was overtaken for many generations of jobs.",
     "rebuilt": "At rest, an election or a new scheduler starts or stops a task.",
@@ -24,7 +25,7 @@ FINDINGS = {
     "reason": "The reason in an explanation contradicts its own list of nodes.",
     "restless": "The scheduler does not come to rest.",
 }
-STATED_LIMITS = {"victim-returns"}
+STATED_LIMITS = {"victim-returns", "victim-diverted"}
 CURRENT_REASONS = 64  # the manual says that the reasons in a longer queue may be old
 PREEMPTED = "preempted by "
 
@@ -39,6 +40,7 @@ class Judge:
         self.resized = set()  # the services whose tasks may differ in size
         self.changes = 0  # since the last rest, like the victims
         self.victims = []
+        self._diverted = []  # the tasks that were placed on another node than they had reserved
         self.has_seen_hold = False  # whether a task waited for a reservation that must lapse
         self._have_run, self._placed, self._preempted = set(), [], []
         self._active_before, self._waiting_before = [], []
@@ -63,6 +65,8 @@ class Judge:
             del self.world.tasks[new.id]
         if is_placed(new) and not (old and is_placed(old)):
             self._placed.append((new, len(self._preempted)))
+            if old and old.reserved_on not in ("", new.node_id):
+                self._diverted.append(new)
         if old and is_wanted(old) and not is_wanted(new) and new.err.startswith(PREEMPTED):
             self._preempted.append(new)
 
@@ -137,7 +141,7 @@ class Judge:
             self._check_gang(unit)
         for victim in self.victims if self.changes == 1 else ():
             self._check_victim(victim)
-        self.victims, self.changes = [], 0
+        self.victims, self._diverted, self.changes = [], [], 0
         self._active_before = self.world.active()
         self._waiting_before = [task.id for task in self.world.waiting()]
 
@@ -192,7 +196,13 @@ class Judge:
         if world.needs[winner].priority <= need.priority:
             self.report("victim", f"{show(victim)} is not below {winner}")
         elif not world.active(winner):
-            self.report("victim", f"{show(victim)} was stopped for {winner}, which does not run")
+            is_diverted = any(
+                other.node_id == victim.node_id
+                and world.need(other).priority > world.needs[winner].priority
+                for other in self._diverted
+            )
+            kind = "victim-diverted" if is_diverted else "victim"
+            self.report(kind, f"{show(victim)} was stopped for {winner}, which does not run")
         elif winner not in self.resized and not need.gpus:  # it may have changed GPUs
             before = Counter(t.node_id for t in self._active_before if t.service_name == name)
             if before and before <= Counter(task.node_id for task in world.active(name)):
