@@ -49,6 +49,7 @@ COMPARISONS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", COMPARISONS)
 @pytest.mark.parametrize("commit", COMMITS)
 def test_everything_released_is_still_available(commit: str, kind: str) -> None:

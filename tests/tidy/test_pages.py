@@ -115,6 +115,7 @@ def test_every_example_is_run() -> None:
     assert [path.name for path in (ROOT / "examples").glob("*.py") if path.name not in tests] == []
 
 
+@pytest.mark.long
 def test_the_source_names_only_pages_that_exist() -> None:
     named = {
         page

@@ -76,6 +76,7 @@ async def test_a_root_is_reported_until_it_is_rotated(move_clock, caplog):
         assert caplog.text.count("certificate.problem") == 2
 
 
+@pytest.mark.long
 async def test_an_intermediate_is_reported_until_the_ca_has_another(move_clock, caplog):
     root, requests = root_ending_in(1000 * DAY_S), []
     signer = intermediate_ending_in(20 * DAY_S, root)

@@ -163,6 +163,7 @@ async def test_a_new_swarm_gets_its_root_from_the_server(cfssl):
     assert await Signers(repr).first_root(own) == (CAConfig(), ROOT)
 
 
+@pytest.mark.long
 async def test_the_server_cross_signs_the_way_back_and_is_then_forgotten(cfssl):
     async with founded(**with_key(ROOT)) as cluster:
         spare = ExternalCA(f"{cfssl.url}/spare")

@@ -60,6 +60,7 @@ async def until_reported(cluster, *codes):
             await trio.sleep(0.05)
 
 
+@pytest.mark.long
 async def test_a_disk_is_reported_as_it_fills_and_so_is_lost_output(disk):
     async with Cluster.init(executor=ProcessExecutor(disk / "tasks")) as cluster:
         assert not (await cluster.run(["seq", "100"])).stdout_truncated

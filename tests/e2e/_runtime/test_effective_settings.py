@@ -29,6 +29,7 @@ async def later_description(cluster, executor):
     return (await cluster.nodes.get(cluster.node_id)).value.description
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reopen", [Cluster.open, Cluster.open_or_init])
 async def test_a_reopened_node_keeps_its_description(reopen, tmp_path):
     addresses = {"listen_addr": "127.0.0.1:0", "data_path_addr": "127.0.0.1"}

@@ -71,7 +71,7 @@ CALLS = [
     ("DELETE /networks/front", "stop", False),
     (EXECVE, "start", True),
 ]
-QUICK = [CALLS[3], CALLS[4], CALLS[5], CALLS[13], CALLS[16]]
+QUICK = [CALLS[3], CALLS[4], CALLS[5], CALLS[13]]
 QUERIES = {
     "exec": lambda executor, id: executor.execute(id, Command(argv=("true",))),
     "stats": lambda executor, id: executor.stats(id),

@@ -34,6 +34,7 @@ def deployed(stack: Stack) -> dict[str, Any]:
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name in CASES if name not in WRONG])
 def test_exported_stack_loads_as_the_same_stack(name: str) -> None:
     stack = load(CASES[name])

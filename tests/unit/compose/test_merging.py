@@ -117,8 +117,9 @@ def differs(dialect, name):
     return ours is None or ours != loaded_answer(json.dumps(file), dialect)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("dialect", DIFFERENCES)
-@pytest.mark.parametrize("is_extended", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_extended", [False, True])
 def test_files_merge_as_in_the_tool_of_their_dialect(dialect, is_extended):
     names = [name for name in all_cases() if name.endswith(EXTENDED) == is_extended]
     listed = re.compile("|".join(DIFFERENCES[dialect].values()))

@@ -189,7 +189,11 @@ CHANGES = "create create scale scale change_node lose_node shut_down finish fini
 
 
 def seeds(count):
-    return pytest.mark.parametrize("number", range(count))
+    """The second half of the seeds is left to the long tests."""
+    marks = [() if 2 * number < count else pytest.mark.long for number in range(count)]
+    return pytest.mark.parametrize(
+        "number", [pytest.param(n, marks=marks[n]) for n in range(count)]
+    )
 
 
 @seeds(8)

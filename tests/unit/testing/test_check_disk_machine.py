@@ -101,6 +101,7 @@ def test_the_example_passes_also_with_statements_that_interfere_with_it():
     check(Database, [*COMMANDS, b"nonsense", b"ROLLBACK", b"DROP TABLE raft"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("machine", "rule"),
     [

@@ -165,6 +165,7 @@ def test_a_maintenance_that_preempts_too_many_replicas_fails_the_assertion():
         fleet.assert_drains()
 
 
+@pytest.mark.long
 def test_later_zones_are_checked_from_where_a_drain_node_by_node_leaves_the_tasks():
     sizes = {"a-1": 4, "b-1": 6, "a-2": 3, "b-2": 3}
     nodes = [p.node(name, cpus=cpus, labels={"zone": name[0]}) for name, cpus in sizes.items()]

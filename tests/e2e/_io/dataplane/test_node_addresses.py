@@ -42,6 +42,7 @@ async def eventually(function, *arguments):
     return result
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("listen_addr", [None, "127.0.0.1:0"])
 async def test_a_reopened_node_opens_ports_only_at_its_publish_addr(listen_addr, tmp_path):
     port, options = free_port(), {"listen_addr": listen_addr, "publish_addr": "127.0.0.9"}
@@ -167,6 +168,7 @@ async def port_problems(cluster):
     return [one for one in (await cluster.health()).problems if one.code == "port"]
 
 
+@pytest.mark.long
 async def test_a_proxy_label_is_reported_if_the_task_binds_its_port(monkeypatch):
     monkeypatch.setattr(port_check, "CHECK_EVERY_S", 0.1)
     async with Cluster.init() as cluster:
@@ -177,6 +179,7 @@ async def test_a_proxy_label_is_reported_if_the_task_binds_its_port(monkeypatch)
         assert f"service web: the label {PROXY}.host has no effect" in problem.message
 
 
+@pytest.mark.long
 async def test_a_task_on_the_wrong_port_is_a_warning_once_clients_fail(monkeypatch):
     monkeypatch.setattr(port_check, "CHECK_EVERY_S", 0.1)
     monkeypatch.setattr(port_check, "REFUSING_S", 0.5)
@@ -195,6 +198,7 @@ async def test_a_task_on_the_wrong_port_is_a_warning_once_clients_fail(monkeypat
         assert [problem.severity for problem in await port_problems(cluster)] == ["warning"]
 
 
+@pytest.mark.long
 async def test_a_slow_start_leaves_no_warning_if_the_executor_cannot_locate_tasks(monkeypatch):
     monkeypatch.setattr(port_check, "CHECK_EVERY_S", 0.1)
     monkeypatch.setattr(port_check, "REFUSING_S", 0)

@@ -91,6 +91,7 @@ def longest_step(workers):
     return cluster.longest
 
 
+@pytest.mark.long
 def test_the_longest_step_after_losing_a_zone_and_the_leader_grows_less_than_threefold():
     longest_step(3)  # generates the code that each class gets on first use
     assert longest_step(30) < 3 * longest_step(3)

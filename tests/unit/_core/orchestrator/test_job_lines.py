@@ -139,6 +139,7 @@ def test_jobs_that_a_filter_refuses_are_parked_and_do_not_hold_up_others(monkeyp
     assert len(placer.scheduler.waiting) < 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{}, {"gang": True}, {"max_replicas_per_node": 2}], ids=str)
 @pytest.mark.parametrize("unnamed", [0, 3])
 def test_jobs_stay_parked_when_a_new_constraint_names_them(options, unnamed, monkeypatch):
@@ -247,6 +248,7 @@ def test_a_parked_job_moves_ahead_when_its_priority_is_raised(monkeypatch):
     assert queue.running() == ["last.0"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rules", "is_one_job"),
     [(rules, one) for rules in RULES for one in (False, True) if (rules, one) != ("gangs", True)],
@@ -320,6 +322,7 @@ SEARCHES = {  # the plug-ins, and the options of a job; each node has one free C
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("search", SEARCHES)
 def test_the_longest_step_of_one_search_grows_less_than_threefold(search, monkeypatch):
     plugins, options = SEARCHES[search]

@@ -46,6 +46,7 @@ def test_collector_freezes_periodically_and_unfreezes_only_on_non_leaders(
     assert calls[-1] == "unfreeze"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tuned", [False, True])
 def test_a_cluster_freezes_where_it_was_asked_to(tuned: bool) -> None:
     async def main() -> int:

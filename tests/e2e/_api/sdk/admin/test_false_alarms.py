@@ -10,8 +10,6 @@ from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-import anyio
-import anyio.lowlevel
 import pytest
 import trio
 from trio.testing import MockClock
@@ -317,11 +315,13 @@ async def test_a_stale_name_that_lists_a_replica_of_an_unrelated_swarm(
 
 
 def test_an_application_whose_tracer_wraps_asyncio(monkeypatch, request):
+    lowlevel = pytest.importorskip("anyio.lowlevel")
+
     def traced(function):
         return functools.wraps(function)(lambda *args, **options: function(*args, **options))
 
     async def main():
-        await anyio.lowlevel.checkpoint()  # this loads anyio's backend, which is then checked too
+        await lowlevel.checkpoint()  # this loads anyio's backend, which is then checked too
         async with Cluster.init(executor=CallableExecutor({})) as cluster:
             assert not (await cluster.health()).problems
 
