@@ -37,7 +37,7 @@ def test_a_failure_lists_every_node_that_could_have_taken_the_task():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("services", [pytest.param(1, marks=pytest.mark.long), 4])
+@pytest.mark.parametrize("services", [1, 4])
 def test_every_kind_of_failure_fits_on_a_screen(services):
     fleet = large_fleet(16, services, strategy="binpack")
     after = fleet.lose(zone="a")
