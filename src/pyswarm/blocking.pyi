@@ -1018,19 +1018,19 @@ class Cluster(Block[Cluster]):
     def explain(self, what: TaskHandle | Task) -> Explanation:
         """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
         a service or a service's name, return one :class:`Explanation` for each task that should
-        run.
+        run, up to 100 and beginning with the pending ones.
         """
     @overload
     def explain(self, what: ServiceHandle | Service) -> tuple[Explanation, ...]:
         """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
         a service or a service's name, return one :class:`Explanation` for each task that should
-        run.
+        run, up to 100 and beginning with the pending ones.
         """
     @overload
     def explain(self, what: str) -> Explanation | tuple[Explanation, ...]:
         """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
         a service or a service's name, return one :class:`Explanation` for each task that should
-        run.
+        run, up to 100 and beginning with the pending ones.
         """
     def reschedule(self) -> None:
         """Try to place every pending task again.
@@ -1092,8 +1092,8 @@ class Cluster(Block[Cluster]):
         affinities, max_replicas_per, max_unavailable. See docs/reference/service-keywords.md.
         """
     def object_kinds(self, *, stale: bool = False) -> builtins.list[str]:
-        """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
-        ``stale``, no leader is needed.
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name. A
+        credential sees only those that it may read. With ``stale``, no leader is needed.
         """
 
 class Controller(Singleton):
@@ -1910,7 +1910,7 @@ class ServiceHandle(Handle[Service]):
         """
     def explain(self) -> tuple[Explanation, ...]:
         """Explain why each task that should run was placed on its node, or is pending. Pending
-        tasks come first.
+        tasks come first. The result has at most 100 tasks; use a task's own ``explain`` for others.
         """
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
         """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,

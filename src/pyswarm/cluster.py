@@ -822,7 +822,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> pyswarm.Explanation | tuple[pyswarm.Explanation, ...]:
         """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
         a service or a service's name, return one :class:`Explanation` for each task that should
-        run."""
+        run, up to 100 and beginning with the pending ones."""
         return await sdk.explain(self._store_backend, what)
 
     @writes(in_any_loop=True)
@@ -902,8 +902,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @local(in_any_loop=True)
     async def object_kinds(self, *, stale: bool = False) -> list[str]:
-        """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
-        ``stale``, no leader is needed."""
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name. A
+        credential sees only those that it may read. With ``stale``, no leader is needed."""
         require(self._backend, "objects")
         return await sdk.ObjectRequests(self._backend)._all_kinds(stale)
 
