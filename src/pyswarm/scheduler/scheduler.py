@@ -285,7 +285,7 @@ class Scheduler(ReleasedMembers):
         if state.reservations.owners:
             state.reservations.update_nodes()
         if self._rewrites.preempted and len(state.reservations.kept) < kept_rooms:
-            yield from spare_needless_victims(state, self._rewrites.preempted, decisions)
+            yield from spare_needless_victims(state, self._rewrites, decisions)
         yield from self._reasons.write(decisions, limit)
         self._lines.write_reasons(state, decisions, limit)
         if state.filters:  # they may have read more for the reasons

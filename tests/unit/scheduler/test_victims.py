@@ -326,3 +326,27 @@ def test_a_victim_is_not_spared_once_a_sibling_has_taken_its_place_under_a_limit
         swarm.update("web.1")
         swarm.end("web.1")
     assert swarm.where("low") == "a"
+
+
+@pytest.mark.parametrize("cpus", [2, 3], ids=["fits", "needs the victim's room"])
+def test_no_update_is_told_to_stop_its_task_for_the_room_of_a_spared_victim(cpus, monkeypatch):
+    swarm = SchedulerHarness(a=8, b=1)
+    swarm.add("web", 2, on="a", priority=1)
+    swarm.add("api", 2, on="a")
+    swarm.add("low", 4, on="a")
+    swarm.service("urgent", 2, priority=1)
+    schedule, promised = swarm.scheduler.schedule, []
+
+    def noting(*arguments):
+        decisions = schedule(*arguments)
+        promised.extend(new.reserved_on for _, new in decisions if new.id == "api.1+")
+        return decisions
+
+    monkeypatch.setattr(swarm.scheduler, "schedule", noting)
+    with swarm.batch():
+        swarm.task("urgent", created_at=1.0)
+        swarm.service("web", 1, priority=1)
+        swarm.update("web.1")
+        swarm.service("api", cpus, max_unavailable=0)
+        swarm.succeed("api.1", replaces="api.1")
+    assert (swarm.evicted, any(promised)) == ([], cpus == 2)

@@ -7,29 +7,27 @@ victim that now fits beside the waiting tasks keeps running.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.node import queued_on, without
 from pyswarm.scheduler.matching.reservation import Holder, is_queued
 from pyswarm.scheduler.placing.answers import search_work
 from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.placing.rewrites import Rewrites
 from pyswarm.scheduler.tracking.reservations import reservation_for
 from pyswarm.scheduler.tracking.state import ClusterState
 
 
 def spare_needless_victims(
-    state: ClusterState, victims: Sequence[Task], decisions: list[Decision]
+    state: ClusterState, rewrites: Rewrites, decisions: list[Decision]
 ) -> Steps[None]:
-    """Remove the preemptions whose room no task needs any more from ``decisions``. ``victims`` are
-    the tasks as they were before."""
+    """Remove the preemptions whose room no task needs any more from ``decisions``."""
     if state.filters or state.shapes.on_neighbours:
         return  # a task may have been placed only because a victim is leaving
     # A sibling may have taken the victim's place under a limit of replicas.
     placed_services = {one.new.service_id: None for one in decisions if one.placed}
     spared: dict[str, None] = {}
-    for victim in reversed(victims):  # each search took the cheapest victims that were left
+    for victim in reversed(rewrites.preempted):  # each search took the cheapest victims left
         is_gang = state.settings.policy(victim.service_id).is_gang
         if is_gang or victim.service_id in placed_services:
             continue
@@ -37,10 +35,28 @@ def spare_needless_victims(
         if _is_needless(state, victim):
             state.upsert_task(victim)
             state.backoff.forget(victim)
+            _hold_back_updates(state, rewrites, victim, decisions)
             spared[victim.id] = None
     if spared:
         decisions[:] = [one for one in decisions if one.new.id not in spared]
         state.agenda.retry_all()  # other tasks have counted on the victims' room and budgets
+
+
+def _hold_back_updates(
+    state: ClusterState, rewrites: Rewrites, victim: Task, decisions: list[Decision]
+) -> None:
+    """Cancel the reservations of updates that may have counted on a spared victim's room. The next
+    call would be too late, because a reservation tells an update to stop its old task."""
+    policy_of = state.settings.policy
+    updated = {
+        one.service_id: None
+        for one in queued_on(state.by_id[victim.node_id])
+        if policy_of(one.service_id).priority <= policy_of(victim.service_id).priority
+        and state.running_predecessor(one.owner)
+    }
+    for service_id in updated:  # a gang reserves for all its tasks or none
+        for reservation in filter(is_queued, state.reservations.of_service(service_id)):
+            rewrites.rewrite(reservation.owner, decisions, reserved_on="")
 
 
 def _is_needless(state: ClusterState, victim: Task) -> bool:
