@@ -109,11 +109,13 @@ class EngineWatch:
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         with scope:
             while True:
+                began_at = trio.current_time()
                 try:
                     with first_error():
                         async with run_alongside(self._ping_loop):
                             await self._listen()
-                    pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
+                    if trio.current_time() - began_at > RETRY_MAX_S:  # a proxy may cut it at once
+                        pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 except SwarmError as error:
                     self._record_outage(error)
                 except Exception:
@@ -172,7 +174,7 @@ class EngineWatch:
 
     async def _listen(self) -> None:
         await self._client.version()
-        if self.outage:
+        if self.disconnects:  # a proxy may cut every stream before the periodic check
             await self._check_runtime()
         types = ["container"] if self._client.is_podman else ["container", "plugin"]
         query: Mapping[str, Any] = {"filters": {"type": types}}
