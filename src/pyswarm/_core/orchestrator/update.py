@@ -232,6 +232,7 @@ class Updates:
                 touched[slot_key(task)] = None
         candidates = self._candidates.get(service_id) or Candidates()
         touched = candidates.with_due(tx, service, touched)
+        key: Key | None
         may_make_room = False
         for key in chain(candidates.stopping_first(), touched) if is_updating(service) else ():
             yield
