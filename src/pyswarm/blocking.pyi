@@ -1910,7 +1910,7 @@ class ServiceHandle(Handle[Service]):
         """
     def explain(self) -> tuple[Explanation, ...]:
         """Explain why each task that should run was placed on its node, or is pending. Pending
-        tasks come first. The result has at most 100 tasks; use a task's own ``explain`` for others.
+        tasks come first. The result has at most 100 tasks; ``task.explain()`` covers any other.
         """
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
         """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,

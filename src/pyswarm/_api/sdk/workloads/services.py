@@ -503,7 +503,7 @@ class ServiceHandle(Handle[Service], target="service"):
     @reads
     async def explain(self) -> tuple[core.Explanation, ...]:
         """Explain why each task that should run was placed on its node, or is pending. Pending
-        tasks come first. The result has at most 100 tasks; use a task's own ``explain`` for others."""
+        tasks come first. The result has at most 100 tasks; ``task.explain()`` covers any other."""
         make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
         explanations = await self._store_backend.read_in_steps(
             lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
