@@ -17,7 +17,7 @@ FINDINGS = {
     "order": "A new job started before an equal, older one.",
     "victim": "A task was preempted for one that did not start, or that is not above it.",
     "victim-returns": "A victim is back on its node, so its room was not needed.",
-    "victim-diverted": "A victim's room went to a task that had reserved another node.",
+    "victim-diverted": "A victim's room went to an earlier task in a way that the manual lists.",
     "budget": "Preemption exceeded a budget for a task that had waited, or had another choice.",
     "starved": "A task that needs only jobs to end was overtaken for many generations of jobs.",
     "rebuilt": "At rest, an election or a new scheduler starts or stops a task.",
@@ -196,17 +196,26 @@ class Judge:
         if world.needs[winner].priority <= need.priority:
             self.report("victim", f"{show(victim)} is not below {winner}")
         elif not world.active(winner):
-            is_diverted = any(
-                other.node_id == victim.node_id
-                and world.need(other).priority > world.needs[winner].priority
-                for other in self._diverted
-            )
-            kind = "victim-diverted" if is_diverted else "victim"
+            kind = "victim-diverted" if self._is_diverted(victim, winner) else "victim"
             self.report(kind, f"{show(victim)} was stopped for {winner}, which does not run")
         elif winner not in self.resized and not need.gpus:  # it may have changed GPUs
             before = Counter(t.node_id for t in self._active_before if t.service_name == name)
             if before and before <= Counter(task.node_id for task in world.active(name)):
                 self.report("victim-returns", f"{show(victim)} was stopped for {winner}")
+
+    def _is_diverted(self, victim, winner):
+        """Return whether a higher priority has left its reservation for the victim's room, or a
+        custom filter counts the reservation of an earlier task that waits there for a job."""
+        world, node_id = self.world, victim.node_id
+        priority = world.needs[winner].priority
+        if any(t.node_id == node_id and world.need(t).priority > priority for t in self._diverted):
+            return True
+        has_job = any(t.node_id == node_id and world.need(t).is_job for t in world.active())
+        rivals = (
+            t for t in world.waiting() if t.reserved_on == node_id and t.service_name != winner
+        )
+        has_rival = any(world.need(task).priority >= priority for task in rivals)
+        return bool(world.custom_rule) and has_job and has_rival
 
     def check_explanation(self, task, explanation):
         self.counts["explanations"] += 1

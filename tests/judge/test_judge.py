@@ -33,6 +33,57 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus,
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
+def test_a_task_that_loses_its_victims_room_to_an_earlier_one_takes_the_next_victim():
+    steps = (
+        ("create", "low", Need(cpus=4, replicas=3, priority=-1, budget=1)),
+        ("join", Machine("node-3", 3, 8, 0, "a")),
+        ("create", "drained", Need(cpus=3)),
+        ("change_node", "node-3", {"state": "drain"}),
+        ("rest",),
+        ("create", "later", Need(cpus=2)),
+        ("rest",),
+    )
+    machines = Machine("node-1", 4, 8, 0, "a"), Machine("node-2", 4, 8, 0, "a")
+    judge = run("standalone", History(machines, steps))
+    assert (judge.found, len(judge.world.active("later"))) == ({}, 1)
+
+
+@pytest.mark.parametrize(("earlier", "victims"), [(1, 2), (2, 0)])
+def test_a_budget_is_exceeded_only_if_room_remains_after_all_earlier_tasks(earlier, victims):
+    steps = (
+        ("create", "low", Need(cpus=2, replicas=3, priority=-1, budget=1)),
+        ("join", Machine("node-2", 2 * earlier, 8, 0, "a")),
+        ("create", "drained", Need(cpus=2, replicas=earlier)),
+        ("rest",),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "later", Need(cpus=2)),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", 4, 8, 0, "a"),), steps))
+    assert (judge.found, bool(judge.world.active("later"))) == ({}, bool(victims))
+    assert len(judge.world.active("low")) == 2 - victims
+
+
+@pytest.mark.parametrize("limit", ["per_zone", "per_node"])
+@pytest.mark.parametrize(("cpus", "starts"), [(4, False), (5, True)])
+def test_a_budget_is_not_exceeded_for_room_that_a_limited_service_would_take(limit, cpus, starts):
+    steps = (
+        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 2, 8, 0, "b")),
+        ("join", Machine("node-3", 2, 8, 0, "c")),
+        ("create", "drained", Need(cpus=2, replicas=2, **{limit: 1})),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("change_node", "node-3", {"state": "drain"}),
+        ("rest",),
+        ("create", "later", Need(cpus=3)),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", cpus, 8, 0, "a"),), steps))
+    assert (judge.found, judge.counts["preemptions"]) == ({}, starts)
+    assert bool(judge.world.active("later")) == starts
+
+
 @pytest.mark.parametrize(("members", "starts"), [(4, False), (2, True), (1, True)])
 def test_a_budget_is_not_exceeded_for_room_that_an_earlier_gang_would_take(members, starts):
     steps = (

@@ -314,7 +314,7 @@ class Preemption:
             if other is not None
             and other.service_id != group.service_id
             and other.turn < group.turn
-            and not other.has_limits  # it may be unable to use the room
+            and not self._state.reservations.is_imminent(id)  # it has found room since
         }
 
     def _loses_room_to_earlier(self, waiting: Waiting) -> Steps[bool]:
@@ -323,7 +323,9 @@ class Preemption:
         that depends on all victims together, so :meth:`_are_awaited` cannot tell."""
         state, group = self._state, first_group(waiting)
         held = self._earlier_held_back(group)
-        earlier = sorted(held.values(), key=attrgetter("turn"))
+        # `_first_fit` ignores limits of replicas, under which a task may be unable to use the room.
+        unlimited = (other for other in held.values() if not other.has_limits)
+        earlier = sorted(unlimited, key=attrgetter("turn"))
         if not any(group.policy.is_gang or other.policy.is_gang for other in earlier):
             return False
         rivals = [
@@ -389,16 +391,39 @@ class Preemption:
         as it is free. Exceeding the budget would then gain nothing for ``group``."""
         state, held = self._state, self._earlier_held_back(group)
         earlier = {id: other for id, other in held.items() if not other.policy.is_gang}
+        taken: list[Reservation] = []
+
+        def has_room_after_earlier(trial: NodeInfo) -> bool:
+            for id, other in list(earlier.items()):
+                fits = other.shape.admits(trial) and state.fit.has_room(trial, other)
+                if fits and self._limits_allow(other, trial, taken):
+                    taken.append(reservation_for(earlier.pop(id).tasks[id], trial))
+                    trial._put(taken[-1])
+            return state.fit.has_room(trial, group)
+
         for vacancy in filter(None, vacancies):
             trial = without(vacancy.node, lambda holder: False)
-            for id, other in list(earlier.items()):
-                if other.shape.admits(trial) and state.fit.has_room(trial, other):
-                    trial._put(reservation_for(earlier.pop(id).tasks[id], trial))
-            if state.fit.has_room(trial, group) or state.fit.has_room(
-                without(trial, self._may_preempt), group
-            ):
+            if has_room_after_earlier(trial):
+                return False
+            # Further victims may free enough, but the earlier tasks come first there too.
+            if has_room_after_earlier(without(trial, self._may_preempt)):
                 return False
         return True
+
+    def _limits_allow(self, other: TaskGroup, info: NodeInfo, taken: list[Reservation]) -> bool:
+        """Return whether another service may have one more task on a node, if its waiting tasks
+        also get the room in ``taken``."""
+        if not other.has_limits:
+            return True
+        state, before = self._state, (other.counts, other.full)
+        own = [one for one in taken if one.service_id == other.service_id]
+        other.counts = dict(state.counts_of(other.service_id))
+        here = sum(one.node_id == info.id for one in own)
+        other.counts[info.index] = other.counts.get(info.index, 0) + here
+        state.note_full_labels(other, own)
+        is_allowed = self._is_below_replica_limit(info, other)
+        other.counts, other.full = before
+        return is_allowed
 
     def _vacancies(
         self, group: TaskGroup, node_id: str, tasks: int

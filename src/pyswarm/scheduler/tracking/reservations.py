@@ -207,6 +207,11 @@ class Reservations:
         """Return whether a task has a reservation that is not lifted."""
         return RESERVED + task_id in self.in_force
 
+    def is_imminent(self, task_id: str) -> bool:
+        """Return whether a task has a reservation that waits only for stopping tasks."""
+        reservation = self.in_force.get(RESERVED + task_id)
+        return reservation is not None and reservation.is_imminent
+
     def lift(self, task_ids: Iterable[str]) -> list[Task]:
         """Lift the reservations of these tasks until they are renewed; return the owners."""
         owners = [self.owners[task_id] for task_id in task_ids if task_id in self.reserved]
