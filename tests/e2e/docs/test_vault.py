@@ -1,5 +1,6 @@
 """``examples/vault.py`` with a real Vault, and a token that has only the example's policy."""
 
+import os
 import re
 import runpy
 import shutil
@@ -92,6 +93,7 @@ async def test_errors_name_their_cause(vault, monkeypatch):
     with pytest.raises(Unavailable, match="permission denied"):
         await read()
     vault.process.send_signal(signal.SIGSTOP)
+    os.waitpid(vault.process.pid, os.WUNTRACED)  # until all its threads have stopped, it may answer
     with pytest.raises(Unavailable, match="timed out"):
         await read()
 

@@ -16,6 +16,11 @@ from support.engines import NAMES_AS_PARAMS, engine
 pytestmark = [pytest.mark.release, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 
+def events_so_far() -> str:
+    """Return a command whose end is still ahead, because Podman stops replaying at ``until``."""
+    return f"events --since 1 --until {int(time.time()) + 4}"
+
+
 @pytest.mark.parametrize("name", NAMES_AS_PARAMS)
 def test_only_the_full_socket_shows_a_secret_variable(name: str, tmp_path: Path) -> None:
     read_only = f"unix://{tmp_path}/ro.sock"
@@ -38,9 +43,8 @@ def test_only_the_full_socket_shows_a_secret_variable(name: str, tmp_path: Path)
         shown = subprocess.check_output([*line, "inspect", "--hide-secrets", "web"], text=True)
         assert "PLAIN=rose" in shown and "tulip" not in shown
         daemon(f"exec {container} echo tulip")
-        events = f"events --since 1 --until {time.time() + 1}"
-        assert "tulip" in daemon(events) or name == "podman"
-        shown = daemon(f"-H {read_only} {events}")
+        assert name == "podman" or "tulip" in daemon(events_so_far())
+        shown = daemon(f"-H {read_only} {events_so_far()}")
         assert "exec" in shown and "tulip" not in shown
         assert "tulip" not in daemon("service inspect web") + (daemon.folder / "log").read_text()
         daemon.end("web")
