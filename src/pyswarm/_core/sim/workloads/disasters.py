@@ -11,7 +11,7 @@ replicas remember a later start, since nothing else could reveal its age.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 
 import attrs
@@ -145,7 +145,7 @@ class DisasterWorkload(ReplicaWorkload):
         voter may crash in between, and so miss the promotion."""
         world, voters = self._world, self._voters()
         node_id = rng.choice(voters).node_id
-        yield from self._request_role(node_id, Role.WORKER)
+        version = yield from self._request_role(node_id, Role.WORKER, 0)
         yield from pause(world, rng.choice((0.0, 0.0, 1.0)))
         if rng.chance(0.7):
             victim = rng.choice(voters)
@@ -153,21 +153,26 @@ class DisasterWorkload(ReplicaWorkload):
             world.later(
                 victim, rng.uniform(0.0, DOWN_MAX_S), partial(self._restart_if_down, victim)
             )
-        yield from self._request_role(node_id, Role.MANAGER)
+        yield from self._request_role(node_id, Role.MANAGER, version)
         world.noted("role changes", node_id)
 
-    def _request_role(self, node_id: str, role: Role) -> Steps:
+    def _request_role(self, node_id: str, role: Role, version: int) -> Generator[None, None, int]:
         """Request a role until the leader would issue certificates for it, or the node is gone. A
-        replica that has missed its demotion may replace its node, since it cannot drop its log."""
+        replica that has missed its demotion may replace its node, since it cannot drop its log.
+
+        Return the version of that leader's store. A leader whose store is older than ``version``
+        does not count: it has been replaced without knowing, and may show the node's former role.
+        """
         world = self._world
         while any(host.node_id == node_id for host in world.hosts.values()):
             leader = world.leader()
-            if leader is not None:
+            if leader is not None and leader.store.version >= version:
                 node = leader.store.node(node_id)
                 if node is None or role_for(node) is role:
-                    return
+                    return leader.store.version
                 world.request(leader, node_update(node, desired_role=role), lambda *_: None)
             yield from pause(world, ROLE_AGAIN_S)
+        return version
 
     # -- old disks
 
