@@ -216,6 +216,9 @@ class JobStatus:
     replicas: int | None = attrs.field(default=None, metadata=since(11))
     """For a job on a schedule: the replicas with which the current run began, if an update has
     changed them for future runs."""
+    ended_at: float = attrs.field(default=0.0, metadata=since(11))
+    """For a job with ``remove_after``: when a run ended, if its last task has been deleted, for
+    example together with its node. Otherwise the tasks show that time, and this is 0 or older."""
 
 
 @value

@@ -6,9 +6,11 @@ check one period later, which is the earliest time at which the job can be due.
 
 from __future__ import annotations
 
+import attrs
+
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
-from pyswarm._core.orchestrator.conditions import is_cancelled
+from pyswarm._core.orchestrator.conditions import has_ended, is_cancelled
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.job_state import read_run_status
 from pyswarm._core.orchestrator.reasons import because
@@ -16,7 +18,8 @@ from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.format_gates import JOB_SETTINGS_FORMAT
 from pyswarm.model.label_settings import REMOVE_AFTER, duration_of
-from pyswarm.model.objects import Service
+from pyswarm.model.objects import Service, Task
+from pyswarm.model.replace import replace
 
 PERIOD_MIN_S = 5.0
 """A job is kept at least this long, so that whoever has just started it can read its outcome."""
@@ -30,6 +33,7 @@ class JobExpiry:
     def __init__(self, view: Reader, now: float) -> None:
         self._checks: Deadlines[str] = Deadlines()
         self._unended: dict[str, None] = {}  # jobs that are not checked until something changes
+        self._deleted_ends: dict[str, float] = {}  # by job, until its next check
         for service in view.services():
             self._follow(view, service)
 
@@ -44,16 +48,37 @@ class JobExpiry:
             elif kind == "task" and (new is None or new.service_id in self._unended):
                 service = tx.service((new or old).service_id)
                 if service is not None and (period := _period(service)):
-                    # Without a deleted task, the run may have ended earlier.
+                    if new is None:
+                        self._note_deletion(old, now)
                     self._check_at(service.id, now if new is None else now + period)
             elif kind == "node" and self._unended and may_change_fit(old, new):
                 for id in list(self._unended):
                     self._check_at(id, now)
         while tx.writes_left > 0 and not tx.must_pause() and (due := self._checks.pop_due(now, 1)):
-            if (service := tx.service(due[0])) is not None and self._follow(tx, service) <= now:
-                self._checks.discard(service.id)
-                reason = because("job-expired", service.spec.labels[REMOVE_AFTER])
-                tx.delete("service", service.id, reason)
+            deleted_end = self._deleted_ends.pop(due[0], 0.0)
+            if (service := tx.service(due[0])) is not None:
+                self._check(tx, service, deleted_end, now)
+
+    def _note_deletion(self, task: Task, now: float) -> None:
+        """Remember when a deleted task ended, because the job's run may have ended with it."""
+        ended_at = task.updated_at if has_ended(task) else now
+        known = self._deleted_ends.get(task.service_id, 0.0)
+        self._deleted_ends[task.service_id] = max(known, ended_at)
+
+    def _check(self, tx: Transaction, service: Service, deleted_end: float, now: float) -> None:
+        """Remove a job if it is due. ``deleted_end`` is the latest end of its deleted tasks."""
+        due_at = self._follow(tx, service)
+        if due_at < deleted_end + _period(service):
+            # For example, a global job has waited for one node for hours, and that node is removed.
+            # The other tasks ended long ago, so every leader needs to be told when the run did.
+            assert service.job_status is not None
+            status = attrs.evolve(service.job_status, ended_at=deleted_end)
+            tx.update(replace(service, job_status=status), because("job-ended"))
+            self._checks.set(service.id, now)
+        elif due_at <= now:
+            self._checks.discard(service.id)
+            reason = because("job-expired", service.spec.labels[REMOVE_AFTER])
+            tx.delete("service", service.id, reason)
 
     def _check_at(self, service_id: str, at: float) -> None:
         self._unended.pop(service_id, None)
@@ -82,4 +107,5 @@ def _ended_at(view: Reader, service: Service) -> float:
     tasks = view.tasks_of_service(service.id)
     nodes = filter(None, (view.node(task.node_id) for task in tasks if may_hold_node(task)))
     begun_at = service.updated_at if is_cancelled(service) else service.job_status.last_execution
-    return max([begun_at, *(task.updated_at for task in tasks), *(node.down_at for node in nodes)])
+    ends = [*(task.updated_at for task in tasks), *(node.down_at for node in nodes)]
+    return max(begun_at, service.job_status.ended_at, *ends)

@@ -22,6 +22,7 @@ CODES: dict[str, str] = {
     "job-cancelled": "the job was cancelled",
     "job-slot-done": "another task of its slot has completed",
     "job-throttled": "the job may run only {0} tasks at a time",
+    "job-ended": "the task with which the job's run ended was deleted",
     "job-expired": "the job ended {0} ago",
     "time-limit": "it has exceeded its time limit of {0}",
     "schedule-due": "run {0} of the job is due by its schedule",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 from pytest import MonkeyPatch
 
 from pyswarm._base.machine import Reason
@@ -302,6 +303,29 @@ def test_every_leader_removes_a_job_at_the_same_time_after_it_has_lost_a_task() 
     world.turn(lambda tx: tx.delete("task", task.id, Reason("test")))
     (live,) = [one for one in world._running if isinstance(one, JobExpiry)]
     assert live.wake_at() == JobExpiry(world.store, world.now).wake_at() is not None
+
+
+@pytest.mark.parametrize("last_task_has_ended", [False, True])
+def test_a_job_is_kept_from_the_end_of_its_last_task_even_if_that_is_deleted(
+    last_task_has_ended: bool,
+) -> None:
+    world = ReconcilerHarness(2)
+    world.programs["app:1"] = Program(ends_after=1000.0)
+    spec = make_spec("job", mode=GlobalJob())
+    service_id = world.create(attrs.evolve(spec, labels={"pyswarm.remove-after": "30s"}))
+    world.run(2)
+    first, last = world.tasks()
+    world.report(first, TaskState.COMPLETE)
+    world.run(100)
+    if last_task_has_ended:
+        world.report(last, TaskState.COMPLETE)
+    world.forget_node(last.node_id)
+    world.run(15)
+    world.rebuild()
+    world.run(14)
+    assert world.store.service(service_id) is not None
+    world.run(2)
+    assert world.store.service(service_id) is None
 
 
 def test_a_drain_retires_a_global_jobs_task_that_was_rejected_during_its_restart_delay() -> None:
