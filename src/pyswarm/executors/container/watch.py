@@ -186,11 +186,12 @@ class EngineWatch:
         ):
             if self.outage:
                 logger.warning("the engine at %s answers again", self._client.address)
+            if self.disconnects:  # a container may have been created while nobody listened
                 await self._leftovers.remove()
             self.outage = ""
             self._is_open.set()
             self._notify_all()
-            # A proxy cuts idle streams. It is an outage only if the stream cannot be opened again.
+            # A proxy cuts idle streams, so the end of a stream is not an outage by itself.
             with suppress(Unavailable):
                 async for event in reply.values():
                     action = str(event.get("Action") or event.get("status") or "")
@@ -204,3 +205,5 @@ class EngineWatch:
                         )
                     elif action.partition(":")[0] in STATE_EVENTS:
                         self.notify(container_id)
+        # Ask at once, because an engine that has died may accept connections again within moments.
+        await self._client.ping()

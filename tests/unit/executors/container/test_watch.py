@@ -7,7 +7,7 @@ from pyswarm import Unavailable
 from pyswarm.testing import LocalSwarm
 from support.fake_engine import Engines, Reply
 
-pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
+pytestmark = pytest.mark.virtual_time
 
 
 class ProxiedEngines(Engines):
@@ -15,7 +15,7 @@ class ProxiedEngines(Engines):
 
     def __init__(self, seconds):
         super().__init__()
-        self.seconds, self.streams = seconds, 0
+        self.seconds, self.streams, self.was_cut = seconds, 0, trio.Event()
 
     def executor(self, name):
         made, answer = super().executor(name), self[name]._answer
@@ -30,6 +30,7 @@ class ProxiedEngines(Engines):
     async def _cut_stream(self):
         self.streams += 1
         await trio.sleep(self.seconds)
+        self.was_cut.set()
         raise Unavailable("the connection was closed in the middle of the answer")
         yield
 
@@ -51,3 +52,30 @@ async def test_a_hung_runtime_is_noticed_although_no_stream_lasts_until_its_chec
         engine.faults["GET /version"] = "hangs"
         await trio.sleep(90)
         assert "containerd or runc hangs" in engine.executor.outage
+
+
+async def test_a_stream_that_breaks_with_its_engine_is_an_outage_however_short(caplog):
+    engines = ProxiedEngines(20)
+    async with LocalSwarm(1, 0, executor=engines.executor, virtual_time=True) as swarm:
+        web = await (await swarm.leader()).services.create("web", image="app:1")
+        await web.wait_converged(timeout=60)
+        (engine,) = engines.values()
+        await engines.was_cut.wait()
+        engine.is_away = True
+        await trio.sleep(0.05)  # Docker 28 accepts connections again almost at once
+        engine.is_away = False
+        await trio.sleep(1)
+        assert "takes no tasks until its engine is back" in caplog.text
+        assert not engine.executor.outage
+
+
+async def test_abandoned_containers_are_looked_for_after_each_gap_in_the_stream(caplog):
+    engines = ProxiedEngines(20)
+    async with LocalSwarm(1, 0, executor=engines.executor, virtual_time=True) as swarm:
+        web = await (await swarm.leader()).services.create("web", image="app:1")
+        await web.wait_converged(timeout=60)
+        (engine,) = engines.values()
+        engine.faults["GET /containers/json"] = "fails"
+        await engines.was_cut.wait()
+        await trio.sleep(1)
+        assert "cannot list the containers left by earlier runs" in caplog.text
