@@ -150,7 +150,9 @@ class Certificates:
         is_untrusted = is_valid and not (is_known or mine.is_copy or theirs.is_copy)
         # A manager that has not learned of a forced recovery may trust only a root whose rotation
         # ended in the lost history, even if the recovered swarm has heard from it.
-        if is_untrusted and not self._world.was_left_behind(host.machine):
+        if is_untrusted and not (
+            self._world.was_left_behind(host.machine) or _is_dropping_a_root(host, certificate)
+        ):
             self.untrusted_peers[host.name, sender.name] = self._world.now
         self.refused += not (is_known and is_valid)
         return is_known and is_valid
@@ -356,3 +358,14 @@ class Certificates:
             return
         for delay in self._world.network.arrivals(sender.name, to.name, self._world.now):
             self._world.at(delay, arrive)
+
+
+def _is_dropping_a_root(host: SimulatedHost, certificate: SimulatedCertificate) -> bool:
+    """Return whether a host has just learned that the root of ``certificate`` is the swarm's, and
+    that the rotation it expected does not exist. That happens to a manager that recovers a swarm
+    whose last rotation began in the lost history. Its renewer catches up at the next poll."""
+    if host.machine is None or (holder := host.disk.credentials) is None:
+        return False
+    expected, learned = holder.trust.coming, host.machine.agent.trust
+    is_abandoned = bool(expected) and expected not in (learned.root, learned.coming)
+    return is_abandoned and learned.root in certificate.roots
