@@ -34,6 +34,7 @@ from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.own_changes import OwnChange
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
+from pyswarm._core.orchestrator.runs import SlotState, slot_state
 from pyswarm._core.orchestrator.task import (
     Outdated,
     has_ended,
@@ -56,6 +57,7 @@ from pyswarm.model import (
     GlobalJob,
     NodeState,
     Replicated,
+    ReplicatedJob,
     Service,
     Task,
     TaskOrigin,
@@ -244,7 +246,8 @@ class ConvergenceWatcher:
         last_tasks = tuple([slot[-1] for slot in run.unfinished if slot])
         match run.state:
             case JobState.RUNNING if last_tasks:
-                return (yield from self._stuck_outcome(view, service, run.unfinished, obstacles))
+                slots = yield from compute(size, _deciding_slots, view, service, run.unfinished)
+                return (yield from self._stuck_outcome(view, service, slots, obstacles))
             case JobState.RUNNING | JobState.STOPPING:
                 return None
             case JobState.SUSPENDED:
@@ -369,6 +372,23 @@ class _StuckSlots:
         if any(map(may_free_budget, tasks)) or not is_held:
             return None
         return list(dict.fromkeys(waits.values()))
+
+
+def _deciding_slots(
+    view: Reader, job: Service, slots: Sequence[list[Task]]
+) -> Sequence[list[Task]]:
+    """Return a job's unfinished slots, without those that only wait for ``max_concurrent``. Such a
+    slot was interrupted, and cannot advance before one of the others has."""
+    if not isinstance(mode := job.spec.mode, ReplicatedJob):
+        return slots
+    states = [slot_state(tasks) for tasks in slots]
+    if not 0 < mode.max_concurrent <= states.count(SlotState.UNDER_WAY):
+        return slots
+    return [
+        tasks
+        for tasks, state in zip(slots, states, strict=True)
+        if state is not SlotState.FREE or not has_stopped(tasks[-1], view)
+    ]
 
 
 def _size(view: Reader, service: Service) -> int:

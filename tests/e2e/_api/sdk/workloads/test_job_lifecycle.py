@@ -178,6 +178,19 @@ async def test_a_service_has_an_outcome_too():
         assert isinstance(await web.outcome(), Blocked)
 
 
+async def test_a_job_is_blocked_if_an_interrupted_index_waits_behind_one_without_a_node():
+    async with job_swarm() as jobs:
+        job = await jobs.submit(replicas=2, max_concurrent=2, env={"SECONDS": "9000"})
+        await jobs.advance(3)
+        assert jobs.started() == [0, 1]
+        await job.update(max_concurrent=1, rerun=False)
+        for node in await jobs.cluster.nodes.list():
+            await node.drain()
+        await jobs.advance(30)
+        outcome = await job.wait_converged(timeout=5)
+        assert isinstance(outcome, Blocked) and "no suitable node" in outcome.reason
+
+
 @pytest.mark.long
 async def test_a_checked_wait_forgets_the_failures_of_an_index_that_has_succeeded():
     async with job_swarm() as jobs:
