@@ -1,5 +1,7 @@
 """The engine's stream of events behind a proxy that cuts it."""
 
+from contextlib import asynccontextmanager
+
 import pytest
 import trio
 
@@ -43,24 +45,27 @@ async def test_a_stream_that_is_always_cut_at_once_is_opened_less_and_less_often
     assert 10 < engines.streams < 40
 
 
-async def test_a_hung_runtime_is_noticed_although_no_stream_lasts_until_its_check():
+@asynccontextmanager
+async def engine_with_a_task():
+    """Yield a proxy that cuts each stream after 20 s, and the engine behind it."""
     engines = ProxiedEngines(20)
     async with LocalSwarm(1, 0, executor=engines.executor, virtual_time=True) as swarm:
         web = await (await swarm.leader()).services.create("web", image="app:1")
         await web.wait_converged(timeout=60)
         (engine,) = engines.values()
+        yield engines, engine
+
+
+async def test_a_hung_runtime_is_noticed_although_no_stream_lasts_until_its_check():
+    async with engine_with_a_task() as (_, engine):
         engine.faults["GET /version"] = "hangs"
         await trio.sleep(90)
         assert "containerd or runc hangs" in engine.executor.outage
 
 
 async def test_a_stream_that_breaks_with_its_engine_is_an_outage_however_short(caplog):
-    engines = ProxiedEngines(20)
-    async with LocalSwarm(1, 0, executor=engines.executor, virtual_time=True) as swarm:
-        web = await (await swarm.leader()).services.create("web", image="app:1")
-        await web.wait_converged(timeout=60)
-        (engine,) = engines.values()
-        await engines.was_cut.wait()
+    async with engine_with_a_task() as (proxy, engine):
+        await proxy.was_cut.wait()
         engine.is_away = True
         await trio.sleep(0.05)  # Docker 28 accepts connections again almost at once
         engine.is_away = False
@@ -70,12 +75,8 @@ async def test_a_stream_that_breaks_with_its_engine_is_an_outage_however_short(c
 
 
 async def test_abandoned_containers_are_looked_for_after_each_gap_in_the_stream(caplog):
-    engines = ProxiedEngines(20)
-    async with LocalSwarm(1, 0, executor=engines.executor, virtual_time=True) as swarm:
-        web = await (await swarm.leader()).services.create("web", image="app:1")
-        await web.wait_converged(timeout=60)
-        (engine,) = engines.values()
+    async with engine_with_a_task() as (proxy, engine):
         engine.faults["GET /containers/json"] = "fails"
-        await engines.was_cut.wait()
+        await proxy.was_cut.wait()
         await trio.sleep(1)
         assert "cannot list the containers left by earlier runs" in caplog.text
