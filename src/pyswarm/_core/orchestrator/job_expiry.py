@@ -16,6 +16,7 @@ from pyswarm._core.orchestrator.job_state import read_run_status
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
+from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.format_gates import JOB_SETTINGS_FORMAT
 from pyswarm.model.label_settings import REMOVE_AFTER, duration_of
 from pyswarm.model.objects import Service, Task
@@ -61,7 +62,10 @@ class JobExpiry:
 
     def _note_deletion(self, task: Task, now: float) -> None:
         """Remember when a deleted task ended, because the job's run may have ended with it."""
-        ended_at = task.updated_at if has_ended(task) else now
+        if ended_by_itself(task) and task.applied_at:
+            ended_at = task.applied_at  # marking it for removal has changed `updated_at` since
+        else:
+            ended_at = task.updated_at if has_ended(task) else now
         known = self._deleted_ends.get(task.service_id, 0.0)
         self._deleted_ends[task.service_id] = max(known, ended_at)
 

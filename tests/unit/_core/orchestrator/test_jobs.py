@@ -319,8 +319,12 @@ def test_a_job_is_kept_from_the_end_of_its_last_task_even_if_that_is_deleted(
     world.run(100)
     if last_task_has_ended:
         world.report(last, TaskState.COMPLETE)
-    world.forget_node(last.node_id)
-    world.run(15)
+        world.run(10)
+        world.forget_node(last.node_id)
+    else:
+        world.forget_node(last.node_id)
+        world.run(10)
+    world.run(5)
     world.rebuild()
     world.run(14)
     assert world.store.service(service_id) is not None
