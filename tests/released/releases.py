@@ -20,6 +20,7 @@ FORMATS = {
     "7da450cb": 8,
     "dd785464": 9,
     "aa500e071": 10,
+    "23f505582": 11,
 }
 """The storage format of each release, from the oldest to the newest."""
 

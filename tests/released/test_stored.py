@@ -99,7 +99,7 @@ async def test_a_feature_of_the_previous_release_leaves_the_undo_window_open(sto
         await manager.rotate_keys(wait=False)
         status = await manager.status()
         assert status.format == FORMAT - 1
-        assert "can go back to pyswarm 1.3.0" in status.format_delay
+        assert "can go back to pyswarm 1.4.0" in status.format_delay
 
 
 async def test_stored_swarm_opens_and_keeps_working(stored: Path) -> None:
