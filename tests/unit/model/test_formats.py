@@ -8,6 +8,7 @@ import pytest
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import NodeDescription, service_spec
 from pyswarm.model.formats import FORMAT, check_within, format_of, introduced, within
+from pyswarm.model.label_settings import SETTINGS
 from pyswarm.model.requests import CreateService
 from pyswarm.model.value import since, value
 
@@ -68,3 +69,11 @@ def test_a_setting_that_is_a_label_needs_the_format_too() -> None:
     check_within(request, FORMAT)
     with pytest.raises(FailedPrecondition, match="pause-after is not known"):
         check_within(request, 1)
+
+
+@pytest.mark.parametrize(("label", "format"), SETTINGS.items())
+def test_each_setting_is_refused_before_its_format(label: str, format: int) -> None:
+    request = CreateService(attrs.evolve(service_spec("web"), labels={label: "1"}))
+    check_within(request, format)
+    with pytest.raises(FailedPrecondition, match=f"{label} is not known"):
+        check_within(request, format - 1)
