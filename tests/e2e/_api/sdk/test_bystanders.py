@@ -19,7 +19,7 @@ from pyswarm._core.node.base import config
 from pyswarm._core.node.coordination import work_records
 from pyswarm._core.node.turns import supervisor
 from pyswarm._io.dataplane import hosts_files
-from pyswarm._io.dataplane.dns import server as dns_server
+from pyswarm._io.dataplane.dns import places as dns_places, server as dns_server
 from pyswarm._io.dataplane.mesh import loop, tcp_proxy, tunnel, udp_flows, udp_proxy
 from pyswarm._io.ioutil import user_calls
 from pyswarm._io.ioutil.host import open_files
@@ -62,6 +62,7 @@ ROWS = [  # the limits to lower, of which the first must be reached, and the loa
     ((udp_proxy.QUEUED_BYTES,), crowded_traffic.send_without_a_task),
     ((tunnel.HELD_BYTES,), crowded_traffic.outrun_the_link),
     ((dns_server.FORWARDED,), crowded_traffic.query_a_silent_domain),
+    ((dns_server.OPEN_QUERIES,), crowded_traffic.query_a_silent_domain),
     ((dns_server.QUERY_RATE,), crowded_traffic.query_in_a_loop),
     ((dns_server.CONNECTIONS,), crowded_traffic.idle_at_the_dns_server),
     ((hosts.LINES,), crowded_traffic.name_many_tasks),
@@ -77,6 +78,7 @@ LARGER = {udp_flows.FLOWS.quantity: 4, udp_proxy.QUEUED_BYTES.quantity: 4000}
 def short_waits(monkeypatch):
     monkeypatch.setattr(log_places, "TURN_S", 0.02)
     monkeypatch.setattr(log_places, "COUNT_EVERY_S", 0.02)
+    monkeypatch.setattr(dns_places, "TURN_S", 0.5)
     monkeypatch.setattr(listener, "FULL_S", 0.2)
     monkeypatch.setattr(incidents, "CHECK_EVERY_S", 0.2)
     monkeypatch.setattr(secret_drivers, "DRIVER_SECONDS_MAX", 1.5)

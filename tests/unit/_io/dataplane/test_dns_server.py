@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 
 import attrs
@@ -328,10 +328,12 @@ def framed(name: str) -> bytes:
 class Upstream(Forwarder):
     """Answers after ``delay``, except for names below ``silent.example``."""
 
+    uses_tcp = False
+
     def __init__(self, delay: float = 0.0) -> None:
         self.delay, self.pending, self.most_pending = delay, 0, 0
 
-    async def ask(self, question: bytes, **options: bool) -> bytes:
+    async def ask(self, question: bytes, udp: object, **options: bool) -> bytes:
         self.pending += 1
         self.most_pending = max(self.most_pending, self.pending)
         try:
@@ -367,18 +369,18 @@ async def test_a_name_of_the_swarm_does_not_wait_a_pass_for_each_forwarded_query
 
 
 class Task:
-    """A task's queries for outside names, without sockets so that time can be virtual."""
+    """A task's TCP queries for outside names, without sockets so that time can be virtual."""
 
     def __init__(self, node: NameServer, nursery: trio.Nursery, delay: float = 0.01) -> None:
         self.node, self.nursery, self.upstream = node, nursery, Upstream(delay)
         shares = places.Places(node._forwarded), places.Places(node._connections)
-        self.state = server._ClientState(BACK, self.upstream, *shares)
+        self.state = server._ClientState(BACK, self.upstream, *shares, None)
         self.answered_after: list[float] = []
 
     def ask(self, name: str, count: int = 1) -> None:
         async def ask() -> None:
             began = trio.current_time()
-            if not (await self.node._forward(self.state, question, by_tcp=False))[3] & 15:
+            if not (await self.node._forward(self.state, question, by_tcp=True))[3] & 15:
                 self.answered_after.append(trio.current_time() - began)
 
         question = bytes(DNSRecord.question(name).pack())
@@ -392,22 +394,69 @@ def node(monkeypatch: pytest.MonkeyPatch) -> NameServer:
     return NameServer(names(), Forwarder(ResolvConf))
 
 
-@pytest.mark.virtual_time
-async def test_good_names_resolve_beside_a_stream_and_a_burst_of_unanswered_queries(node) -> None:
-    async with trio.open_nursery() as nursery:
-        task = Task(node, nursery)
-        task.ask("a.silent.example", 200)
-        for _ in range(20):
-            await trio.sleep(0.5)
-            task.ask("good.example")
-            task.ask("b.silent.example", 10)
-    assert sum(seconds < 1.1 for seconds in task.answered_after) == 20
-    assert task.upstream.most_pending == 32 and not node._forwarded.taken
+class Crawler:
+    """A task's UDP queries, which the server forwards to a real socket. The test answers them."""
+
+    def __init__(self, stack: ExitStack, node: NameServer, nursery: trio.Nursery) -> None:
+        self.upstream = stack.enter_context(trio.socket.socket(type=socket.SOCK_DGRAM))
+        self.client = stack.enter_context(trio.socket.socket(type=socket.SOCK_DGRAM))
+        self.node, self.nursery = node, nursery
+
+    async def start(self) -> Crawler:
+        await self.upstream.bind((HOST, 0))
+        conf, both = ResolvConf((self.upstream.getsockname(),), timeout=1000), sockets()
+        await self.client.connect(both[0].getsockname())
+        self.nursery.start_soon(self.node.serve, BACK, both, Forwarder(lambda: conf))
+        return self
+
+    async def ask(self, name: str) -> tuple[bytes, tuple[str, int]]:
+        """Return the query as it arrives upstream, and its sender."""
+        await self.client.send(DNSRecord.question(name).pack())
+        return await self.upstream.recvfrom(512)
+
+    async def answer(self, query: bytes, sender: tuple[str, int]) -> str:
+        """Return the name for which the task then gets an address."""
+        await self.upstream.sendto(elsewhere(DNSRecord.parse(query)).pack(), sender)
+        return str(DNSRecord.parse(await self.client.recv(512)).a.rname).rstrip(".")
+
+
+@asynccontextmanager
+async def crawlers(monkeypatch, count: int) -> AsyncIterator[list[Crawler]]:
+    monkeypatch.setattr(places.open_files, "reserve", lambda: 16)
+    monkeypatch.setattr(forwarder, "NEXT_SERVER_S", 1000)
+    node = NameServer(names(), Forwarder(ResolvConf))
+    with ExitStack() as stack:
+        async with trio.open_nursery() as nursery:
+            yield [await Crawler(stack, node, nursery).start() for _ in range(count)]
+            nursery.cancel_scope.cancel()
+    assert not node._forwarded.taken
+
+
+async def test_no_query_waits_or_fails_however_slow_the_answers_and_few_the_files(monkeypatch):
+    hosts = [f"h{number}.example" for number in range(200)]
+    async with crawlers(monkeypatch, 2) as tasks:
+        asked = {task: [await task.ask(host) for host in hosts] for task in tasks}
+        ports = [len({sender for _, sender in queries}) for queries in asked.values()]
+        assert ports == [16, 2]
+        for task, queries in asked.items():
+            for number in random.Random(1).sample(range(200), 200):
+                assert await task.answer(*queries[number]) == hosts[number]
+
+
+async def test_a_good_name_resolves_beside_any_number_of_unanswered_queries(monkeypatch):
+    lower(monkeypatch, server.OPEN_QUERIES, 20)
+    async with crawlers(monkeypatch, 1) as [task]:
+        for number in range(20):
+            await task.ask(f"h{number}.silent.example")
+        good = await task.ask("good.example")
+        oldest = DNSRecord.parse(await task.client.recv(512))
+        assert (oldest.header.rcode, oldest.q.qname) == (RCODE.SERVFAIL, "h0.silent.example")
+        assert await task.answer(*good) == "good.example"
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("count", "delay"), [(64, 0.9), (32, 4.0), (50, 1.2), (64, 1.2)])
-async def test_a_burst_of_good_queries_succeeds(node, count: int, delay: float) -> None:
+@pytest.mark.parametrize(("count", "delay"), [(160, 0.9), (32, 4.0), (64, 1.2), (64, 2.0)])
+async def test_a_burst_of_good_tcp_queries_succeeds(node, count: int, delay: float) -> None:
     async with trio.open_nursery() as nursery:
         task = Task(node, nursery, delay)
         task.ask("good.example", count)
@@ -415,14 +464,14 @@ async def test_a_burst_of_good_queries_succeeds(node, count: int, delay: float) 
 
 
 @pytest.mark.virtual_time
-async def test_displaced_queries_end_soon_after_their_clients_have_given_up(node) -> None:
+async def test_unanswered_tcp_queries_give_way_and_end_soon(node) -> None:
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
         task = Task(node, nursery)
-        for _ in range(10):
-            task.ask("a.silent.example", 30)
-            await trio.sleep(1)
-    assert trio.current_time() - began < 10 + places.SECOND_TRY_S + 10
+        task.ask("a.silent.example", 500)
+        await trio.sleep(3)
+        task.ask("good.example")
+    assert task.answered_after and trio.current_time() - began < 20
 
 
 @pytest.mark.virtual_time

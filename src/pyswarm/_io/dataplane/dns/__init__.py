@@ -3,7 +3,8 @@ names.
 
 ``messages`` parses queries and encodes responses, ``resolvconf`` reads the host's resolver
 configuration, ``forwarder`` forwards queries to the host's servers, and ``server`` answers on the
-sockets that it is given. ``places`` limits the sockets that its clients take.
+sockets that it is given. ``places`` limits the sockets that its clients take, and ``datagrams``
+lets queries share them.
 """
 
 from pyswarm._io.dataplane.dns.forwarder import Forwarder as Forwarder

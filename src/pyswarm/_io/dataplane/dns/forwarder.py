@@ -11,11 +11,14 @@ from __future__ import annotations
 import secrets
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count, product
+from typing import Any
 
 import trio
 
-from pyswarm._io.dataplane.dns.messages import HEAD_BYTES, TCP_BYTES_MAX, encode_error
+from pyswarm._io.dataplane.dns.datagrams import UpstreamSockets
+from pyswarm._io.dataplane.dns.messages import encode_error, is_answer_to
 from pyswarm._io.dataplane.dns.resolvconf import ResolvConf, Server
 
 # How long to wait for an answer before asking the next server, or retrying the same server.
@@ -56,16 +59,20 @@ class Forwarder:
         self._conf = conf
         self._rotation = count()
 
+    @property
+    def uses_tcp(self) -> bool:
+        """Whether the configuration asks for TCP, even for questions that came as datagrams."""
+        return self._conf().use_tcp
+
     async def ask(
-        self, question: bytes, *, by_tcp: bool = False, is_internal: bool = False
+        self, question: bytes, udp: UpstreamSockets | None, *, is_internal: bool = False
     ) -> bytes:
-        """Return the answer, or SERVFAIL if none arrives in time. With ``is_internal``, only
-        servers on the task's own networks are asked."""
+        """Return the answer, or SERVFAIL if none arrives in time. Without ``udp``, the question is
+        sent over TCP. With ``is_internal``, only servers on the task's own networks are asked."""
         openers = self._inside if is_internal else (*self._inside, self._open_socket)
         conf = self._conf()
         first = next(self._rotation) % len(conf.servers) if conf.rotate else 0
         servers = (*conf.servers[first:], *conf.servers[:first])
-        by_tcp = by_tcp or conf.use_tcp
         response = encode_error(question, "SERVFAIL")
         failed = trio.Event()
         with trio.move_on_after(conf.timeout * conf.attempts):
@@ -75,7 +82,7 @@ class Forwarder:
                     nonlocal response
                     answer = b""
                     with trio.move_on_after(conf.timeout):
-                        answer = await _query_server(server, question, open_socket, by_tcp=by_tcp)
+                        answer = await _query_server(server, question, open_socket, udp)
                     if answer:
                         response = answer
                     if answer and answer[3] & 15 in FINAL_CODES:
@@ -91,52 +98,42 @@ class Forwarder:
 
 
 async def _query_server(
-    server: Server, question: bytes, open_socket: OpenSocket, *, by_tcp: bool
+    server: Server, question: bytes, open_socket: OpenSocket, udp: UpstreamSockets | None
 ) -> bytes:
     """Return one server's answer, or b"" if it cannot be reached."""
-    query_id = secrets.token_bytes(2)
-    sent = query_id + question[2:]
-    kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
     try:
-        [address_info, *_] = await trio.socket.getaddrinfo(
-            *server, type=kind, flags=socket.AI_NUMERICHOST
-        )
-        # A socket for each question has a random port, which makes answers hard to spoof.
-        with trio.socket.from_stdlib_socket(await open_socket(server[0], kind)) as sock:
-            await sock.connect(address_info[4])
-            if by_tcp:
-                return question[:2] + (await _exchange(trio.SocketStream(sock), sent))[2:]
-            await sock.send(sent)
-            while True:
-                answer = await sock.recv(TCP_BYTES_MAX)
-                if _is_answer_to(answer, sent):
-                    return question[:2] + answer[2:]
+        [(*_, address), *_] = await trio.socket.getaddrinfo(*server, flags=socket.AI_NUMERICHOST)
+        if udp is not None:
+            connect = partial(_connect_udp, open_socket, server, address)
+            answer = await udp.ask((server, open_socket), connect, question)
+        else:
+            opened = await open_socket(server[0], socket.SOCK_STREAM)
+            with trio.socket.from_stdlib_socket(opened) as sock:
+                await sock.connect(address)
+                sent = secrets.token_bytes(2) + question[2:]
+                answer = await _exchange(trio.SocketStream(sock), sent)
     except (OSError, trio.BrokenResourceError, EOFError):
         return b""
+    return answer and question[:2] + answer[2:]
+
+
+async def _connect_udp(open_socket: OpenSocket, server: Server, address: Any) -> socket.socket:
+    sock = await open_socket(server[0], socket.SOCK_DGRAM)
+    try:
+        sock.setblocking(False)
+        sock.connect(address)
+    except OSError:
+        sock.close()
+        raise
+    return sock
 
 
 async def _exchange(stream: trio.SocketStream, sent: bytes) -> bytes:
     await stream.send_all(len(sent).to_bytes(2, "big") + sent)
     answer = await read_message(stream)
-    if not _is_answer_to(answer, sent):
+    if not is_answer_to(answer, sent):
         raise EOFError
     return answer
-
-
-def _is_answer_to(answer: bytes, question: bytes) -> bool:
-    """Return whether ``answer`` belongs to this question, and is not spoofed."""
-    end = _question_end(question)
-    is_reply = len(answer) >= HEAD_BYTES and answer[:2] == question[:2] and bool(answer[2] & 0x80)
-    echoes_question = answer[HEAD_BYTES:end].lower() == question[HEAD_BYTES:end].lower()
-    # some servers omit the question in errors
-    return is_reply and (echoes_question or answer[4:6] == b"\0\0")
-
-
-def _question_end(message: bytes) -> int:
-    offset = HEAD_BYTES
-    while offset < len(message) and message[offset]:
-        offset += 1 + message[offset]
-    return offset + 5
 
 
 async def read_message(stream: trio.SocketStream) -> bytes:

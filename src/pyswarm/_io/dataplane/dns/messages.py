@@ -144,3 +144,19 @@ def _resource_records(records: Iterable[Record], question: DnsQuestion) -> Itera
             else SRV(0, 0, record.port, record.value)
         )
         yield RR(name, getattr(QTYPE, record.kind), ttl=TTL_S, rdata=rdata)
+
+
+def is_answer_to(answer: bytes, question: bytes) -> bool:
+    """Return whether ``answer`` belongs to this question, and is not spoofed."""
+    end = _echo_end(question)
+    is_reply = len(answer) >= HEAD_BYTES and answer[:2] == question[:2] and bool(answer[2] & 0x80)
+    echoes_question = answer[HEAD_BYTES:end].lower() == question[HEAD_BYTES:end].lower()
+    # some servers omit the question in errors
+    return is_reply and (echoes_question or answer[4:6] == b"\0\0")
+
+
+def _echo_end(message: bytes) -> int:
+    offset = HEAD_BYTES
+    while offset < len(message) and message[offset]:
+        offset += 1 + message[offset]
+    return offset + 5

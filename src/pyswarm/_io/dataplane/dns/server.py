@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import random
 import socket
+from collections import OrderedDict
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any
 
 import attrs
@@ -20,6 +22,7 @@ import trio
 
 from pyswarm._core.network import Answer, DnsClient, Names, answer as answer_of
 from pyswarm._io.dataplane.dns import messages
+from pyswarm._io.dataplane.dns.datagrams import UpstreamSockets
 from pyswarm._io.dataplane.dns.forwarder import Forwarder, read_message
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuestion
 from pyswarm._io.dataplane.dns.places import Places, Pool
@@ -30,6 +33,11 @@ from pyswarm.model.limits import Limit, Observe
 FORWARDED = Limit(
     "DNS queries that a node forwards at once", 1024, "check that the upstream DNS servers answer"
 )
+OPEN_QUERIES = Limit(
+    "unanswered DNS queries of a task", 2048, "check that the upstream DNS servers answer"
+)
+"""A further one ends the oldest, so that unanswered queries cannot keep good ones out."""
+
 CONNECTIONS = Limit("TCP connections to a node's DNS server", 1024, "close idle connections")
 QUERY_RATE = Limit("DNS queries of a task in one second", 5000, "cache answers in the task")
 """Further ones wait for the next second: they would take processor time from the node itself."""
@@ -39,6 +47,7 @@ READ_BATCH = 64
 question about the swarm must not wait behind them in the socket's buffer."""
 
 CLIENT_TIMEOUT_S = 10.0  # the timeout for a TCP client to send a question or to read its answer
+PLACE_TIMEOUT_S = 5.0  # how long a query waits to be forwarded over TCP: a resolver's usual timeout
 ACCEPT_PAUSE_S = 0.1  # the pause in accepting clients when the process can open no more files
 CACHED_MAX = 1024  # encoded answers in the cache, which any change of the names empties
 
@@ -51,6 +60,8 @@ class _ClientState:
     forwarder: Forwarder
     forwarded: Places
     connections: Places
+    sockets: UpstreamSockets
+    open_queries: OrderedDict[trio.CancelScope, None] = attrs.Factory(OrderedDict)
     is_internal: bool = False
     """Once set, it stays set: the node may forget a network before the task has ended."""
 
@@ -111,7 +122,9 @@ class NameServer:
         """Answer ``asker`` on these bound UDP sockets and listening TCP sockets, and close them at
         the end. ``forwarder`` overrides the default forwarder, which uses the host's servers."""
         places = Places(self._forwarded), Places(self._connections)
-        state = _ClientState(asker, forwarder or self._forwarder, *places)
+        state = _ClientState(
+            asker, forwarder or self._forwarder, *places, UpstreamSockets(self._forwarded)
+        )
         state.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
@@ -171,13 +184,24 @@ class NameServer:
     async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
         state.is_internal = state.is_internal or self._is_internal(state.client)
         reply = messages.encode_error(data, "SERVFAIL")
+        state.open_queries[scope := trio.CancelScope()] = None
+        if len(state.open_queries) > OPEN_QUERIES.maximum:
+            OPEN_QUERIES.reached(self._observe)
+            state.open_queries.popitem(last=False)[0].cancel()
         # Forwarding from the host would let a task leak data out of an internal network.
-        ask = partial(state.forwarder.ask, data, by_tcp=by_tcp, is_internal=state.is_internal)
-        for is_second_try in (False, True):
-            with state.forwarded.claim(is_second_try=is_second_try) as place:
-                await place.granted.wait()
-                reply = await ask()
-                break
+        ask = partial(state.forwarder.ask, data, is_internal=state.is_internal)
+        try:
+            with scope:
+                if by_tcp or state.forwarder.uses_tcp:
+                    scope.deadline = trio.current_time() + PLACE_TIMEOUT_S
+                    with state.forwarded.claim() as place:
+                        await place.granted.wait()
+                        scope.deadline = inf
+                        reply = await ask(None)
+                else:
+                    reply = await ask(state.sockets)
+        finally:
+            state.open_queries.pop(scope, None)
         if reply[3] & 15:
             # After NXDOMAIN for one type, such as MX, clients do not ask for the name's addresses.
             question = messages.parse_question(data)
