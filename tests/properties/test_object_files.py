@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections import OrderedDict, deque
 from contextlib import ExitStack
 from dataclasses import make_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from itertools import count
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 from click.testing import CliRunner
@@ -112,3 +117,39 @@ def test_an_export_and_an_import_give_equal_objects(terminals, spec: Any, as_yam
     for field in "spec", "types", "labels", "ttl", *lifetime:
         assert imported.to_dict().get(field) == handle.to_dict().get(field)
     assert "updated" not in old.run("apply", "-f", "-", input=exported)
+
+
+OLD_VALUES = [
+    *(Path("/srv"), Decimal("1.5"), UUID(int=1), b"ab", timedelta(1), date(2026, 1, 2), time(3)),
+    *(
+        datetime(2026, 1, 2),
+        {1},
+        frozenset({(1, 2)}),
+        (Path("a"),),
+        deque([1], 1),
+        OrderedDict(a=1),
+    ),
+]
+NEW_VALUES = [
+    *("s3://bucket/a", "a/", "", "007", "1e3", "A" * 32, "20260102", "2026-01-02", "12", "text"),
+    *(3, 2.5, True, None, [], [1, 1], [1, True], [1, 2], [[1]], [{"a": 1}], ["a//b"], {"b": [1]}),
+]
+
+
+@pytest.mark.parametrize("old", OLD_VALUES, ids=repr)
+@pytest.mark.parametrize("is_union", [False, True])
+def test_an_applied_object_is_readable_and_prints_as_its_file(terminals, old, is_union):
+    plain = str | int | float | bool | list[Any] | dict[str, Any] | None
+    Spec = make_dataclass("Spec", [("values", dict[str, type(old) | plain if is_union else Any])])
+    new = {str(number): value for number, value in enumerate(NEW_VALUES)}
+    terminal = terminals[0]
+    handle = terminal.store(Spec(dict.fromkeys(new, old)))
+    found = terminal.edited(handle, lambda fields: fields.update(values=new))
+    for printed in handle, terminal.store(found):
+        values = printed.to_dict()["spec"]["values"]
+        if isinstance(old, timedelta):  # its seconds are always printed with a fraction
+            assert values == new
+        else:
+            assert {key: repr(value) for key, value in values.items()} == {
+                key: repr(value) for key, value in new.items()
+            }

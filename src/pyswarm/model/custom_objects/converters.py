@@ -782,7 +782,9 @@ class _Union:
         if not tag and type(plain) is int and self._keeps_integers:
             return plain
         if tag in self._generic_members:
-            return call_at_step("", self._generic_members[tag].read, plain)
+            with suppress(ConversionError):  # an edit may have chosen another member
+                return call_at_step("", self._generic_members[tag].read, plain)
+            return self.read(plain)
         errors = []
         for cls, member in sorted(
             self._members, key=lambda pair: _union_rank(pair[0], pair[1], tag, plain)
