@@ -10,16 +10,18 @@ therefore go on after a newer snapshot has replaced the file.
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Callable, Generator
-from contextlib import suppress
+import threading
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from zlib import crc32
 
 import attrs
 
 from pyswarm._io.ioutil import fork
-from pyswarm.errors import DamagedRecords, ReadFailed
+from pyswarm.errors import DamagedRecords, DiskFull, ReadFailed
 from pyswarm.raft.records import (
     FRAME_BYTES,
     HEADER_BYTES,
@@ -36,6 +38,8 @@ from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import Files
 from pyswarm.storage.protocol import Done
 
+logger = logging.getLogger("pyswarm.storage")
+
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024
 """A member pauses the encoding of its snapshot while this much waits for the disk."""
 
@@ -46,7 +50,8 @@ class SnapshotFile(StoredChunks):
     """The chunks of the snapshot at ``path``.
 
     The event loop appends and reads chunks, and the disk's thread writes them. Without ``run``, the
-    caller does both. A write that has failed can be repeated: it continues after the last sync.
+    caller does both. A write that has failed can be repeated: it continues after the last sync, or
+    starts over if the disk was full.
     """
 
     def __init__(
@@ -74,7 +79,10 @@ class SnapshotFile(StoredChunks):
         self._offsets: list[int] = []  # of each synced chunk, and of the record after the last one
         self._synced_bytes = 0
         self._checksum = 0
+        self._has_warned = False
         self._is_writing = False
+        self._may_be_repeated = run is not None  # otherwise the caller closes it after an error
+        self._reading = threading.Lock()  # keeps the file in place while the loop reads a chunk
 
     # -- reading
 
@@ -113,6 +121,10 @@ class SnapshotFile(StoredChunks):
         return self._count
 
     def read(self, number: int) -> bytes:
+        with self._reading:
+            return self._read(number)
+
+    def _read(self, number: int) -> bytes:
         if (chunk := self._waiting.get(number) if number else self._first_chunk) is not None:
             return chunk
         try:
@@ -152,6 +164,9 @@ class SnapshotFile(StoredChunks):
     def _on_written(self, error: BaseException | None) -> None:
         # After an error, the chunks go on waiting. `finish` writes them, or raises the error.
         self._is_writing = False
+        if error is not None and not self._has_warned:
+            self._has_warned = True
+            logger.warning("%s; the write will be repeated", error)
 
     @property
     def is_behind(self) -> bool:
@@ -163,14 +178,14 @@ class SnapshotFile(StoredChunks):
     def write_full_slices(self) -> Generator[object, None, None]:
         """Write and sync one slice for each ``next``. Raises ``DiskFull`` and ``WriteFailed``."""
         while self._has_full_slice():
-            with disk_errors("a snapshot"):
+            with self._write_errors():
                 self._write_slice()
             yield None
 
     def finish(self) -> Generator[object, None, None]:
         """Write the rest, and give the file its name. Raises ``DiskFull`` and ``WriteFailed``."""
         yield from self.write_full_slices()
-        with disk_errors("a snapshot"):
+        with self._write_errors():
             if self._temporary is not None:
                 self._write_slice(is_last=True)
                 self._files.rename(self._temporary, self.path)
@@ -178,6 +193,32 @@ class SnapshotFile(StoredChunks):
             self._files.sync_directory(self.path.parent)
         if self._count <= 1:
             self.close()
+
+    @contextmanager
+    def _write_errors(self) -> Iterator[None]:
+        try:
+            with disk_errors("a snapshot"):
+                yield
+        except DiskFull:
+            if self._may_be_repeated:
+                self.move_to_memory()  # everything else on this disk needs the space too
+            raise
+
+    def move_to_memory(self) -> None:
+        """Remove an unfinished file, and keep its chunks in memory until :meth:`finish`. A file
+        that cannot be read stays, since it has the only copy."""
+        if (temporary := self._temporary) is None or (fd := self._fd) is None:
+            return
+        self._run = None
+        try:
+            written = {number: self._read(number) for number in range(len(self._offsets) - 1)}
+        except (DamagedRecords, ReadFailed):
+            return  # `read_error` reports it
+        with self._reading:
+            self._waiting.update(written)
+            self._fd, self._offsets = None, self._offsets[:1]
+            self._checksum = self._synced_bytes = 0
+        self._remove(fd, temporary)
 
     def _write_slice(self, *, is_last: bool = False) -> None:
         assert self._head is not None and self._temporary is not None
@@ -211,8 +252,10 @@ class SnapshotFile(StoredChunks):
     def close(self) -> None:
         """Close the file, and remove it if it is unfinished."""
         fd, temporary, self._fd, self._temporary = self._fd, self._temporary, None, None
-        if fd is None or os.getpid() != self._pid:
-            return
+        if fd is not None and os.getpid() == self._pid:
+            self._remove(fd, temporary)
+
+    def _remove(self, fd: int, temporary: Path | None) -> None:
         if temporary is not None:
             with suppress(OSError):
                 self._files.unlink(temporary)

@@ -94,12 +94,14 @@ class SnapshotFiles:
         """Write ``snapshot``, one slice for each ``next``; returns the id of its data key. If
         :meth:`begin` has provided its chunks, only their rest is written.
 
-        Raises ``DiskFull`` and ``WriteFailed``, and leaves no new file behind then.
+        Raises ``WriteFailed``, or ``DiskFull``, which leaves no new file behind.
         """
         chunks: Sequence[bytes] = snapshot.chunks
         if isinstance(chunks, SnapshotFile) and self._may_finish(chunks):
             yield from chunks.finish()
             return chunks.codec.header.key_id
+        if isinstance(chunks, SnapshotFile) and chunks.path.parent == self.directory:
+            chunks.move_to_memory()  # nothing may stay on disk under a replaced key
         with contextlib.closing(self.begin(snapshot)) as file:
             for chunk in chunks:
                 file.append(chunk)

@@ -103,11 +103,24 @@ def test_a_received_snapshot_is_completed_once_the_disk_has_space(tmp_path, step
     received = streamed(log)
     assert isinstance(log.write(batch(snap=received)), DiskFull)
     assert tuple(received.chunks) == CHUNKS
+    assert names(tmp_path) == (["snap"] if step == "sync_directory" else [])
     files.code = 0
     log.put(batch(snap=received))
     log.close()
     assert Log(tmp_path).recovered.snapshot == snapshot(2, 1, CHUNKS)
     received.chunks.close()
+
+
+def test_the_written_part_of_a_received_snapshot_leaves_a_full_disk(tmp_path, caplog):
+    log = Log(tmp_path, files=(files := FailingFiles()))
+    received = streamed(log)
+    files.code, files.at = errno.ENOSPC, {"write"}
+    received.chunks.append(CHUNKS[0] * 2)
+    log.storage.disk.run_in_slices((None for _ in ()), answers := Answers())
+    answers.wait(1)
+    assert names(tmp_path) == [] and tuple(received.chunks) == (*CHUNKS, CHUNKS[0] * 2)
+    assert "the write will be repeated" in caplog.text
+    log.close()
 
 
 def test_an_own_snapshot_frees_its_space_when_the_disk_is_full(tmp_path):
@@ -124,7 +137,7 @@ def test_a_snapshot_is_written_again_if_its_key_was_replaced_meanwhile(tmp_path)
     taken = streamed(log)
     log.ring.add_key()
     log.put(batch(snap=taken))
-    assert log.storage.data_keys_in_use() == {2}
+    assert log.storage.data_keys_in_use() == {2} and taken.chunks._fd is None
     log.close()
     assert Log(tmp_path).recovered.snapshot == snapshot(2, 1, CHUNKS)
     taken.chunks.close()

@@ -37,8 +37,10 @@ from pyswarm._core.node.snapshots import DISK_POLL_S, SnapshotRestorer, Snapshot
 from pyswarm._core.node.turns.held_replies import HeldReplies
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import (
+    DamagedRecords,
     FailedPrecondition,
     ForeignPeer,
+    ReadFailed,
     ResourceExhausted,
     SwarmError,
     Unavailable,
@@ -132,6 +134,7 @@ class Manager:
         self._disk = DiskHealth(out)
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
+        self._cannot_restore = False  # after an error of the disk, until a restart
         self._wrapped_for: tuple[bytes, int] | None = None
         self._reads: dict[object, _Read] = {}
         self._new_read: _Read | None = None
@@ -351,7 +354,11 @@ class Manager:
     def wake_at(self) -> float:
         """Return the monotonic time of the next deadline or tick that has work."""
         is_taking = self.snapshots.taker is not None
-        if self._unapplied or (is_taking and not self.snapshots.waits_for_disk):
+        if self._unapplied:
+            if not self._cannot_restore:
+                return self._now
+            is_taking = False
+        if is_taking and not self.snapshots.waits_for_disk:
             return self._now
         tick_s, leadership = self.config.tick_s, self.leadership
         idle_ticks = self.replica.quiet_ticks()
@@ -414,7 +421,7 @@ class Manager:
         return error
 
     def _on_persisted(self, number: int) -> None:
-        if self._pipeline.is_refused:
+        if self._pipeline.is_refused and not self._cannot_restore:
             self._disk.on_recovery()
             self._write(self._pipeline.recovered())
         self._send_after_sync(number)
@@ -511,7 +518,14 @@ class Manager:
         ready = self._unapplied[0]
         if ready.restore is not None:
             self._restorer = self._restorer or SnapshotRestorer(ready.restore)
-            if (store := self._restorer.step()) is None:
+            try:
+                store = self._restorer.step()
+            except (ReadFailed, DamagedRecords) as error:
+                self._restorer, self._cannot_restore = None, True
+                self._disk.on_failure(error.message, self._now, is_final=True)
+                self._pipeline.refused(self._now, is_final=True)
+                return
+            if store is None:
                 return
             self.store, self._restorer, self.undo_window = store, None, UndoWindow(store)
             self.applied_term, self._suspects = ready.restore.term, None
@@ -659,7 +673,8 @@ class Manager:
         if now >= self.checks.due_at:
             self.checks.work(self.store, self._addresses_by_member(), now)
         if self._unapplied:
-            self._apply_slice()
+            if not self._cannot_restore:
+                self._apply_slice()
             return
         leadership = self.leadership
         # Any event that ends a leadership makes the replica non-idle, so `drain` notices it.
