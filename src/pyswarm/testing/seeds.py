@@ -24,6 +24,7 @@ import pytest
 
 from pyswarm._base.arguments import as_tuple
 from pyswarm._base.signatures import read_signature
+from pyswarm.testing.failure_reports import adding_to
 from pyswarm.testing.unproved_reports import PlacementReports
 from pyswarm.testing.virtual.history import History, collecting
 
@@ -116,7 +117,11 @@ def pytest_make_collect_report_with_seeds(
     report = yield
     if isinstance(collector, pytest.Class) and issubclass(collector.obj, unittest.TestCase):
         # A class inherits the methods that were added to its bases.
-        tests = [test for test in report.result if not _SEEDED_NAME.fullmatch(test.name)]
+        tests = [
+            test
+            for test in report.result
+            if not (_SEEDED_NAME.fullmatch(test.name) and test.get_closest_marker(MARKER))
+        ]
         report.result = [one for test in tests for one in _for_each_seed(collector, test)]
     return report
 
@@ -294,12 +299,14 @@ def pytest_runtest_makereport(
     report = yield
     for history in item.stash.get(_HISTORIES, []) if report.failed else ():
         title = f"timeline of the swarm with seed {history.seed}, in virtual seconds"
-        report.sections.append((title, history.report()))
+        with adding_to(report):
+            report.sections.append((title, history.report()))
     if report.when == "teardown":  # pytest keeps its items until the end
         item.stash[_HISTORIES] = []
     seed = _seed_of(item)
     if seed is not None and report.failed:
-        path = os.path.relpath(item.path, item.config.invocation_params.dir)
-        test = shlex.quote(f"{path}::{item.nodeid.partition('::')[2]}")
-        report.sections.append(("replay this failure", f"pytest {test} --swarm-seed={seed}"))
+        with adding_to(report):
+            path = os.path.relpath(item.path, item.config.invocation_params.dir)
+            test = shlex.quote(f"{path}::{item.nodeid.partition('::')[2]}")
+            report.sections.append(("replay this failure", f"pytest {test} --swarm-seed={seed}"))
     return report

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from pyswarm.testing.failure_reports import adding_to
 from pyswarm.testing.unproved import FULL_REPORT, Unproved, record_unproved, take_passes
 
 _OWN = pytest.StashKey[list[Unproved]]()
@@ -119,9 +120,12 @@ class PlacementReports:
         report = yield
         if passes := take_passes():
             vars(report)["placement_passes"] = passes  # pytest-xdist sends this to its main process
-        details = getattr(call.excinfo.value, FULL_REPORT, "") if call.excinfo else ""
-        if details and item.config.getoption("verbose") > 0:
-            report.sections.append(("every node and task of the fleet", details))
+        if call.excinfo is not None:
+            with adding_to(report):
+                # `getattr` would run the `__getattr__` of another project's exception.
+                details = vars(call.excinfo.value).get(FULL_REPORT)
+                if details and item.config.getoption("verbose") > 0:
+                    report.sections.append(("every node and task of the fleet", details))
         return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
