@@ -3,7 +3,8 @@
 There are no queues. The store keeps one bounded history of its last commits, and a watch is a
 position in it. So a thousand watches need no more memory than one, and the changes of an entry
 arrive together. A watch that falls behind the start of the history raises
-:class:`~pyswarm.errors.Compacted`; its owner then lists the objects and watches again.
+:class:`~pyswarm.errors.Compacted`; its owner then lists the objects and watches again. A watch
+of some kinds falls behind only if a change of those kinds is dropped before it was read.
 
 Older commits are compressed in runs, and a watch that reads them gets equal copies of their
 objects. They lose the changes of request records, which only matter as long as they are recent.
@@ -61,6 +62,7 @@ class CommitHistory:
         self._versions, self._changes_of, self._bytes_of = array("q"), array("q"), array("q")
         self._first = 0  # the index of the oldest commit kept; older ones are removed in bulk
         self._dropped = 0  # commits removed so far: index + dropped is a watch's cursor
+        self._dropped_kinds: dict[str, int] = {}  # the newest dropped version of each
         self._size = 0
         self._bytes = 0  # the size of all commits except the newest
         self._unpacked = 0  # the cursor of the first commit that has not been offered for packing
@@ -95,10 +97,16 @@ class CommitHistory:
         commits = self._commits
         while self._size > changes_max or self._bytes > HISTORY_BYTES_MAX:
             oldest, self._first = self._first, self._first + 1
-            commits[oldest] = None  # frees its objects at once
+            item, commits[oldest] = commits[oldest], None  # frees its objects at once
+            assert item is not None
             self._bytes -= self._bytes_of[oldest] if self._first < len(commits) else 0
             self._size -= self._changes_of[oldest]
             self.compacted = self._versions[oldest]
+            if isinstance(item, PackedCommits):
+                self._dropped_kinds.update(dict.fromkeys(item.kinds, self.compacted))
+            else:
+                for change in item.changes:
+                    self._dropped_kinds[change.kind] = self.compacted
         if self._first > len(commits) // 2:
             for column in commits, self._versions, self._changes_of, self._bytes_of:
                 del column[: self._first]
@@ -170,6 +178,10 @@ class CommitHistory:
             return None
         return list(self._read(position, position + count, kinds))
 
+    def has_dropped(self, kinds: frozenset[str], after: int) -> bool:
+        """Return whether a change of these kinds after a version may have been dropped."""
+        return any(kind in kinds and last > after for kind, last in self._dropped_kinds.items())
+
     def count_within(self, cursor: int, changes_max: int) -> int:
         """Return how many commits from ``cursor`` on it takes to reach this many changes."""
         start = max(cursor - self._dropped, self._first)
@@ -239,7 +251,11 @@ class Watch:
         return self._take_once(self._history.count_within(self._cursor, changes_max))
 
     def _take_once(self, count: int) -> list[Commit] | None:
-        commits = None if self._ended else self._history.since(self._cursor, count, self.kinds)
+        history, kinds = self._history, self.kinds
+        is_behind = self.version < history.compacted
+        if is_behind and kinds is not None and not history.has_dropped(kinds, self.version):
+            self.skip_to(history.compacted)
+        commits = None if self._ended else history.since(self._cursor, count, kinds)
         if commits is None:
             self.close()
             raise self._history.compacted_error(self.version)
