@@ -27,6 +27,7 @@ from pyswarm._api.docker_server.read_only import read_only
 from pyswarm._api.sdk.admin.autolock import unlock_key
 from pyswarm._api.sdk.admin.swarm import replace_settings
 from pyswarm._api.sdk.backends.local.status import managers_of
+from pyswarm._api.sdk.backends.paused_reads import begin_on_view
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._api.sdk.workloads.logs import LogOptions, TaskLine, read_logs
 from pyswarm._api.sdk.workloads.pinning import seal_credentials
@@ -43,7 +44,6 @@ from pyswarm._core.docker_api.versions import MAX_VERSION, format_version
 from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.node.manager import NO_LEADER
 from pyswarm._core.orchestrator.task import Outdated
-from pyswarm._core.store.view import View
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.net.httpserver import (
     CONNECTIONS_MAX,
@@ -247,11 +247,14 @@ class Engine:
 
     async def _read_in_steps(self, operation: operations.ReadInSteps) -> Any:
         member = self.host.member()
-        with View(member.node.store if operation.stale else await member.node.barrier()) as view:
-            try:
-                return await member.pacer.run(operation.query(view, self._live_state(member)))
-            except SwarmError as error:
-                raise _LocalError(error) from None
+        store = member.node.store if operation.stale else await member.node.barrier()
+        try:
+            begun = begin_on_view(
+                lambda view: operation.query(view, self._live_state(member)), store
+            )
+            return await begun.result(member.loop, member.pacer)
+        except SwarmError as error:
+            raise _LocalError(error) from None
 
     def _live_state(self, member: sdk.Member) -> operations.LiveState:
         manager = member.node.machine.manager

@@ -191,7 +191,7 @@ class ObjectRequests(ApiObject, target="objects"):
             if not search.prepare(store):
                 return None
             size = 0 if search.is_whole else sum(search.size(store))
-            return size if size > steps.STEP_OBJECTS else search.run(store, member.cluster_time())
+            return size if _is_long(size, store) else search.run(store, member.cluster_time())
 
         while (found := await member.read(read, stale=stale)) is None:
             await member.loop.run(trio.lowlevel.checkpoint)
@@ -446,6 +446,12 @@ class ObjectRequests(ApiObject, target="objects"):
         return Stream(self._store_backend.loop, source)
 
 
+def _is_long(size: int, store: Store) -> bool:
+    """Return whether a search of this size should pause. It then needs a view, and a write in the
+    meantime copies the table, which takes as long as searching a tenth of it."""
+    return size > max(steps.STEP_OBJECTS, store.count("resource") // 10)
+
+
 def _all_objects(access: core.Access | None, store: Store) -> steps.Steps[list[Resource]]:
     found: list[Resource] = []
     if access is None:
@@ -543,8 +549,8 @@ class _StoreUpdates(PushingSource["core.Update"]):
                 self._is_rule_checked = core.objects.check_case_rule(store, kind, declared)
             if not cursor.search.prepare(store):
                 await trio.lowlevel.checkpoint()
-            elif (size := cursor.listing_size(store, member.epoch)) > steps.STEP_OBJECTS:
-                with core.View(store) as view:
+            elif _is_long(size := cursor.listing_size(store, member.epoch), store):
+                async with member.open_view() as view:
                     found = await member.compute(size, cursor.search.run, view)
                 if member.store is store and self._origin == self._current_origin():
                     return cursor.start_with(store, member.epoch, view.version, found)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from typing import TypeVar
 
 import trio
@@ -15,6 +16,9 @@ from pyswarm._io.ioutil.thread import in_thread
 
 T = TypeVar("T")
 
+VERSIONS_MAX = 3
+"""The versions of the store that paused reads keep. Each may cost a copy of its tables."""
+
 
 class Pacer:
     """Lets the computations of one node take turns. After its first step, each waits until the
@@ -24,6 +28,35 @@ class Pacer:
     def __init__(self) -> None:
         self._loop_turn = trio.Lock()
         self._thread_turn = trio.Lock()
+        self._versions: Counter[int] = Counter()  # with the number of reads that keep each
+        self._waiting_reads = trio.lowlevel.ParkingLot()
+
+    def may_keep(self, version: int) -> bool:
+        """Return whether a further read may keep this version of the store while it pauses."""
+        return version in self._versions or len(self._versions) < VERSIONS_MAX
+
+    async def wait_for_room(self) -> None:
+        """Wait until a version is released. All waiting reads then continue together, so that they
+        share the next version."""
+        await self._waiting_reads.park()
+
+    @contextmanager
+    def keeping(self, version: int) -> Iterator[None]:
+        """Count a read that keeps this version of the store during the block."""
+        self._versions[version] += 1
+        try:
+            yield
+        finally:
+            self._versions[version] -= 1
+            if not self._versions[version]:
+                del self._versions[version]
+                if len(self._versions) < VERSIONS_MAX:
+                    self._waiting_reads.unpark_all()
+
+    async def pause(self) -> None:
+        """Wait until each of the other computations has made a step."""
+        async with self._loop_turn:
+            pass
 
     async def run(self, steps: Steps[T]) -> T:
         """Return the result of ``steps``. If they are short, this is not a checkpoint."""
@@ -42,8 +75,7 @@ class Pacer:
                     await self._call(step)
                 elif (objects := objects + (step or 1)) >= pause_at:
                     pause_at = objects + budget.STEP_OBJECTS
-                    async with self._loop_turn:
-                        pass
+                    await self.pause()
 
     async def _call(self, function: Callable[[], None]) -> None:
         if simulated_clock() is not None:  # the end of a thread would change the history

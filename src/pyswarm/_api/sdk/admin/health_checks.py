@@ -17,10 +17,11 @@ import attrs
 
 from pyswarm._api.sdk.admin.health import Health, Problem
 from pyswarm._api.sdk.admin.status import Status
+from pyswarm._api.sdk.backends.paused_reads import BegunRead
 from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, has_node, supports
 from pyswarm._api.sdk.leases.locks import Locks
 from pyswarm._api.sdk.object_requests import object_problems
-from pyswarm._base.steps import SERVICE_COST, Steps, begin, compute
+from pyswarm._base.steps import SERVICE_COST, Steps, compute
 from pyswarm._core.node.coordination.objects import describe_object, object_problem
 from pyswarm._core.node.coordination.work_report import work_findings
 from pyswarm._core.node.members.voters import wanted_voters
@@ -121,8 +122,13 @@ async def stored_health(backend: StoreBackend) -> Health:
     if not has_node(backend):
         status = await backend.status()
         return assess(status, await backend.loop.evaluate(partial(stored_contents, backend)))
-    begun = await backend.loop.evaluate(lambda: begin(_node_health(backend)))
-    return await backend.complete_steps(begun)
+    begun = await backend.loop.evaluate(partial(_begin_health, backend))
+    return await begun.result(backend.loop, backend.pacer)
+
+
+def _begin_health(backend: NodeBackend) -> BegunRead[Health]:
+    store = None if backend.suspects is None else backend.store  # a worker has none
+    return BegunRead(store, partial(_node_health, backend))
 
 
 def _node_health(backend: NodeBackend) -> Steps[Health]:
@@ -141,12 +147,14 @@ def examine_suspects(
         yield from suspects.clear_first_objects()
     status, suspects = backend.current_status(counts_tasks=False), backend.suspects
     if suspects is None:
+        yield None  # as `BegunRead` expects
         return status, None, []
     now, ids = backend.cluster_time(), suspects.service_ids()
     objects, locks, nodes = suspects.objects(), suspects.locks(), suspects.nodes()
     # Other checks may clear or replace these while this one pauses.
     known: dict[str, ExaminedService | None] = suspects.reports()
     with View(backend.store) as view:
+        yield None
         if ids or any(map(node_problem, nodes)):
             nodes = list(view.nodes())  # for the tasks' nodes, and for host names that occur twice
         size = len(objects) + len(locks) + view.count_selected("resource", "kind", WORK_KIND)

@@ -16,7 +16,8 @@ from __future__ import annotations
 import builtins
 import copy
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import cached_property
 from math import inf
 from typing import (
@@ -227,11 +228,6 @@ class Backend(Protocol):
         for which it must pause."""
         return await self.pacer.run(steps) if self.loop.is_current else finish(steps)
 
-    async def complete_steps(self, begun: tuple[T] | Steps[T]) -> T:
-        """Return the result of what :func:`~pyswarm._base.steps.begin` has begun in the backend's
-        loop. The caller may be in any loop, and a short computation needs no task there."""
-        return begun[0] if isinstance(begun, tuple) else await self.loop.run(self.pacer.run, begun)
-
     async def compute(self, objects: int, function: Callable[[*Ts], T], *args: *Ts) -> T:
         """Return ``function(*args)``, in any loop; see :func:`pyswarm._base.steps.compute`."""
         return await self.run_steps(compute(objects, function, *args))
@@ -328,6 +324,18 @@ class StoreBackend(Backend, Protocol):
         """Like :meth:`read`, for a query whose cost grows with the swarm. A node pauses it, and it
         still sees one version of the store."""
         return await self.read(lambda store: finish(question(store)), stale=stale)
+
+    @asynccontextmanager
+    async def open_view(self) -> AsyncIterator[View]:
+        """Provide a view of the store for a query that may pause, in the backend's loop. This waits
+        while too many earlier versions are in use."""
+        pacer = self.pacer
+        if must_wait := not pacer.may_keep(self.store.version):
+            await pacer.wait_for_room()
+        with core.View(self.store) as view, pacer.keeping(view.version):
+            if must_wait:
+                await pacer.pause()
+            yield view
 
     async def read_first(self, question: Callable[[Store], T]) -> T:
         """Run ``question`` at the beginning of a wait, which may tolerate a lost leader for longer

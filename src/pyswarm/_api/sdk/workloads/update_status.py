@@ -98,7 +98,7 @@ class UpdateSource:
         backend = self._backend
         while True:
             backend.check_alive()
-            with core.View(backend.store) as view:
+            async with backend.open_view() as view:
                 step = await backend.run_steps(self.current_step(view, backend.cluster_time()))
             if step != self._last:
                 self._last = step
