@@ -19,6 +19,7 @@ from pyswarm.model.specs import TaskSpec
 from pyswarm.model.strings import abridged
 
 SERVICES_MIN = 2  # the trouble of one service may be its own, even if no mark says so
+NEEDS = "needs "  # the prefix of :func:`needs_of_run`
 
 REJECTABLE = (
     *("image", "user", "groups", "dir", "mounts", "hostname", "hosts", "read_only", "tty"),
@@ -69,3 +70,11 @@ def program_of_run(spec: TaskSpec) -> str:
     container = spec.container
     parts = container and [getattr(container, name) for name in REJECTABLE]
     return f"run {crc32(repr((parts, spec.resources.limits)).encode()):x}"
+
+
+def needs_of_run(spec: TaskSpec) -> str:
+    """Return the ``FailedStart.program`` of a run whose node lacks something that it needs, such as
+    its mount, image or executable. Such a record steers equal runs, and never blames the node."""
+    container = spec.container
+    executable = container and (*container.command, *container.args)[:1]
+    return f"{NEEDS}{crc32(repr((program_of_run(spec), executable)).encode()):x}"

@@ -13,7 +13,7 @@ from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
 from pyswarm.model import Task, TaskState
 from pyswarm.model.policies import policy_of, untolerated
-from pyswarm.model.sickness import sickness
+from pyswarm.model.sickness import NEEDS, sickness
 from pyswarm.model.stored_texts import NO_IMAGE
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 from pyswarm.scheduler.matching.shape import Needs, needs_of
@@ -30,7 +30,8 @@ class SickNodesComeLast:
             return
         nodes = [change for change in commit.changes if change.kind == "node" and change.new]
         for failure in (failure for change in nodes for failure in change.new.failed_starts):
-            if failure.error.startswith((NO_IMAGE, "task: non-zero exit")):
+            may_blame = failure.starts_elsewhere or not failure.program.startswith(NEEDS)
+            if may_blame and failure.error.startswith((NO_IMAGE, "task: non-zero exit")):
                 yield Violation("sick nodes", f"a node is blamed for: {failure.error}")
         if any(change.because.code == "failed-starts" for change in nodes):
             return  # the change may have come after the decision

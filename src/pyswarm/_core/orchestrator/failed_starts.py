@@ -1,9 +1,11 @@
 """Records on each node the tasks that it could not start, for :mod:`pyswarm.model.sickness`.
 
 The tasks themselves cannot show that, because those of ``run`` and ``call`` are deleted at once.
-A failure that the task's spec explains is not recorded. Any other counts against its node only when
-another node starts such a task. A node's records end when it starts any task, when it returns or
-its disk recovers, or after five minutes.
+A failure counts against its node only when another node starts such a task. A node's records end
+when it starts any task, when it returns or its disk recovers, or after five minutes.
+
+A failure that the task's spec explains never counts. It is recorded only for a run, so that equal
+runs go elsewhere, and the starts of other programs do not end that record.
 
 A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
 A sick node gets no task whose start could clear it, so the services that have made it sick must
@@ -29,7 +31,14 @@ from pyswarm.model.label_settings import may_retry
 from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.sickness import SERVICES_MIN, disk_fault, observed_sickness, program_of_run
+from pyswarm.model.sickness import (
+    NEEDS,
+    SERVICES_MIN,
+    disk_fault,
+    needs_of_run,
+    observed_sickness,
+    program_of_run,
+)
 from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
 from pyswarm.scheduler.matching.group import is_job
@@ -82,11 +91,22 @@ class FailedStarts:
         if _has_started(task):
             if len(self._expiries) and task.spec.container is not None:
                 self._on_start(tx, task)
-        elif _may_be_local(task) and not task.is_spec_error and (node := tx.node(task.node_id)):
-            if _is_excused(task, node):
+        elif _could_not_start(task) and (node := tx.node(task.node_id)):
+            is_explained = task.is_spec_error or not _may_be_local(task)
+            if not is_explained and _is_excused(task, node):
                 self._extend_probation(tx, node)
-            elif tx.has_swarm and tx.format >= SICKNESS_FORMAT:
+            elif not tx.has_swarm or tx.format < SICKNESS_FORMAT:
+                return
+            elif not is_explained:
                 self._on_failure(tx, node, task)
+            elif KEEP_OUTPUT in task.service_labels and not re.match(DRIVER_ERROR, task.err):
+                self._on_unmet_need(tx, node, task)
+
+    def _on_unmet_need(self, tx: Transaction, node: Node, task: Task) -> None:
+        needs, error = needs_of_run(task.spec), truncated(task.err, ERROR_CHARACTERS_MAX)
+        if sum(record.program == needs for record in node.failed_starts) < SERVICES_MIN:
+            records = [*node.failed_starts, FailedStart(task.service_name, needs, error, tx.now)]
+            self._write(tx, node, _most_important(records))
 
     def _extend_probation(self, tx: Transaction, node: Node) -> None:
         """Remember the excused services for as long as they fail, with few writes."""
@@ -99,9 +119,10 @@ class FailedStarts:
     def _on_start(self, tx: Transaction, task: Task) -> None:
         program = _program_of(task)
         if (node := tx.node(task.node_id)) is not None:
-            self._write(tx, node, ())
+            kept = [record for record in node.failed_starts if _is_other_need(record, task)]
+            self._write(tx, node, kept)
             # What has failed on this working node too had a shared cause, such as a file server.
-            for shared in dict.fromkeys(record.program for record in node.failed_starts):
+            for shared in dict.fromkeys(f.program for f in node.failed_starts if f not in kept):
                 for other in self._unproven_nodes(tx, shared):
                     self._write(tx, other, [f for f in other.failed_starts if f.program != shared])
         self._set_proven(tx, self._unproven_nodes(tx, program), program, True)
@@ -134,10 +155,9 @@ class FailedStarts:
         if is_queued and not is_proven:
             is_proven = self._presume_start(tx, task, program)
         others = [record for record in node.failed_starts if record.service != name]
-        others.sort(key=lambda record: record.starts_elsewhere)  # the first are dropped
         error = truncated(task.err, ERROR_CHARACTERS_MAX)
-        records = [*others, FailedStart(name, program, error, tx.now, is_proven)]
-        self._write(tx, node, records[-RECORDS_MAX:])
+        new = FailedStart(name, program, error, tx.now, is_proven)
+        self._write(tx, node, [*_most_important(others, RECORDS_MAX - 1), new])
 
     def _presume_start(self, tx: Transaction, task: Task, program: str) -> bool:
         """Return whether a job is under way on other nodes, and has failed on none of them. A sick
@@ -177,8 +197,19 @@ def is_suspect(view: Reader, task: Task, failed: int) -> bool:
     node = view.node(task.node_id)
     if node is None or _has_started(task) or not _may_be_local(task):
         return False
-    has_others = any(record.service != task.service_name for record in node.failed_starts)
+    faults = (record for record in node.failed_starts if not record.program.startswith(NEEDS))
+    has_others = any(record.service != task.service_name for record in faults)
     return task.is_spec_error or has_others or failed >= ATTEMPTS_MAX
+
+
+def _most_important(records: list[FailedStart], count: int = RECORDS_MAX) -> list[FailedStart]:
+    """Return the newest records, and prefer those that blame the node, or still may."""
+    records.sort(key=lambda one: (one.starts_elsewhere, not one.program.startswith(NEEDS)))
+    return records[-count:]
+
+
+def _is_other_need(record: FailedStart, started: Task) -> bool:
+    return record.program.startswith(NEEDS) and record.program != needs_of_run(started.spec)
 
 
 def _is_excused(task: Task, node: Node) -> bool:
@@ -222,11 +253,14 @@ def _has_started(task: Task) -> bool:
     return bool(task.running_at) or task.state is TaskState.COMPLETE or task.err.startswith(EXITED)
 
 
+def _could_not_start(task: Task) -> bool:
+    return ended_by_itself(task) and not task.is_timed_out and task.spec.container is not None
+
+
 def _may_be_local(task: Task) -> bool:
-    """Return whether another node could do better with a task that did not start."""
-    if not ended_by_itself(task) or task.is_timed_out or task.spec.container is None:
-        return False
-    return task.exit_code not in CANNOT_EXECUTE and not NOT_THE_NODE.match(task.err)
+    """Return whether the node could be at fault for a task that did not start."""
+    is_other_cause = task.exit_code in CANNOT_EXECUTE or NOT_THE_NODE.match(task.err)
+    return _could_not_start(task) and not is_other_cause
 
 
 def _starts_elsewhere(view: Reader, task: Task, since: float) -> bool:
