@@ -24,6 +24,8 @@ __all__ = [
     "AlreadyExists",
     "FailedPrecondition",
     "NotStarted",
+    "UsageError",
+    "ContractViolation",
     "NotConverged",
     "LeaseLost",
     "OutOfSequence",
@@ -209,6 +211,15 @@ class FailedPrecondition(SwarmError):
 
 class NotStarted(FailedPrecondition, AttributeError):
     """A cluster was used before ``async with``, ``with`` or ``start()`` started it."""
+
+
+class UsageError(FailedPrecondition, RuntimeError):
+    """An object was started a second time, or was called from the wrong thread or event loop."""
+
+
+class ContractViolation(FailedPrecondition, AssertionError):
+    """A standalone part was called out of order or against its documented rules, as when a closed
+    storage is written. Unlike an ``assert``, the check also holds under ``python -O``."""
 
 
 class NotConverged(FailedPrecondition):

@@ -13,7 +13,7 @@ from types import UnionType
 from typing import Any
 
 from pyswarm._base.signatures import read_signature
-from pyswarm.errors import InvalidArgument, shown
+from pyswarm.errors import ContractViolation, InvalidArgument, shown
 
 
 def check_type(name: str, value: object, accepted: type | UnionType, expected: str) -> None:
@@ -21,6 +21,12 @@ def check_type(name: str, value: object, accepted: type | UnionType, expected: s
     the message describes as ``expected``."""
     if not isinstance(value, accepted):
         raise InvalidArgument(f"{name} must be {expected}, not {type(value).__name__}")
+
+
+def require(condition: object, rule: str) -> None:
+    """Raise ``ContractViolation`` with the text ``rule`` unless the caller has kept that rule."""
+    if not condition:
+        raise ContractViolation(rule)
 
 
 def check_count(name: str, value: object, *, may_be_zero: bool = False, hint: str = "") -> None:

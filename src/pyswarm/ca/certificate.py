@@ -61,8 +61,11 @@ def dump_bundle(certificates: Iterable[x509.Certificate]) -> bytes:
 
 
 def names_of(identity: Identity) -> list[str]:
-    """Return the DNS names in a certificate of this identity."""
-    names = [identity.role.organizational_unit, identity.node_id]
+    """Return the DNS names in a certificate of this identity. A node's id is left out if a TLS
+    client would take it for a role."""
+    names = [identity.role.organizational_unit]
+    if identity.node_id.lower().rstrip(".") not in (*_ROLES, CA_NAME):
+        names.append(identity.node_id)
     return [*names, CA_NAME] if identity.is_manager else names
 
 

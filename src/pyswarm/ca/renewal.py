@@ -53,6 +53,8 @@ def renewal_time(not_before: float, not_after: float, rng: Rng) -> float:
     check_type("rng", rng, Rng, "a pyswarm.raft.Rng")
     minutes = (not_after - not_before) / 60
     low, high = int(minutes * RENEW_FROM), int(minutes * RENEW_UNTIL)
+    if low == 0 and minutes > 0:  # a whole minute would be the start, so the renewals would spin
+        return not_before + 60.0 * minutes * rng.uniform(RENEW_FROM, RENEW_UNTIL)
     chosen = low + rng.below(high - low) if high > low else low
     return not_before + 60.0 * chosen
 

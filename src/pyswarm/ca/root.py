@@ -9,6 +9,7 @@ without a key can verify but not sign.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from datetime import timedelta
@@ -183,6 +184,8 @@ class RootCA:
         """
         cert_pem = as_bytes("cert_pem", cert_pem)
         key_pem = None if key_pem is None else as_bytes("key_pem", key_pem)
+        signing_cert_pem = as_bytes("signing_cert_pem", signing_cert_pem or b"")
+        intermediates_pem = as_bytes("intermediates_pem", intermediates_pem or b"")
         bundle = load_bundle(cert_pem)
         for certificate in bundle:
             check_ca_certificate(certificate)
@@ -335,6 +338,8 @@ class RootCA:
             InvalidCertificate: it is malformed, or has no node's identity.
         """
         check_type("now", now, float | int, "a number of seconds")
+        if math.isnan(now):  # every comparison with a date would be false
+            raise InvalidArgument("now must be a number of seconds, not nan")
         chain_pem = as_bytes("chain_pem", chain_pem)
         chain = load_bundle(chain_pem)
         if self.intermediates_pem:  # `ssl` reports a peer's certificate without its chain

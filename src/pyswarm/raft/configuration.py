@@ -19,7 +19,7 @@ from typing import Any, TypeAlias
 import attrs
 import msgpack
 
-from pyswarm._base.arguments import check_type
+from pyswarm._base.arguments import check_type, require
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.raft.entry import MemberID
 
@@ -61,8 +61,11 @@ class Configuration:
         for member in self.members:
             check_type("a member", member, Member, "a Member")
         ids = [member.id for member in self.members]
-        assert ids == sorted(set(ids)), "members are distinct and in order of id"
-        assert not ids or (ids[0] > 0 and ids[-1] < self.next_member_id)
+        require(ids == sorted(set(ids)), "raft: members are distinct and in order of id")
+        require(
+            not ids or (ids[0] > 0 and ids[-1] < self.next_member_id),
+            "raft: the ids of members must be positive, and below next_member_id",
+        )
         voters = tuple(member.id for member in self.members if member.voter)
         object.__setattr__(self, "voters", voters)
         object.__setattr__(self, "quorum", len(voters) // 2 + 1)

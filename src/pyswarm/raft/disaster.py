@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import attrs
 
 from pyswarm._base.env import Entropy
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import ContractViolation, FailedPrecondition
 from pyswarm.raft.configuration import (
     FORCED_ID_STEP,
     Configuration,
@@ -89,7 +89,8 @@ def force_new_cluster(
     If ``context`` is given, it replaces the member's current context. Raises ``FailedPrecondition``
     if the disk is empty.
     """
-    assert epoch != hard_state.epoch, "a new cluster needs a new epoch"
+    if epoch == hard_state.epoch:
+        raise ContractViolation("raft: a new cluster needs a new epoch")
     before = latest_configuration(snapshot, entries)
     if not before.members:
         raise FailedPrecondition("raft: cannot force a new cluster, because this disk has no state")

@@ -18,7 +18,7 @@ from typing import cast, overload
 
 import attrs
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import ContractViolation, InvalidArgument
 from pyswarm.raft.configuration import Configuration
 
 SNAPSHOT_CHUNK_BYTES_MAX = 256 * 1024
@@ -90,7 +90,8 @@ BeginSnapshot = Callable[[Snapshot], StoredChunks | None]
 def split_chunks(data: bytes, size: int = SNAPSHOT_CHUNK_BYTES_MAX) -> tuple[bytes, ...]:
     """Cut ``data`` into chunks of ``size`` bytes, for applications that encode their state as one
     piece."""
-    assert 0 < size <= SNAPSHOT_CHUNK_BYTES_MAX
+    if not 0 < size <= SNAPSHOT_CHUNK_BYTES_MAX:
+        raise ContractViolation(f"raft: size must be 1 to {SNAPSHOT_CHUNK_BYTES_MAX}, not {size}")
     return tuple(data[start : start + size] for start in range(0, len(data), size))
 
 

@@ -18,10 +18,11 @@ sealed, so that code which only *names* sealed payloads does not load it.
 from __future__ import annotations
 
 import hmac
+import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from pyswarm._base.arguments import as_bytes, as_tuple, check_type
+from pyswarm._base.arguments import as_bytes, as_tuple, check_type, require
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import InvalidArgument, PayloadDamaged, UnknownSealingKey
 from pyswarm.model import saved
@@ -38,7 +39,7 @@ _DIGEST_PURPOSE = b"pyswarm payload digest 1"
 
 def new_sealing_key(entropy: Entropy = system_entropy, id: int = 1) -> SealingKey:
     """Create a key. Ids are positive; the key with the highest id seals."""
-    assert id > 0
+    require(id > 0, "the id of a sealing key must be positive")
     return SealingKey(id=id, key=entropy(KEY_BYTES))
 
 
@@ -64,6 +65,11 @@ class Sealer:
         self._ciphers: dict[int, AESGCM] = {}
         self._digests: dict[int, hmac.HMAC] = {}
         self._stores = 0  # how many secret stores were given this sealer
+        if keys is None:
+            logging.getLogger("pyswarm.secretstore").warning(
+                "Sealer(None) creates a random key, which cannot open anything that was sealed "
+                "earlier. Check that the key was found, or call Sealer() for a new key"
+            )
         # An empty string of bytes is a missing key, and must not be replaced by a random one.
         given = [keys] if isinstance(keys, str | bytes | bytearray | memoryview) else keys
         parsed = map(_as_key, as_tuple(given or new_sealing_key(entropy)))
@@ -114,7 +120,7 @@ class Sealer:
         passed off as something else that these keys have sealed."""
         data, key_id = as_bytes("data", data), self.key_id
         nonce = self._entropy(NONCE_BYTES)
-        assert len(nonce) == NONCE_BYTES
+        require(len(nonce) == NONCE_BYTES, "entropy(n) must return n bytes")
         length = len(data)
         ciphertext = self._cipher(key_id).encrypt(nonce, data, _context(key_id, length, purpose))
         return Sealed(

@@ -280,6 +280,7 @@ class SecretStore:
         lacks its key, and ``PayloadDamaged`` if it was modified.
         """
         store = cls(sealer, entropy=entropy)
+        store.sealer._stores -= 1  # a failed load must not keep `reseal` from deleting old keys
         try:
             content = _content(json.loads(data), sealer, require_authenticated)
             store._version = int(content["version"])
@@ -291,6 +292,7 @@ class SecretStore:
             raise
         except (KeyError, TypeError, ValueError):
             raise InvalidArgument("the data is not a dump of a SecretStore") from None
+        store.sealer._stores += 1
         return store
 
 

@@ -26,9 +26,14 @@ def test_renewal_is_a_whole_minute_between_half_and_four_fifths() -> None:
     assert all((moment - begin) % 60 == 0 for moment in chosen)
 
 
-@pytest.mark.parametrize(("validity", "after"), [(60.0, 0.0), (120.0, 60.0), (180.0, 60.0)])
+@pytest.mark.parametrize(("validity", "after"), [(120.0, 60.0), (180.0, 60.0)])
 def test_short_lived_certificate_is_renewed_in_time(validity: float, after: float) -> None:
     assert renewal_time(0.0, validity, Rng(1)) == after
+
+
+@pytest.mark.parametrize("validity", [1.0, 60.0, 110.0])
+def test_a_certificate_of_less_than_two_minutes_is_not_due_at_once(validity: float) -> None:
+    assert 0.5 * validity <= renewal_time(0.0, validity, Rng(1)) <= 0.8 * validity
 
 
 def test_retries_wait_longer_each_time() -> None:

@@ -22,7 +22,7 @@ from pyswarm._io.ioutil.loops import STOPPED, TrioLoop
 from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Started
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm._io.ioutil.user_calls import resolve
-from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted, SwarmError
+from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted, SwarmError, UsageError
 
 T = TypeVar("T")
 
@@ -233,7 +233,7 @@ class Startable(SyncProxy, Generic[T]):
         block, self._block = self._block, None
         if block is None:
             noun = self._noun or type(self).__name__
-            raise RuntimeError(f"this {noun} was started already: create another for each use")
+            raise UsageError(f"this {noun} was started already: create another for each use")
         if isinstance(block, startable.Startable):
             hosted = block._host(None, self._loop)
         elif hasattr(block, "_host_for_blocking_code"):  # a LocalSwarm, which may be virtual

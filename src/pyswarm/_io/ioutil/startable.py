@@ -36,7 +36,14 @@ from pyswarm._io.ioutil.loops import (
     is_unattended,
 )
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
-from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
+from pyswarm.errors import (
+    Cancelled,
+    FailedPrecondition,
+    LeaseLost,
+    NotStarted,
+    SwarmError,
+    UsageError,
+)
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -482,7 +489,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
 
     def _claim(self) -> None:
         if self._is_used:
-            raise RuntimeError(
+            raise UsageError(
                 f"this {self._noun} was started once already: create another for each use"
             )
         self._is_used = True

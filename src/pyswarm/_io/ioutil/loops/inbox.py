@@ -20,7 +20,7 @@ import outcome
 
 from pyswarm._io.ioutil.calls import STOPPED, Call, nothing
 from pyswarm._io.ioutil.fork import check_not_forked
-from pyswarm.errors import Unavailable
+from pyswarm.errors import Unavailable, UsageError
 
 T = TypeVar("T")
 
@@ -126,7 +126,7 @@ class Inbox(ABC):
     def _check_may_block(self) -> None:
         check_not_forked(self._pid)
         if self._is_own_thread():
-            raise RuntimeError(
+            raise UsageError(
                 "a blocking call from the node's own event loop would never return; "
                 "make the call from a plain function or from another thread"
             )
