@@ -15,7 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from importlib import import_module
 
@@ -132,7 +132,7 @@ async def run_manager(id: int, directory: str, keys: Keys) -> AsyncIterator[Mana
     transport = TcpTransport(
         MEMBERS[id], server_tls=server, client_tls=client, server_hostname="swarm-manager"
     )
-    async with aclosing(storage.FileDirectory.open(f"{directory}/{id}")) as disk:
+    async with storage.FileDirectory.open(f"{directory}/{id}") as disk:
         state, log = State(keys.sealer), disk.log(storage.Identity("demo", str(id)))
         raft = RaftNode(state, log, transport, id=id, founders=MEMBERS, refusals=SwarmError)
         async with run_raft(raft):

@@ -40,7 +40,7 @@ async def main(id: int, ports: list[int], directory: str) -> None:
     log = disk.log(Identity("replicated-dict", str(id)))
     data, transport = ReplicatedDict(), TcpTransport(addresses[id])
     node = RaftNode(data, log, transport, id=id, founders=addresses, refusals=(ValueError,))
-    async with run_raft(node):
+    async with disk, run_raft(node):
         print("ready", flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             key, equals, value = line.strip().partition("=")
@@ -50,7 +50,6 @@ async def main(id: int, ports: list[int], directory: str) -> None:
                     print(f"{key}={data.get(key)}", flush=True)
             except SwarmError as error:
                 print(f"error: {error}", flush=True)
-    await disk.aclose()
 
 
 if __name__ == "__main__":

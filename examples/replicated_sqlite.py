@@ -197,7 +197,7 @@ async def main(id: int, ports: list[int], home: Path) -> None:
     disk = FileDirectory.open(home / "log")
     log, transport = disk.log(Identity("replicated-sqlite", str(id))), TcpTransport(addresses[id])
     node = RaftNode(Database(home), log, transport, id=id, founders=addresses, refusals=REFUSALS)
-    async with run_raft(node):
+    async with disk, run_raft(node):
         print("ready", flush=True)
         lines = input_lines()
         while sql := await lines.get():
@@ -210,7 +210,6 @@ async def main(id: int, ports: list[int], home: Path) -> None:
                 print(f"{result} changed" if isinstance(result, int) else result, flush=True)
             except (SwarmError, sqlite3.Error) as error:
                 print(f"error: {error}", flush=True)
-    await disk.aclose()
 
 
 if __name__ == "__main__":

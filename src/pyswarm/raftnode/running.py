@@ -12,7 +12,7 @@ import trio
 
 from pyswarm._base.durations import Histogram as Histogram
 from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.loops import STOPPED, BackgroundLoop, trio_loop
+from pyswarm._io.ioutil.loops import STOPPED, BackgroundLoop, TrioLoop, trio_loop
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm.errors import Cancelled, MachineFailed, exception_text
 from pyswarm.raftnode.calls import log_member_event, stopped_error
@@ -29,6 +29,9 @@ def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
 
     Under asyncio the member runs in a thread of its own, which also calls the state machine.
 
+    A ``RaftNode`` runs once, and a log has one writer. Raises ``FailedPrecondition`` if the node
+    has stopped, if a member is running on its log, or if the log was written since it was created.
+
     Raises ``WriteFailed`` when the disk has failed, which cancels the block; a full disk is waited
     for, but raises ``DiskFull`` when a new group is started by force. Raises ``DiskLost`` when the
     other members know this member with a different disk, and ``OSError`` if the transport cannot
@@ -43,13 +46,14 @@ def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
 @asynccontextmanager
 async def _running(node: RaftNode[R_co]) -> AsyncIterator[RaftNode[R_co]]:
     loop = trio_loop()
-    with _callable_from_outside(node, loop) if isinstance(loop, BackgroundLoop) else nullcontext():
+    is_hosted = isinstance(loop, BackgroundLoop)
+    with node._claim(), _callable_from_outside(node, loop) if is_hosted else nullcontext():
         async with _driven(node):
             yield node
 
 
 @contextmanager
-def _callable_from_outside(node: RaftNode, loop: BackgroundLoop) -> Iterator[None]:
+def _callable_from_outside(node: RaftNode, loop: TrioLoop) -> Iterator[None]:
     """Send calls of the node's public methods to ``loop``. The wrappers are set on the object
     rather than the class, so that proposals cost nothing more under trio."""
 

@@ -41,7 +41,7 @@ from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._io.ioutil.net.resolver import Resolver, connect_any
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.waiter import RepeatingEvent
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import ContractViolation, InvalidArgument
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
 from pyswarm.raftnode.addresses import is_wildcard
 
@@ -139,12 +139,16 @@ class MemoryTransport:
             else:  # under asyncio, each member has a thread of its own
                 loop.soon(lambda: receive(frames))
 
+        if self._address in self._hub:
+            hint = "this works only in memory; a TcpTransport raises OSError"
+            log_event(self._address, "transport.address_in_use", "warning", {"hint": hint})
         self._hub[self._address] = deliver
         task_status.started()
         try:
             await trio.sleep_forever()
         finally:
-            del self._hub[self._address]
+            if self._hub.get(self._address) is deliver:  # a successor may have taken the address
+                del self._hub[self._address]
 
 
 class PeerQueue:
@@ -255,7 +259,11 @@ class TcpTransport:
         """Listen on ``address``. ``advertise`` is the address to give to peers. It is needed by a
         member behind a NAT, or one that listens on ``0.0.0.0`` while the others do not know its
         address already."""
-        assert (server_tls is None) == (client_tls is None), "TLS both ways, or not at all"
+        if (server_tls is None) != (client_tls is None):
+            raise ContractViolation(
+                "raft: a transport uses TLS both ways, or not at all",
+                hint="pass both server_tls and client_tls",
+            )
         self._host, self._port = split_address(address)
         if advertise is not None:
             split_address(advertise)

@@ -3,10 +3,13 @@
 A write takes effect in the next pass of the loop, when ``done`` is called; a node that "crashes"
 before that loses it, as it would with a disk. To restart a node, keep the storage object and pass
 it to the new node.
+
+Where these classes accept a call that a directory on disk refuses, they log a warning.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 
 import attrs
@@ -18,7 +21,14 @@ from pyswarm.raft.snapshot import Snapshot
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.protocol import INSTANCE_BYTES, Batch, Done, Identity, Recovered
-from pyswarm.storage.writer import Deliver
+from pyswarm.storage.usage import usage_of
+from pyswarm.storage.writer import Deliver, asyncio_loop, no_loop_error
+
+logger: logging.Logger = logging.getLogger("pyswarm.storage")
+
+
+def _warn(what: str, error: str) -> None:
+    logger.warning("%s. This works only in memory; a FileDirectory raises %s", what, error)
 
 
 class Flusher:
@@ -27,13 +37,17 @@ class Flusher:
     def __init__(self, deliver: Deliver | None = None) -> None:
         self._deliver = deliver
         self._queue: list[Callable[[], None]] = []
+        self.is_closed: bool = False
 
     def add(self, job: Callable[[], None]) -> None:
         """Run ``job`` soon, after those added before."""
-        self._queue.append(job)
-        if len(self._queue) == 1:
-            deliver = self._deliver or trio.lowlevel.current_trio_token().run_sync_soon
-            queue = self._queue
+        if self.is_closed:
+            self.is_closed = False  # one warning suffices
+            _warn("A MemoryDirectory is written after its close", "ContractViolation")
+        queue = self._queue
+        deliver = None if queue else self._deliver or _deliver_here()
+        queue.append(job)
+        if deliver is not None:
             deliver(lambda: self.flush(queue))
 
     def flush(self, queue: list[Callable[[], None]] | None = None) -> None:
@@ -48,8 +62,20 @@ class Flusher:
         self._queue = []
 
 
+def _deliver_here() -> Deliver:
+    """Return the function that runs others in the next pass of the caller's loop."""
+    if not trio.lowlevel.in_trio_task() and (loop := asyncio_loop()) is not None:
+        return loop.soon
+    if not trio.lowlevel.in_trio_run():
+        raise no_loop_error()
+    return trio.lowlevel.current_trio_token().run_sync_soon
+
+
 class MemoryStorage:
     """A :class:`~.protocol.LogStorage` that survives as long as this object."""
+
+    _is_loaded = False
+    _writes = 0
 
     def __init__(self, deliver: Deliver | None = None) -> None:
         self.instance: bytes = system_entropy(INSTANCE_BYTES)
@@ -63,19 +89,25 @@ class MemoryStorage:
 
     def load(self) -> Recovered:
         """Return the stored log. Writes that an earlier run had not finished are lost."""
-        self._flusher.drop()
-        log = self._log
+        if usage_of(self).running is None:  # a running member waits for its writes
+            self._flusher.drop()
+        self._is_loaded, log = True, self._log
         return Recovered(log.hard_state, log.snapshot, tuple(log.entries))
 
     def start_empty(self) -> None:
         """See :class:`~.protocol.LogStorage`."""
         self._flusher.drop()
-        self._log = StoredLog()
+        self._is_loaded, self._log = True, StoredLog()
+        self._writes += 1
 
     def submit(self, batch: Batch, done: Done, *, prompt: bool = False) -> None:
         """See :class:`~.protocol.LogStorage`."""
+        if not self._is_loaded:
+            self._is_loaded = True
+            _warn("A MemoryStorage is written before its load()", "ContractViolation")
 
         def write() -> None:
+            self._writes += 1
             self._write(batch)
             done(None)
 
@@ -158,17 +190,30 @@ class MemoryDirectory:
     state: MemoryState = attrs.Factory(MemoryState)
     is_open: bool = False
     _logs: dict[Identity, MemoryStorage] = attrs.Factory(dict)
+    _is_closed: bool = attrs.field(default=False, init=False, repr=False, eq=False)
 
     def open(self) -> MemoryDirectory:
         """Open the directory for a restarted node. Writes that the last run had not finished are
         lost."""
+        if self.is_open:
+            _warn("A MemoryDirectory is opened while it is open", "DirectoryInUse")
         self.state.crash()
-        self.is_open = True
+        self._set_open(True)
         return self
+
+    def _set_open(self, is_open: bool) -> None:
+        self.is_open, self._is_closed = is_open, not is_open
+        for part in (self.state, *self._logs.values()):
+            part._flusher.is_closed = not is_open
 
     def log(self, identity: Identity) -> MemoryStorage:
         """Return the log of ``identity``, the same one in each run."""
-        return self._logs.setdefault(identity, MemoryStorage())
+        if identity not in self._logs:
+            if self._logs:
+                _warn(f"A MemoryDirectory gets a second log, for {identity}", "OtherNode")
+            self._logs[identity] = MemoryStorage()
+            self._logs[identity]._flusher.is_closed = self._is_closed
+        return self._logs[identity]
 
     def has_log(self) -> bool:
         """Return whether a log was ever written here."""
@@ -205,4 +250,4 @@ class MemoryDirectory:
     async def aclose(self) -> None:
         """Finish the queued writes. The directory can be opened again."""
         await self.state.flush()
-        self.is_open = False
+        self._set_open(False)

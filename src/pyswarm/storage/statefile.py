@@ -133,6 +133,7 @@ class StateFile:
         afterwards, a log's batches included. Without ``in_order``, later log batches may reach the
         disk first, since each writer forms groups of its own.
         """
+        self.disk._check_open()
         for name, data in changes.items():
             if data is None:
                 if self._blobs.pop(name, None) is not None:
