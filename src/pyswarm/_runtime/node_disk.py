@@ -18,6 +18,7 @@ import attrs
 import msgpack
 import trio
 
+from pyswarm._base.checksum import require_checksum
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
@@ -380,8 +381,10 @@ class Disk:
         for name in self.directory.state.names():
             self.directory.state.delete(name)
         self._format = self._final_format = 1
-        self.certificates.forget()
-        await self.directory.rewrap(None, 0)
+        try:
+            self.certificates.forget()
+        finally:
+            await self.directory.rewrap(None, 0)  # this replaces the data keys
 
     @property
     def sync_times(self) -> SyncTimes | None:
@@ -435,6 +438,7 @@ def open_disk(
     Blocking, so it may be called in a worker thread. Raises the errors of
     :meth:`FileDirectory.open` and :meth:`FileStorage.load`, after releasing the directory.
     """
+    require_checksum()
     directory: StateDirectory
     if state_dir is None:
         directory = MemoryDirectory().open()

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import signal
 import sys
-import tempfile
 import threading
 from collections import Counter
 from typing import TYPE_CHECKING, Any, cast
@@ -23,6 +22,7 @@ from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._api.sdk.workloads.tasks import TaskHandle
 from pyswarm._core.node.base.calls import HandOver
 from pyswarm._io.ioutil.host.process_table import is_alive
+from pyswarm._io.ioutil.host.temporary import scratch_directory
 from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Cluster
 from pyswarm.model import Task, TaskState
@@ -243,7 +243,7 @@ class Demonstration:
 
 async def run_steps(screen: Screen, pids: set[int]) -> None:
     """Run all steps; add the process ids of the tasks to ``pids``, for a check afterwards."""
-    with tempfile.TemporaryDirectory(prefix="pyswarm-") as state_dir:
+    with scratch_directory() as state_dir:
         screen.step(0, "a swarm of 3 managers and 2 workers in this process")
         async with LocalSwarm(
             managers=3,

@@ -5,17 +5,22 @@ options of the driver ``local`` (:mod:`.volume_options`). If these name a file s
 mounted at ``data`` (:mod:`.process.volume_mounts`). A volume is created when a task first names it;
 an existing one stays unchanged, whatever later specs say, as with Docker. Only an explicit call
 removes it. A volume without a name belongs to its task and is removed with it.
+
+``volume.json`` also marks a directory as pyswarm's. A volume that somebody has made by hand has
+none, and is removed only by name.
 """
 
 from __future__ import annotations
 
 import json
+import logging
 import os
 import re
 import stat
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -28,9 +33,13 @@ from pyswarm.executors.volume_options import needs_mount, options_error
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import VolumeOptions
 
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
+
 FORMAT = 1
+METADATA = "volume.json"
 NEW_MODE = 0o755
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
+_CONTENTS = re.compile(r"data|new|\.removed-.*")  # the last is from removals by earlier releases
 _ANONYMOUS = re.compile(r"(.*)\.\d+\.anonymous")
 # By volume, because a slow creation or removal can overlap with later calls.
 _locks: WeakValueDictionary[Path, threading.Lock] = WeakValueDictionary()
@@ -66,17 +75,18 @@ class Volumes:
                 if problem := options_error(options.driver_options):
                     raise TaskRejected(f"create {name}: {problem}")
                 self._make(name, options)
-        return self.get(name)
+        volume = self.get(name)
+        warn_if_options_differ(volume, options)
+        return volume
 
     def _make(self, name: str, options: VolumeOptions) -> None:
         data = self._root / name / "data"
-        make_directory(data.parent, 0o711, sync=True)
-        os.chmod(self._root, 0o711)
-        os.chmod(data.parent, 0o700)  # see `admit`
+        make_directory(self._root, 0o711, sync=True)
+        make_directory(data.parent, 0o700, sync=True)  # see `admit`
         metadata = {"format": FORMAT, "labels": dict(options.labels)}
         if options.driver_options:
             metadata["options"] = dict(options.driver_options)
-        with open(data.parent / "volume.json", "w", encoding="utf-8") as file:
+        with open(data.parent / METADATA, "w", encoding="utf-8") as file:
             # Restrict access before writing, because the options may contain a password.
             os.chmod(file.fileno(), 0o600)
             file.write(json.dumps(metadata))
@@ -85,7 +95,7 @@ class Volumes:
         new = data.with_name("new")
         new.mkdir(exist_ok=True)
         os.chmod(new, NEW_MODE)  # whatever the node's umask: tasks have users of their own
-        sync_name(data.parent / "volume.json")
+        sync_name(data.parent / METADATA)
         new.rename(data)  # last: only now does the volume exist
         sync_name(data)
 
@@ -119,6 +129,7 @@ class Volumes:
         """Let a task that cannot mount a volume reach it by its path. Only the user's group gains
         access, unless another group already has it."""
         directory = self._root / name
+        allow_search(self._root, user)
         if not user.may(os.X_OK, info := directory.stat()):
             os.chown(directory, -1, user.gid)
             directory.chmod(0o711 if info.st_mode & stat.S_IXGRP else 0o710)
@@ -143,7 +154,7 @@ class Volumes:
         """Return an existing volume."""
         directory = self._root / name
         try:
-            created = (directory / "volume.json").stat().st_mtime
+            created = (directory / METADATA).stat().st_mtime
         except OSError:
             created = 0.0
         metadata = self._read_metadata(name)
@@ -157,7 +168,7 @@ class Volumes:
     def _read_metadata(self, name: str) -> dict[str, Any]:
         try:
             metadata: dict[str, Any] = json.loads(
-                (self._root / name / "volume.json").read_text(encoding="utf-8")
+                (self._root / name / METADATA).read_text(encoding="utf-8")
             )
         except (OSError, ValueError):
             return {}
@@ -171,7 +182,7 @@ class Volumes:
         """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while a task uses it."""
         if not _NAME.fullmatch(name):
             raise InvalidArgument(f"invalid volume name: {name}")
-        if not (self._root / name).is_dir():
+        if not (self._is_marked(name) or (self._root / name / "data").is_dir()):
             raise NotFound(f"get {name}: no such volume")
         if name in in_use:
             raise FailedPrecondition(f"remove {name}: volume is in use")
@@ -180,19 +191,26 @@ class Volumes:
     def prune(self, in_use: Iterable[str] = ()) -> list[str]:
         """Remove every volume that no task uses; return their names."""
         used = frozenset(in_use)
-        removed = [volume.name for volume in self.all() if volume.name not in used]
+        unused = (volume.name for volume in self.all() if volume.name not in used)
+        removed = list(filter(self._is_marked, unused))
         for name in removed:
             self._delete(name)
         return removed
 
+    def _is_marked(self, name: str) -> bool:
+        return os.path.isfile(self._root / name / METADATA)
+
     def _delete(self, name: str) -> None:
-        with _locks.setdefault(self._root / name, threading.Lock()):
-            remove_tree(self._root / name)
-        if (self._root / name).exists():
-            raise FailedPrecondition(
-                f"remove {name}: some of its files cannot be deleted",
-                hint=f"look for mounts and files of other users in {self._root / name}",
-            )
+        directory = self._root / name
+        with _locks.setdefault(directory, threading.Lock()):
+            remove_tree(directory, keep=lambda entry: not _CONTENTS.fullmatch(entry))
+            if not os.path.lexists(directory / "data"):  # until then, it must keep its options
+                remove_tree(directory, keep=lambda entry: entry != METADATA)
+                return
+        raise FailedPrecondition(
+            f"remove {name}: some of its files cannot be deleted",
+            hint=f"look for mounts and files of other users in {directory}",
+        )
 
     def remove_anonymous(self, is_owner_selected: Callable[[str], bool]) -> None:
         """Remove the volumes that unnamed mounts created, for the tasks whose ids are selected."""
@@ -200,6 +218,35 @@ class Volumes:
             match = _ANONYMOUS.fullmatch(path.name)
             if match and is_owner_selected(match[1]):
                 remove_tree(path)
+
+
+def allow_search(directory: Path, user: User) -> None:
+    """Add the one permission that a user needs to pass through a directory, if it is missing."""
+    if user.may(os.X_OK, info := directory.stat()):
+        return
+    is_in_group = info.st_gid in (user.gid, *user.groups)
+    mode = stat.S_IMODE(info.st_mode) | (stat.S_IXGRP if is_in_group else stat.S_IXOTH)
+    directory.chmod(mode)
+    logger.info("%s now has mode %04o, so that user %d can pass", directory, mode, user.uid)
+
+
+def warn_if_options_differ(volume: Volume, wanted: VolumeOptions) -> None:
+    """Warn once that an existing volume keeps its options. A mount without options accepts any
+    volume, since that is how a volume is used that was created beforehand."""
+    options = wanted.driver_options
+    keys = {*options, "type", "device", "o"}  # Podman adds keys of its own
+    if options and any(options.get(key, "") != volume.options.get(key, "") for key in keys):
+        _warn_about_options(volume.name, volume.path, hash(frozenset(options.items())))
+
+
+@lru_cache(maxsize=1024)
+def _warn_about_options(name: str, path: str, options_hash: int) -> None:
+    logger.warning(  # the options may hold a password
+        "the volume %s exists on this node with other driver options than requested, and tasks "
+        "use it as it is; to apply the new options, give the volume a new name, or remove it from "
+        "this node while no task uses it",
+        name,
+    )
 
 
 def anonymous_name(task_id: str, number: int) -> str:

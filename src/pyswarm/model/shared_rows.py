@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, cached_property
-from hashlib import blake2b
 from typing import Any
 
+from pyswarm._base.checksum import checksum
 from pyswarm.model import wire
 from pyswarm.model.session import Assignments, NetworkNews, Traffic
 from pyswarm.model.value import CheckedTuple
@@ -22,7 +22,7 @@ _field_number = cache(wire.field_number)
 
 def digest_of(data: bytes) -> int:
     """Return a hash that is the same on every node, and fits a message's integers."""
-    return int.from_bytes(blake2b(data, digest_size=8).digest()) >> 1
+    return int.from_bytes(checksum(data, 8)) >> 1
 
 
 class EncodedRows(CheckedTuple):

@@ -7,7 +7,6 @@ that file, or None for a directory. Links cannot be expressed, so no path can le
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
@@ -18,6 +17,7 @@ from typing import IO, TypeAlias, TypeVar
 import trio
 
 from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.ioutil.host.temporary import remove_tree
 from pyswarm._io.ioutil.thread import in_thread
 
 T = TypeVar("T")
@@ -49,8 +49,7 @@ class Workspace:
     async def remove(self, directory: Path) -> None:
         """Remove ``directory``, even if the task is cancelled."""
         with trio.CancelScope(shield=True):
-            # Errors are ignored because `restore_from` may have moved the directory.
-            await self.run_blocking(lambda: shutil.rmtree(directory, ignore_errors=True))
+            await self.run_blocking(remove_tree, directory)  # `restore_from` may have moved it
 
     @asynccontextmanager
     async def directory(self) -> AsyncIterator[Path]:

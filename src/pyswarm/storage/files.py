@@ -11,12 +11,14 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Protocol
 from zlib import crc32
 
 import msgpack
 
+from pyswarm._base.file_names import NODE_FILES
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
 from pyswarm._io.ioutil.platforms import require_unix
@@ -196,3 +198,21 @@ def remove_file(files: Files, path: Path) -> None:
     """Remove a file, if it exists."""
     with contextlib.suppress(FileNotFoundError):
         files.unlink(path)
+
+
+def remove_files(files: Files, paths: Iterable[Path]) -> None:
+    """Remove as many of these files as possible, in order. Then raise the first error, if any."""
+    errors = []
+    for path in paths:
+        try:
+            remove_file(files, path)
+        except OSError as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
+
+
+def node_files(files: Files, directory: Path) -> list[Path]:
+    """Return the node's own files in ``certificates`` or ``raft``."""
+    is_own = NODE_FILES[directory.name].fullmatch
+    return [directory / name for name in files.list(directory) if is_own(name)]

@@ -13,7 +13,6 @@ import contextlib
 import errno
 import os
 import re
-import shutil
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,7 +21,7 @@ from tempfile import mkdtemp
 from pyswarm._base.file_names import STAGING_MARK, STAGING_SUFFIX
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.paths import absolute_path, checked_path
-from pyswarm._io.ioutil.host.temporary import open_locked, unlock_file
+from pyswarm._io.ioutil.host.temporary import open_locked, remove_tree, unlock_file
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.errors import AlreadyExists
 from pyswarm.storage.errors import disk_errors
@@ -53,10 +52,9 @@ def staged_directory(target: Path, what: str) -> Iterator[Path]:
             (target / MARK).unlink()
             files.sync_directory(target.parent)
     except BaseException:
-        shutil.rmtree(path, ignore_errors=True)
+        _remove_part(path, lock)
         raise
-    finally:
-        fork.close(lock)
+    fork.close(lock)
 
 
 def new_path(path: str | os.PathLike[str], what: str) -> Path:
@@ -81,11 +79,19 @@ def remove_stale(target: Path) -> None:
         with contextlib.suppress(OSError):
             if not stat.S_ISDIR(path.lstat().st_mode):
                 continue
-            lock = open_locked(path / MARK, os.O_RDWR | os.O_NOFOLLOW)
-            try:
-                shutil.rmtree(path, ignore_errors=True)
-            finally:
-                unlock_file(lock)
+            _remove_part(path, open_locked(path / MARK, os.O_RDWR | os.O_NOFOLLOW))
+
+
+def _remove_part(path: Path, lock: int) -> None:
+    """Remove a part and release its lock. The mark goes last, so that a crash leaves a part that is
+    still recognized. NFS keeps the mark for as long as it is open."""
+    try:
+        remove_tree(path, keep=lambda name: name == MARK)
+        with contextlib.suppress(OSError):
+            (path / MARK).unlink()
+    finally:
+        unlock_file(lock)
+    remove_tree(path)
 
 
 def _create_part(target: Path) -> tuple[Path, int]:
@@ -102,9 +108,9 @@ def _create_part(target: Path) -> tuple[Path, int]:
             if _try_lock(lock):
                 return path, fork.close_on_fork(lock)
         except BaseException:
-            shutil.rmtree(path, ignore_errors=True)
             if lock >= 0:
                 os.close(lock)
+            remove_tree(path)
             raise
         os.close(lock)
 

@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Generic, TypeAlias, TypeVar
 
 from pyswarm._base.arguments import check_function, check_type
+from pyswarm._io.ioutil.host.temporary import scratch_directory
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.errors import InvalidArgument, exception_text
 from pyswarm.raftnode import DiskMachine
@@ -228,7 +228,7 @@ def _take_image(directory: Path) -> Image:
 
 @contextmanager
 def _directory_with(image: Image) -> Iterator[Path]:
-    with TemporaryDirectory() as parent:
+    with scratch_directory() as parent:
         (directory := Path(parent, "machine")).mkdir()
         for name, content in image.items():
             if content is None:

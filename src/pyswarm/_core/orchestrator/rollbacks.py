@@ -6,12 +6,12 @@ failed spec again. Each iteration of this loop stops a healthy replica, so it ne
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import Any
 
 import attrs
 
 from pyswarm._base.backoff import backoff
+from pyswarm._base.checksum import checksum
 from pyswarm._core.orchestrator.task import is_job, is_updating
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
@@ -35,7 +35,7 @@ def template_digest(view: Reader, spec: ServiceSpec) -> str:
         return attrs.evolve(with_id_and_name(reference, "", name), target=file)
 
     tasks = ServiceSpec(spec.name, with_references(spec.task, unrotated), endpoint=spec.endpoint)
-    return blake2b(packed(tasks), digest_size=12).hexdigest()
+    return checksum(packed(tasks), 12).hex()
 
 
 def keeps_rollback(view: Reader, service: Service, spec: ServiceSpec) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from pyswarm._base.env import system_entropy
 from pyswarm._core.backups import history
@@ -16,6 +15,7 @@ from pyswarm._core.node.formation import has_data
 from pyswarm._core.node.snapshots import replay_log
 from pyswarm._core.store import Store
 from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.host.temporary import scratch_directory
 from pyswarm._io.ioutil.net.addresses import HostPort, bind_tcp
 from pyswarm._io.ioutil.net.shared_secret import NEW_SECRET
 from pyswarm._runtime.backups.backup import copy_files
@@ -67,8 +67,8 @@ async def read_single_state(
     """Return the state in a backup directory. Opening a directory may repair it, so this reads a
     temporary copy, on the file system of ``target`` if there is one."""
     parent = target and next(path for path in target.parents if path.is_dir())
-    with disk_errors("the state directory"), TemporaryDirectory(dir=parent) as copy:
-        copy_files(source, Path(copy))
+    with disk_errors("the state directory"), scratch_directory(parent) as copy:
+        copy_files(source, copy)
         disk, recovered = open_disk(copy, unlock_key=unlock_key)
         await disk.aclose()
     node, log = recovered.record, recovered.log

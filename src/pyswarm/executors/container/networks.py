@@ -36,10 +36,12 @@ class LocalNetworks:
         self._client = client
         self._by_task: dict[str, list[str]] = {}  # the names of each task's networks
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by network
+        self._own: set[str] = set()  # the networks that were created here, or before a restart
 
     def adopt(self, task_id: str, details: Mapping[str, Any]) -> None:
         """Note the networks of a container from before a restart of the node."""
         self._by_task[task_id] = list(fields(details, "NetworkSettings", "Networks"))
+        self._own.update(self._by_task[task_id])
 
     async def ensure(self, task: TaskContext) -> Endpoints:
         """Create the task's node-local networks, and return its container's endpoints there."""
@@ -47,7 +49,8 @@ class LocalNetworks:
         aliases = {network.network_id: list(network.aliases) for network in task.task.networks}
         for network in task.local_networks:
             async with self._locks.setdefault(network.spec.name, trio.Lock()):
-                await ensure_network(self._client, network)
+                if await ensure_network(self._client, network):
+                    self._own.add(network.spec.name)
         return {
             network.spec.name: {} if _is_predefined(network) else {"Aliases": aliases[network.id]}
             for network in task.local_networks
@@ -59,7 +62,7 @@ class LocalNetworks:
             async with self._locks.setdefault(name, trio.Lock()):
                 self._by_task[task_id].remove(name)
                 if not any(name in names for names in self._by_task.values()):
-                    await remove(self._client, name)
+                    await remove(self._client, name, is_own=name in self._own)
         self._by_task.pop(task_id, None)
 
 
@@ -72,24 +75,27 @@ async def find_network(client: EngineClient, name: str) -> Mapping[str, Any]:
     return {}
 
 
-async def ensure_network(client: EngineClient, network: Network) -> None:
-    """Create the engine's network for a node-local network of the swarm, unless it exists."""
+async def ensure_network(client: EngineClient, network: Network) -> bool:
+    """Create the engine's network for a node-local network of the swarm, unless it exists. Return
+    whether it was created."""
     if _is_predefined(network):
-        return
+        return False
     existing = await find_network(client, network.spec.name)
     if existing and fields(existing, "Labels").get(NETWORK_LABEL, network.id) == network.id:
-        return
+        return False
     if existing:  # it was left by an earlier network of the same name
         await client.ask("DELETE", f"/networks/{existing['Id']}")
     await client.ask("POST", "/networks/create", None, _create_body(network))
+    return True
 
 
-async def remove(client: EngineClient, name: str) -> None:
-    """Remove the network that :func:`ensure_network` created, unless a container still uses it."""
+async def remove(client: EngineClient, name: str, *, is_own: bool = True) -> None:
+    """Remove the network that :func:`ensure_network` created, unless a container still uses it. A
+    network with ``config_from`` can have no label, so ``is_own`` decides about it."""
     try:
         existing = await find_network(client, name)
         is_labelled = NETWORK_LABEL in fields(existing, "Labels")
-        if is_labelled or fields(existing, "ConfigFrom").get("Network"):
+        if is_labelled or (is_own and fields(existing, "ConfigFrom").get("Network")):
             await client.ask("DELETE", f"/networks/{existing['Id']}")
     except EngineRefusal as refusal:
         if refusal.status >= 500:

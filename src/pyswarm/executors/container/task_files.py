@@ -13,7 +13,6 @@ starts again by hand must not read an empty password.
 from __future__ import annotations
 
 import os
-import shutil
 import stat
 import sys
 from collections.abc import Iterable, Mapping
@@ -26,7 +25,7 @@ from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.engine import items
 from pyswarm._io.ioutil.host.paths import make_directory
 from pyswarm._io.ioutil.host.programs import run_program
-from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, is_temporary, sweep
+from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, is_temporary, remove_tree, sweep
 from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
 
 
@@ -90,7 +89,7 @@ class TaskFiles:
         """Unlink a task's files; a running container keeps the contents."""
         for root in (self._root, *self._earlier_roots.values()):
             if root.path is not None:
-                shutil.rmtree(root.path / task_id, ignore_errors=True)
+                remove_tree(root.path / task_id)
 
     def leave_placeholders(self, task_id: str, details: Mapping[str, Any]) -> None:
         """Make placeholders for the files of the container that the engine describes as

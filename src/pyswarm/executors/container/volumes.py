@@ -16,7 +16,7 @@ from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields,
 from pyswarm._io.docker_client.output import seconds
 from pyswarm._io.ioutil.thread import run_in_own_thread
 from pyswarm.executors.credentials import User
-from pyswarm.executors.volumes import Volumes
+from pyswarm.executors.volumes import Volumes, warn_if_options_differ
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import ContainerSpec, Mount
 from pyswarm.model.states import MountType
@@ -61,16 +61,24 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
     unchanged. Docker would create them together with the container, but Podman silently creates
     volumes without these settings.
 
-    Raises :class:`TaskRejected` for a missing directory of the host, which Podman would create.
+    Raises :class:`TaskRejected` for a missing directory of the host, which Podman would create,
+    and for an unnamed volume whose storage Podman would replace by a local directory.
     """
     await client.version()
     for mount in mounts:
         if mount.type is MountType.BIND:
             await _check_source(client, mount)
         requested = mount.volume
-        if mount.type is not MountType.VOLUME or not mount.source or requested is None:
+        if mount.type is not MountType.VOLUME or requested is None:
             continue
-        if requested.driver or requested.driver_options or requested.labels:
+        if not mount.source:
+            names_storage = requested.driver_options or requested.driver not in ("", "local")
+            if client.is_podman and names_storage:
+                raise TaskRejected(
+                    f"Podman ignores the driver and options of the unnamed volume at "
+                    f"{mount.target}, and would use a local directory; give the volume a name"
+                )
+        elif requested.driver or requested.driver_options or requested.labels:
             body = {
                 "Name": mount.source,
                 "Driver": requested.driver or "local",
@@ -83,6 +91,7 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
                 raise TaskRejected(
                     f"volume {mount.source} already exists with driver {created['Driver']}"
                 )
+            warn_if_options_differ(volume_of(created), requested)
 
 
 async def make_volumes_writable(client: EngineClient, container: str, spec: ContainerSpec) -> None:

@@ -22,7 +22,7 @@ import signal
 import socket
 import time
 
-SOCKET, OUTCOME = "socket", "outcome"
+SOCKET, OUTCOME, SUMMARY = "socket", "outcome", "summary.json"
 CHECK_S = 5.0  # how often a supervisor without a node checks that it can still be found
 
 

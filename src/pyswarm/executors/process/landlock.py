@@ -12,7 +12,6 @@ includes ``/proc/PID/root``, through which it would otherwise see their mounts.
 
 import ctypes
 import os
-import stat
 import struct
 
 SYS_CREATE_RULESET, SYS_ADD_RULE, SYS_RESTRICT_SELF = 444, 445, 446  # on all architectures
@@ -76,9 +75,9 @@ def allow(ruleset: int, path: str, access: int) -> None:
         fd = os.open(path, os.O_PATH | os.O_NOFOLLOW)  # type: ignore[attr-defined, unused-ignore]
     except OSError:
         return  # it was removed meanwhile, or is out of this user's reach
-    if not stat.S_ISLNK(os.fstat(fd).st_mode):  # the rule for a link's target applies
-        rule = struct.pack("=Qi", access, fd)
-        check_result(libc.syscall(SYS_ADD_RULE, ruleset, RULE_PATH_BENEATH, rule, 0))
+    # A rule for a link has no effect. Testing for one would wait for a mount's dead file server.
+    rule = struct.pack("=Qi", access, fd)
+    check_result(libc.syscall(SYS_ADD_RULE, ruleset, RULE_PATH_BENEATH, rule, 0))
     os.close(fd)
 
 

@@ -38,6 +38,7 @@ PROGRAMS = (
     "pyswarm.executors.process.landlock",
     "pyswarm.executors.process.handover",
     "pyswarm.executors.process.memory_watch",
+    "pyswarm._io.ioutil.host.tree_removal",
 )
 """The programs that a zygote receives, in this order."""
 

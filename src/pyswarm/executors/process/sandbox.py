@@ -116,7 +116,8 @@ class _Tree:
 
     def cover(self, directory: str) -> None:
         """Mount a tmpfs over a host directory, and bind-mount the directory's entries into it."""
-        entries = os.listdir(directory)
+        # The listing tells the entries' types. `lstat` would wait for a mount's dead file server.
+        entries = {entry.name: entry for entry in os.scandir(directory)}
         if len(entries) > ENTRIES_MAX:
             raise SandboxError(f"{directory} has too many entries to create a mount point in it")
         info = os.stat(directory)
@@ -127,11 +128,10 @@ class _Tree:
         for name in sorted(entries, key=lambda name: not is_inside(new, f"{directory}/{name}")):
             source, target = os.path.join(directory, name), f"{new}/{name}"
             try:
-                mode = os.lstat(source).st_mode
-                if stat.S_ISLNK(mode):
+                if entries[name].is_symlink():
                     os.symlink(os.readlink(source), target)
                     continue
-                if stat.S_ISDIR(mode):
+                if entries[name].is_dir(follow_symlinks=False):
                     os.mkdir(target)
                 else:
                     os.close(os.open(target, os.O_CREAT | os.O_WRONLY, 0o600))

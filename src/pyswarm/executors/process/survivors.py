@@ -32,13 +32,11 @@ from pyswarm._io.ioutil.clock import monotonic
 from pyswarm._io.ioutil.host.paths import make_directory
 from pyswarm._io.ioutil.host.process_table import kill_rest
 from pyswarm._io.ioutil.host.temporary import remove_tree
-from pyswarm.executors.process.handover import OUTCOME, SOCKET
+from pyswarm.executors.process.handover import OUTCOME, SOCKET, SUMMARY
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch, ProcessTask
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, PortConfig, TaskSpec
 from pyswarm.model.wire import decode_trusted, encode
-
-SUMMARY = "summary.json"
 
 GREETING_TIMEOUT_S = 20.0
 """How long a node waits for all supervisors. Only a stopped or stuck supervisor takes this long."""

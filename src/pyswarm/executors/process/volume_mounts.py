@@ -30,7 +30,7 @@ from pyswarm.executors.volume_options import (
     value_of,
 )
 
-NETWORK_FILE_SYSTEMS = ("nfs", "cifs")
+NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3")
 """Kinds of file systems whose server may be given by name; the kernel wants an address."""
 
 
@@ -167,7 +167,7 @@ def resolve_server(kind: str, device: str, mount_options: str) -> tuple[str, str
         ]
         return device, ",".join(resolved)
     host, slash, share = device.removeprefix("//").partition("/")
-    if kind == "cifs" and device.startswith("//") and host:
+    if kind in ("cifs", "smb3") and device.startswith("//") and host:
         return f"//{address_of(host)}{slash}{share}", mount_options
     return device, mount_options
 

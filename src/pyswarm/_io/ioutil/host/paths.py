@@ -143,7 +143,7 @@ def sync_data(fd: int) -> None:
 @contextmanager
 def as_private_file(content: bytes) -> Iterator[str]:
     """Return a path for ``content``, since ``ssl`` reads keys from files only. The file is in
-    memory if possible, else in a private folder."""
+    memory if possible, and private in any case."""
     if sys.platform == "linux" and hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("pyswarm", os.MFD_CLOEXEC)
         try:
@@ -152,11 +152,13 @@ def as_private_file(content: bytes) -> Iterator[str]:
         finally:
             os.close(descriptor)
         return
-    with tempfile.TemporaryDirectory() as directory:  # 0700
-        path = os.path.join(directory, "node.pem")
-        with open(path, "wb") as file:
+    descriptor, path = tempfile.mkstemp(prefix="pyswarm-", suffix=".pem")  # 0600
+    try:
+        with open(descriptor, "wb") as file:
             file.write(content)
         yield path
+    finally:
+        os.unlink(path)
 
 
 def native_path(text: str) -> str:

@@ -31,6 +31,8 @@ task_processes: Callable[[int, str], list[int]] = _table.task_processes
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
+DYING_S = 10.0  # the wait for a killed process is limited, because its id may have been reused
+
 
 def signal_each(pids: Iterable[int], number: int) -> list[int]:
     """Send a signal to these processes. Return those for which that is not permitted, such as the
@@ -50,8 +52,15 @@ def kill_rest(session: int, mark: str) -> None:
     """Kill every process of a session except its leader, and every process with ``mark``
     (``NAME=value``) in its environment, until only those are left that refuse signals."""
     pauses = backoffs(0.001, 1.0)  # a process that waits for a dead device outlasts SIGKILL
+    killed: set[int] = set()
     while pids := task_processes(session, mark):
-        if signal_each(pids, signal.SIGKILL) == pids:
+        refused = signal_each(pids, signal.SIGKILL)
+        killed.update(set(pids) - set(refused))
+        if refused == pids:
             logger.warning("the processes %s of a task belong to another user and run on", pids)
-            return
+            break
+        time.sleep(next(pauses))
+    # A dying process loses its environment, and with it the mark, before it closes its files.
+    deadline = time.monotonic() + DYING_S
+    while (killed := set(filter(is_alive, killed))) and time.monotonic() < deadline:
         time.sleep(next(pauses))

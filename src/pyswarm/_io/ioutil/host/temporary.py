@@ -11,24 +11,30 @@ tasks' supervisors hold too. It is removed only when none of them is left.
 
 from __future__ import annotations
 
-import itertools
+import errno
+import logging
 import os
 import shutil
 import stat
 import sys
 import tempfile
 import threading
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.paths import make_directory
+from pyswarm._io.ioutil.host.tree_removal import remove_entries
 from pyswarm._io.ioutil.platforms import require_unix
 
 if sys.platform != "win32":
     import fcntl
 
     _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+
+logger: logging.Logger = logging.getLogger("pyswarm.storage")
 
 PREFIX = "pyswarm-tasks-"
 MEMORY_PLACE = Path("/dev/shm")
@@ -64,7 +70,8 @@ class FileLock:
     """
 
     def __init__(self, path: Path, *, is_file: bool = False, is_shared: bool = False) -> None:
-        flags = os.O_CREAT | os.O_RDONLY | os.O_NOFOLLOW if is_file else _DIRECTORY
+        # NFS 4 grants an exclusive lock only on a file that is open for writing.
+        flags = os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW if is_file else _DIRECTORY
         self._fd = open_locked(path, flags, is_shared=is_shared)
 
     def is_at(self, path: Path) -> bool:
@@ -113,6 +120,7 @@ class TemporaryDirectory:
                 self._release()
                 _remove_if_unlocked(self.path)
             else:
+                self._held.close()  # NFS cannot remove a directory with an open file
                 remove_tree(self.path)
         self._release()
         self.path = None
@@ -121,10 +129,9 @@ class TemporaryDirectory:
         path = self._former_path() or Path(tempfile.mkdtemp(prefix=PREFIX, dir=self._parent))
         self.path = None
         os.chmod(path, 0o711)
-        lock = FileLock(path, is_shared=self._is_shared)
-        self._held.callback(lock.close)
+        self._lock = FileLock(path, is_shared=self._is_shared)
         self._held.callback(FileLock(path / "lock", is_file=True, is_shared=self._is_shared).close)
-        self.path, self._lock = path, lock
+        self.path = path
 
     def _former_path(self) -> Path | None:
         """Return the former path, which tasks know, unless another user has taken it."""
@@ -136,6 +143,8 @@ class TemporaryDirectory:
 
     def _release(self) -> None:
         self._held.close()
+        if self._lock is not None:
+            self._lock.close()
         self._lock = None
 
 
@@ -176,7 +185,7 @@ def _remove_if_unlocked(path: Path) -> None:
     with suppress(OSError), ExitStack() as held:
         if _is_own_directory(path):
             held.callback(FileLock(path).close)
-            held.callback(FileLock(path / "lock", is_file=True).close)
+            FileLock(path / "lock", is_file=True).close()  # NFS would keep an open file
             remove_tree(path)
 
 
@@ -187,45 +196,27 @@ def _is_own_directory(path: Path) -> bool:
     return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid()
 
 
-def remove_tree(path: Path) -> None:
-    """Remove as much as possible of a directory that a task has written to.
+@contextmanager
+def scratch_directory(parent: Path | None = None, prefix: str = "pyswarm-") -> Iterator[Path]:
+    """Provide a private directory during the block. Raises ``OSError``."""
+    path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
+    try:
+        yield path
+    finally:
+        remove_tree(path)
 
-    Unlike ``shutil.rmtree``, this copes with read-only directories (Go's module cache has them) and
-    with any depth. It follows no symbolic link.
-    """
-    with suppress(RecursionError):
+
+def remove_tree(path: Path, keep: Callable[[str], bool] | None = None) -> None:
+    """Remove as much as possible of one of pyswarm's directories (:mod:`.tree_removal`), except for
+    its entries whose names ``keep`` selects. Anything else that stays is logged once."""
+    if sys.platform == "win32":  # a mount is a link there, and `rmtree` follows none
         shutil.rmtree(path, ignore_errors=True)
-    with suppress(OSError):
-        top = _open_writable(str(path), None)
-        try:
-            _empty(top)
-        finally:
-            os.close(top)
-        path.rmdir()
+    elif left := remove_entries(os.fspath(path), keep):
+        first = min(left)
+        reasons = {errno.EBUSY: "It is a mount point", errno.ENOTDIR: "It is a link or a file"}
+        _report_left(first, reasons.get(left[first].errno or 0, left[first].strerror))
 
 
-def _empty(top: int) -> None:
-    """Empty a directory without recursion, by moving nested directories up into it."""
-    names = (f".removed-{os.urandom(4).hex()}-{number}" for number in itertools.count())
-    pending = ["."]
-    while pending:
-        directory = pending.pop()
-        with suppress(OSError), ExitStack() as stack:
-            fd = _open_writable(directory, top)
-            stack.callback(os.close, fd)
-            for entry in list(os.scandir(fd)):
-                with suppress(OSError):
-                    if not entry.is_dir(follow_symlinks=False):
-                        os.unlink(entry.name, dir_fd=fd)
-                        continue
-                    os.close(_open_writable(entry.name, fd))  # moving a directory writes to it
-                    os.rename(entry.name, name := next(names), src_dir_fd=fd, dst_dir_fd=top)
-                    pending.append(name)
-            os.rmdir(directory, dir_fd=top)
-
-
-def _open_writable(name: str, parent: int | None) -> int:
-    # Root needs no permission, and must not change the mode of what a task swaps in meanwhile.
-    if os.geteuid() != 0 and stat.S_ISDIR(os.lstat(name, dir_fd=parent).st_mode):
-        os.chmod(name, 0o700, dir_fd=parent)
-    return os.open(name, _DIRECTORY, dir_fd=parent)
+@lru_cache(maxsize=1024)  # clean-ups are repeated
+def _report_left(path: str, reason: str | None) -> None:
+    logger.warning("a clean-up has left %r in place: %s", path, str(reason).lower())

@@ -17,7 +17,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from ipaddress import ip_address
 from math import inf
-from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
@@ -218,7 +217,7 @@ def _open(address: ListenAddress, stack: ExitStack) -> socket.socket:
         sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         with socket_address(path) as short:
             sock.bind(short)
-        stack.callback(Path(path).unlink, missing_ok=True)
+        stack.callback(_remove_socket, path, os.lstat(path))
         os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
         stack.enter_context(hide_from_tasks(path))
     else:
@@ -226,6 +225,13 @@ def _open(address: ListenAddress, stack: ExitStack) -> socket.socket:
     sock.listen(BACKLOG)
     sock.setblocking(False)
     return fork.close_on_fork(sock)
+
+
+def _remove_socket(path: str, own: os.stat_result) -> None:
+    """Remove a socket, unless something else has taken its name."""
+    with suppress(FileNotFoundError):
+        if os.path.samestat(os.lstat(path), own):
+            os.unlink(path)
 
 
 def _remove_stale(path: str) -> None:

@@ -10,14 +10,15 @@ from __future__ import annotations
 import errno
 import os
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import trio
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.host.paths import SOCKET_PATH_BYTES_MAX
+from pyswarm._io.ioutil.host.temporary import scratch_directory
 from pyswarm._io.ioutil.platforms import require_unix
 
 BACKLOG_WAIT_S, BACKLOG_RETRY_S = 10.0, 0.1
@@ -39,7 +40,7 @@ def socket_address(path: str | os.PathLike[str]) -> Iterator[str]:
             fork.close(descriptor)
     else:
         # The link is in a private directory, so that no other user can replace it.
-        with tempfile.TemporaryDirectory(prefix="", dir="/tmp") as private:
+        with scratch_directory(Path("/tmp"), prefix="") as private:
             os.symlink(os.path.realpath(directory), f"{private}/link")
             yield f"{private}/link/{name}"
 
