@@ -1,16 +1,30 @@
 """Through the daemon, no request removes more on Podman than on Docker."""
 
 import json
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from urllib.parse import urlencode
 
+import attrs
 import pytest
 import trio
 
 from pyswarm import ContainerExecutor, NotFound
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
-from pyswarm.model import ContainerSpec, Mount, MountType
+from pyswarm.executors import TaskRejected, task_context
+from pyswarm.executors.container.networks import LocalNetworks
+from pyswarm.executors.container.volumes import prepare_mounts
+from pyswarm.model import (
+    ContainerSpec,
+    Mount,
+    MountType,
+    Network,
+    NetworkAttachment,
+    NetworkSpec,
+    Task,
+    TaskSpec,
+)
+from pyswarm.model.specs import VolumeOptions
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.containers import Daemon
 from support.engines import IMAGE, NAMES, busybox, engine
@@ -209,3 +223,41 @@ def test_docker_system_prune_and_plugin_ls_succeed(daemon):
     daemon("system prune --force --volumes")
     assert (containers(daemon), volumes(daemon)) == (set(), {"named"})
     assert daemon("plugin ls --quiet") == ""
+
+
+async def test_an_unnamed_volume_is_never_replaced_by_local_storage(daemon, tmp_path):
+    client = EngineClient(EngineAddress(daemon.engine.address))
+    options = {"type": "none", "o": "bind", "device": str(tmp_path)}
+    mount = Mount("/out", volume=VolumeOptions(driver_options=options))
+    await prepare_mounts(client, [Mount("/out", volume=VolumeOptions(driver="local"))])
+    refusal = pytest.raises(TaskRejected, match="give the volume a name")
+    with refusal if daemon.engine.name == "podman" else nullcontext():
+        await prepare_mounts(client, [mount])
+
+
+async def test_a_network_without_labels_is_removed_only_by_its_creator():
+    def create(name, **body):
+        one.ask("POST", "/networks/create", None, {"Name": name, **body})
+
+    with engine("docker", has_network=True) as one:
+        create("base", ConfigOnly=True)
+        create("theirs", ConfigFrom={"Network": "base"})
+        local = LocalNetworks(EngineClient(EngineAddress(one.address)))
+        task = Task("t1", "s1", TaskSpec(ContainerSpec(IMAGE)), networks=(NetworkAttachment("n1"),))
+        for name in ("theirs", "ours"):
+            network = Network("n1", NetworkSpec(name=name, driver="bridge", config_from="base"))
+            await local.ensure(
+                attrs.evolve(task_context(task, hostname=""), local_networks=(network,))
+            )
+            await local.release("t1")
+        names = {row["Name"] for row in one.ask("GET", "/networks")}
+    assert names & {"theirs", "ours"} == {"theirs"}
+
+
+async def test_only_different_options_of_an_existing_volume_are_reported(daemon, caplog):
+    client = EngineClient(EngineAddress(daemon.engine.address))
+    for size, warnings in (("1m", 0), ("1m", 0), ("2m", 1), ("2m", 1)):
+        options = {"type": "tmpfs", "device": "tmpfs", "o": f"size={size},uid=7"}
+        mount = Mount("/rows", "rows", volume=VolumeOptions(driver_options=options))
+        await prepare_mounts(client, [mount])
+        assert caplog.text.count("the volume rows exists") == warnings

@@ -21,7 +21,7 @@ from pyswarm import Cluster, FailedPrecondition, InvalidArgument, ProcessExecuto
 from pyswarm._api.daemon import HostConfig, open_host
 from pyswarm._core.docker_api.host_operations import HostState, InitSwarm
 from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
-from pyswarm._io.ioutil.host.process_table import descendants, is_alive
+from pyswarm._io.ioutil.host.process_table import descendants, is_alive, kill_rest
 from pyswarm._runtime.node_disk import Disk
 from pyswarm.cli.daemon import executor_maker
 from pyswarm.executors import Command, TaskFailed, TaskFile, TaskGone, task_context
@@ -395,3 +395,15 @@ async def test_a_task_is_stopped_once_its_state_directory_is_gone(tmp_path: Path
         await until(lambda: not is_alive(deleted) and not is_alive(replaced))
     assert is_alive(kept)
     assert sorted(one.stem for one in tmp_path.glob("*.asked")) == ["deleted", "replaced"]
+
+
+def test_a_killed_process_is_awaited_after_it_has_lost_its_environment() -> None:
+    """The kernel needs a while to free a large process, which has no mark meanwhile."""
+    program = "memory = b'1' * (200 << 20); print(flush=True); input()"
+    mark, pipe = os.urandom(8).hex(), subprocess.PIPE
+    with subprocess.Popen(
+        [sys.executable, "-c", program], env={"MARK": mark}, stdin=pipe, stdout=pipe
+    ) as process:
+        process.stdout.readline()
+        kill_rest(-1, f"MARK={mark}")
+        assert not is_alive(process.pid)

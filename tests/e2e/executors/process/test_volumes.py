@@ -302,3 +302,20 @@ async def test_a_subpath_cannot_be_moved_out_of_its_volume(tmp_path: Path) -> No
         (data / "sub").symlink_to("/etc")
         with pytest.raises(TaskFailed, match="mount sub: invalid cross-device link"):
             await executor.start("t1")
+
+
+async def test_other_options_for_an_existing_volume_are_reported_once(caplog) -> None:
+    async with ProcessExecutor() as executor:
+        await executor.create_volume("vol", {})
+        await told(executor, using("t0", "true", {}))
+        assert not caplog.messages
+        for id in ("t1", "t2"):
+            await told(executor, using(id, "true", {**TMPFS, "o": "password=hunter2"}))
+    (message,) = caplog.messages
+    assert "volume vol exists on this node with other driver options" in message
+    assert "hunter2" not in message
+
+
+@pytest.mark.parametrize("kind", ["nfs", "nfs4", "cifs", "smb3"])
+def test_the_name_of_any_file_server_is_resolved(kind: str) -> None:
+    assert volume_mounts.resolve_server(kind, ":/", "addr=localhost") == (":/", "addr=127.0.0.1")
