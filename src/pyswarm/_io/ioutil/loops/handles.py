@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import os
 import threading
 from abc import ABC, abstractmethod
@@ -27,9 +28,18 @@ from pyswarm._io.ioutil.loops.inbox import ALIVE_CHECK_S, Inbox
 from pyswarm._io.ioutil.loops.interrupters import AsyncioInterrupter, Interrupter, TrioInterrupter
 from pyswarm._io.ioutil.trio_clock import keep_clock_running
 from pyswarm._io.ioutil.waiter import Waiter
-from pyswarm.errors import SwarmError
+from pyswarm.errors import Cancelled, SwarmError
 
 T = TypeVar("T")
+
+STANDSTILL_S = 1.0
+"""A call that has waited this long for an asyncio loop that is not running gets a warning. Shorter
+pauses are usual, for example between a test's fixtures."""
+
+LOOP_HINT = (
+    "start the cluster in the event loop that uses it; with pytest-asyncio, give the fixture and "
+    "its tests the same loop_scope"
+)
 
 
 class Loop(Inbox):
@@ -305,10 +315,48 @@ class AsyncioLoop(Loop):
         self._loop = loop
         self.tasks: AsyncioTasks = AsyncioTasks(loop)
         self._pending_flush: Loop | None = None  # the loop that this one is about to wake
+        self._standstill: threading.Timer | None = None  # from a call until the loop runs again
 
     @property
     def is_running(self) -> bool:
         return self._loop.is_running()
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the loop will never run again."""
+        return self._loop.is_closed()
+
+    def standstill_error(self) -> Cancelled:
+        """Return the reason why callbacks are not called while the loop is not running."""
+        state = "has been closed" if self.is_closed else "is not running"
+        message = f"callbacks cannot run: the asyncio loop that started the cluster {state}"
+        return Cancelled(message, hint=LOOP_HINT)
+
+    def _enqueue(self, call: Call) -> None:
+        """A call is never moved to another loop, since it may use the objects of this one."""
+        self._queue.append((partial(self._start, call), partial(self._refuse, call)))
+        if self.is_running:
+            return
+        if self._standstill is None:
+            timer = self._standstill = threading.Timer(STANDSTILL_S, self._report_standstill)
+            timer.daemon = True
+            self._queue.append((self._end_standstill, nothing))
+            timer.start()
+        if self.is_closed:
+            self._is_woken = False  # any wake-up was dropped; the next flush refuses the calls
+
+    def _refuse(self, call: Call) -> None:
+        call.error = self.standstill_error()
+        call.finish()
+
+    def _report_standstill(self) -> None:
+        if not self.is_running:
+            logging.getLogger("pyswarm").warning("%s; %s", self.standstill_error(), LOOP_HINT)
+
+    def _end_standstill(self) -> None:
+        timer, self._standstill = self._standstill, None
+        if timer is not None:
+            timer.cancel()
 
     def _wake(self, function: Callable[[], object]) -> None:
         self._loop.call_soon_threadsafe(function)

@@ -28,7 +28,8 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
     objects: dict[str, int] = {}
     times: dict[str, Histogram] = {}
     stale_since, format, format_delay = None, 0, ""
-    leader_id = agent.manager.node_id if agent.session_id and agent.manager else ""
+    has_session = bool(agent.session_id) and node.halted is None
+    leader_id = agent.manager.node_id if has_session and agent.manager else ""
     if manager is not None:
         store = manager.store
         version, services = store.version, store.count("service")
@@ -39,7 +40,7 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
         times = manager.times.histograms()
         raft = manager.replica.status()
         term, commit_index = raft.term, raft.commit_index
-        leader_id = manager.leader.node_id if manager.leader is not None else ""
+        leader_id = _leader_id(node)
         managers = managers_of(node)
         stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
         if store.has_swarm:
@@ -57,9 +58,9 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
         swarm_id=machine.identity.swarm_id,
         addr=machine.config.addr,
         role=machine.identity.role,
-        is_leader=machine.is_leader,
+        is_leader=machine.is_leader and node.halted is None,
         leader_id=leader_id,
-        has_session=bool(agent.session_id),
+        has_session=has_session,
         reason="" if agent.session_id else agent.reason,
         term=term,
         version=version,
@@ -90,6 +91,13 @@ def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
     )
 
 
+def _leader_id(node: RunningNode) -> str:
+    """Return the leader that a manager knows. A stop freezes its state, so it then knows none."""
+    manager = node.machine.manager
+    leader = None if manager is None or node.halted is not None else manager.leader
+    return "" if leader is None else leader.node_id
+
+
 def _ineffective_options(node: RunningNode, leader_id: str) -> Iterator[str]:
     """Yield the options of this node that only a leader of a later release would carry out."""
     manager, config = node.machine.manager, node.machine.config
@@ -109,7 +117,7 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     """Return the managers of the swarm, as this node sees them."""
     manager = node.machine.manager
     assert manager is not None
-    leader_id = manager.leader.node_id if manager.leader is not None else ""
+    leader_id = _leader_id(node)
     raft = manager.replica.status()
     reachability_by_id = {
         follower.id: follower.reachability.name.lower() for follower in raft.followers

@@ -1,0 +1,127 @@
+"""Callbacks whose asyncio loop stands still or has closed, and nodes that have crashed."""
+
+import asyncio
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import pytest
+
+from pyswarm import Cluster
+from pyswarm.executors import CallableExecutor
+from pyswarm.testing import LocalSwarm
+
+
+@dataclass
+class Note:
+    text: str = ""
+
+
+async def until(condition):
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+def test_a_controller_says_why_it_waits_and_continues_with_its_loop(caplog):
+    loops = []
+
+    async def reconcile(note, cluster):
+        loops.append(asyncio.get_running_loop())
+
+    with asyncio.Runner() as home:
+        cluster = home.run(Cluster.init(executor=CallableExecutor()).start())
+        controller = home.run(cluster.controller(Note, reconcile).start())
+        asyncio.run(cluster.objects(Note).create("note", Note()))
+        asyncio.run(until(lambda: controller.last_error and "loop_scope" in caplog.text))
+        assert "is not running" in str(controller.last_error)
+        home.run(until(lambda: loops and controller.last_error is None))
+        assert loops[0] is home.get_loop()
+        home.run(cluster.aclose())
+
+
+def test_after_its_loop_has_closed_a_callback_gives_up_its_lock_and_says_why(caplog):
+    async def idle(*arguments):
+        pass
+
+    async def start():
+        cluster = await Cluster.init(executor=CallableExecutor({"idle": idle})).start()
+        controller = await cluster.controller(Note, idle).start()
+        await until(lambda: controller.is_active)
+        return cluster, controller
+
+    async def in_a_later_loop():
+        await until(lambda: controller.last_error and not controller.is_active)
+        async with cluster.lock(controller.name, timeout=60), cluster.singleton("one", idle) as one:
+            await until(lambda: one.last_error and "loop_scope" in caplog.text)
+        await cluster.aclose()
+        return one
+
+    cluster, controller = asyncio.run(start())
+    for owner in (asyncio.run(in_a_later_loop()), controller):
+        assert "loop that started the cluster has been closed" in str(owner.last_error)
+
+
+SHARED_FIXTURE = """
+import asyncio, dataclasses, pytest
+from pyswarm.testing import LocalSwarm
+{header}
+async def cluster():
+    async with LocalSwarm(1, 0) as swarm:
+        yield await swarm.leader()
+
+@dataclasses.dataclass
+class Note:
+    text: str = ""
+
+{mark}
+async def test_controller(cluster, caplog):
+    calls = []
+    await cluster.objects(Note).create("note", Note())
+    async with asyncio.timeout(60), cluster.controller(Note, lambda *_: calls.append(1)) as one:
+        while not (calls or (one.last_error and "loop_scope" in caplog.text)):
+            await asyncio.sleep(0.02)
+    print("called" if calls else "told why not")
+"""
+ASYNCIO = 'import pytest_asyncio\n@pytest_asyncio.fixture(scope="module", loop_scope="module")'
+ANYIO = """
+@pytest.fixture(scope="module")
+def anyio_backend():
+    return "asyncio"
+
+@pytest.fixture(scope="module")"""
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("plugin", "header", "mark", "result"),
+    [
+        ("pytest_asyncio.plugin", ASYNCIO, "@pytest.mark.asyncio", "told why not"),
+        ("pytest_asyncio.plugin", ASYNCIO, '@pytest.mark.asyncio(loop_scope="module")', "called"),
+        ("anyio.pytest_plugin", ANYIO, "@pytest.mark.anyio", "called"),
+    ],
+    ids=["pytest-asyncio", "pytest-asyncio with the remedy", "anyio"],
+)
+def test_a_shared_fixture_of_a_real_plugin(tmp_path, monkeypatch, plugin, header, mark, result):
+    pytest.importorskip(plugin)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    (tmp_path / "test_shared.py").write_text(SHARED_FIXTURE.format(header=header, mark=mark))
+    command = [sys.executable, "-m", "pytest", "-q", "-s", "-p", plugin]
+    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert ran.returncode == 0 and ran.stdout.startswith(result), ran.stdout + ran.stderr
+
+
+async def test_a_crashed_leader_does_not_claim_to_lead():
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        await swarm.crash(cluster)
+        assert not cluster.is_leader
+
+
+async def test_the_status_of_a_crashed_leader_names_no_leader():
+    async with Cluster.init(executor=CallableExecutor()) as cluster:
+        await cluster.wait_ready()
+        await cluster.crash()
+        status = await cluster.status()
+        assert not (cluster.is_leader or status.is_leader or status.leader_id or status.has_session)
+        assert not any(manager.is_leader for manager in status.managers)
