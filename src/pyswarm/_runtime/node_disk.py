@@ -443,6 +443,7 @@ def open_disk(
     if state_dir is None:
         directory = MemoryDirectory().open()
     elif isinstance(state_dir, MemoryDirectory):
+        state_dir._check_unlock_key(unlock_key)
         directory = state_dir.open()
     elif isinstance(state_dir, str | os.PathLike):
         directory = FileDirectory.open(state_dir, unlock_key=unlock_key, entropy=entropy)

@@ -190,6 +190,7 @@ class MemoryDirectory:
     state: MemoryState = attrs.Factory(MemoryState)
     is_open: bool = False
     _logs: dict[Identity, MemoryStorage] = attrs.Factory(dict)
+    _needed_key: UnlockKey | None = attrs.field(default=None, init=False, repr=False, eq=False)
     _is_closed: bool = attrs.field(default=False, init=False, repr=False, eq=False)
 
     def open(self) -> MemoryDirectory:
@@ -200,6 +201,12 @@ class MemoryDirectory:
         self.state.crash()
         self._set_open(True)
         return self
+
+    def _check_unlock_key(self, given: UnlockKey | None) -> None:
+        """Warn about a start that autolock would prevent on a disk."""
+        if self._needed_key is not None and given != self._needed_key:
+            error = "StorageLocked" if given is None else "WrongUnlockKey"
+            _warn("A manager with autolock starts without its unlock key", error)
 
     def _set_open(self, is_open: bool) -> None:
         self.is_open, self._is_closed = is_open, not is_open
@@ -243,7 +250,8 @@ class MemoryDirectory:
     async def rewrap(
         self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
     ) -> bool:
-        """Do nothing: nothing is on disk, so nothing is wrapped."""
+        """Only remember the key: nothing is on disk, so nothing is wrapped."""
+        self._needed_key = unlock_key
         await run_under_trio(trio.lowlevel.checkpoint)
         return False
 

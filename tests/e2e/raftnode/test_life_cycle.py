@@ -18,6 +18,7 @@ from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, MemoryDirectory, MemoryStorage
 from pyswarm.storage.files import SystemFiles
 from pyswarm.storage.writer import SyncEstimate, until_done
+from pyswarm.testing import LocalSwarm
 
 ME = Identity("counter", "1")
 BATCH = Batch(HardState(term=9))
@@ -328,3 +329,16 @@ async def test_a_double_warns_where_the_real_part_refuses(caplog, use, warning):
     await use(MemoryDirectory().open())
     warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
     assert [warning in text for text in warnings] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+async def test_a_local_swarm_in_memory_warns_that_it_ignores_autolock(caplog, has_key):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        await cluster.update(autolock=True)
+        key = await cluster.unlock_key()
+        await swarm.advance(1)
+        await swarm.stop("node-1")
+        await swarm.restart("node-1", **({"unlock_key": key} if has_key else {}))
+        await swarm.leader()
+    assert caplog.text.count("works only in memory") == (not has_key)

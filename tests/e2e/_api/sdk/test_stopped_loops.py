@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from pyswarm import Cluster
+from pyswarm import Cluster, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.testing import LocalSwarm
 
@@ -116,6 +116,14 @@ async def test_a_crashed_leader_does_not_claim_to_lead():
         cluster = await swarm.leader()
         await swarm.crash(cluster)
         assert not cluster.is_leader
+
+
+@pytest.mark.long
+async def test_a_watch_does_not_wait_for_a_crashed_node_in_its_own_process(tmp_path):
+    async with Cluster.open_or_init(tmp_path, own_process=True) as cluster:
+        await cluster.crash()
+        with pytest.raises(Unavailable, match="has stopped"):
+            await anext(aiter(cluster.objects(Note).watch()))
 
 
 async def test_the_status_of_a_crashed_leader_names_no_leader():

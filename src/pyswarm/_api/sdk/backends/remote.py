@@ -210,6 +210,8 @@ class _RemoteSource:
             self._request()
         try:
             await self._connection.answer(self._number, cancels_call=False)
+            if self._backend.has_stopped and not self._connection.is_closed:  # after `crash()`
+                raise Unavailable("this node has stopped")
         except SwarmError:
             self._connection.send_notice(Op.CLOSE, self._number)
             self._number = 0  # the next read asks again

@@ -64,12 +64,18 @@ class ChildBackend(RemoteBackend):
     def __init__(self, connection: Connection, refresh: Callable[[], Awaitable[None]]) -> None:
         super().__init__(connection)
         self._refresh = refresh
+        self._has_crashed = False  # the process outlasts `crash()`, and stays connected
+
+    @property
+    def has_stopped(self) -> bool:
+        return self._has_crashed or super().has_stopped
 
     async def call(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
         result = await super().call(operation, target, args, kwargs)
         if target._target == "cluster" and operation.kind == "writes":
+            self._has_crashed |= operation.name == "crash"
             await self._refresh()  # it may have changed the unlock key, which a restart needs
         return result
 
