@@ -141,7 +141,7 @@ def test_a_volume_survives_with_its_options(device):
 def test_an_interrupted_wipe_leaves_no_keys(device):
     FileDirectory.open(device.root).close()
     assert (device.after_power_loss() / "keys").exists()
-    (device.root / "raft/not-a-file").mkdir(parents=True)
+    (device.root / "raft/manifest").mkdir(parents=True)  # it cannot be unlinked
     with pytest.raises(pyswarm.errors.WriteFailed):
         FileDirectory.wipe(device.root)
     assert not (device.after_power_loss() / "keys").exists()
