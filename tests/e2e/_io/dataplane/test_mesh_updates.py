@@ -218,7 +218,10 @@ async def test_concurrent_clients_share_task_address_lookups() -> None:
     [port] = free_ports(1)
     executor = CountingExecutor({"web": web})
     async with Cluster.init(**options(HOSTS[0], executor=executor)) as cluster:
-        await cluster.services.create("web", image="web", ports=[f"{port}:80"], env={"V": "1"})
+        service = await cluster.services.create(
+            "web", image="web", ports=[f"{port}:80"], env={"V": "1"}
+        )
+        await service.wait_converged()  # the port may refuse clients until then
         heard: list[str] = []
 
         async def client() -> None:
