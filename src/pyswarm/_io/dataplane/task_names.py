@@ -63,6 +63,7 @@ class TaskNames:
         self._observe = observe
         self.names: Names = Names(view)
         self._server: NameServer | None = None
+        self._on_host: dict[str, tuple[_TaskEntry, list[socket.socket]]] = {}  # by address
         self._entries: dict[str, _TaskEntry] = {}
         self._former: dict[str, Mapping[str, str]] = {}  # the environments of adopted tasks
         self._hosts = HostsFiles(self.names, state_dir, observe)
@@ -111,6 +112,7 @@ class TaskNames:
                 self._nursery = None
                 nursery.cancel_scope.cancel()
                 self._entries.clear()
+                self._on_host.clear()
                 self._hosts.close()
 
     def resume(self, task_id: str, env: Mapping[str, str]) -> None:
@@ -131,6 +133,7 @@ class TaskNames:
             entry = self._add_entry(
                 task, DnsClient.of(task.task, on_loopback=True), reports_ports=True
             )
+            self._free_dns_port(address)
             entry.env[ADDRESS] = address
             former = self._former.get(task.id, {}).get(DNS, "").removeprefix(f"{address}:")
             if virtual_clock() is not None:  # nothing can send a query in virtual time
@@ -140,6 +143,7 @@ class TaskNames:
             ):
                 host, port = sockets[0].getsockname()
                 entry.env[DNS] = f"{host}:{port}"
+                self._on_host[address] = entry, sockets
                 self.serve(task.id, sockets)
         return self._variables(task)
 
@@ -205,10 +209,21 @@ class TaskNames:
         entry = self._entries.pop(task_id, None)
         if entry is not None:
             entry.serving.cancel()
+            if self._on_host.get(address := entry.env.get(ADDRESS, ""), (None,))[0] is entry:
+                self._free_dns_port(address)
             self._ports.remove(task_id)
             self._hosts.remove(task_id)
 
     # -- internals
+
+    def _free_dns_port(self, address: str) -> None:
+        """Close the DNS sockets at an address at once. The swarm can give the address of an ended
+        task to another before this node has removed the first."""
+        if (served := self._on_host.pop(address, None)) is not None:
+            entry, sockets = served
+            entry.serving.cancel()
+            for sock in sockets:
+                sock.close()
 
     def _stop_awaiting_dns(self, task_id: str) -> None:
         if task_id in self._hosts.without_dns:
@@ -253,6 +268,10 @@ class TaskNames:
         sockets: Sequence[socket.socket],
         forwarder: Forwarder | None,
     ) -> None:
+        if scope.cancel_called:
+            for sock in sockets:
+                sock.close()
+            return
         with scope:
             await self.server.serve(client, sockets, forwarder)
 
