@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm._core.orchestrator.conditions import is_cancelled, is_job
+from pyswarm._core.orchestrator.conditions import is_cancelled, is_job, is_pinned
 from pyswarm._core.orchestrator.job_state import read_run_status
 from pyswarm._core.orchestrator.task import Outdated, is_wanted
 from pyswarm._core.store import Reader
@@ -63,13 +63,32 @@ def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) ->
         # The next scheduled run may begin at any moment, so an earlier one is good enough.
         accepts_earlier = not spec_version and SCHEDULE in service.spec.labels
         runs = _kept_runs(view, service) if accepts_earlier else [service]
-        return any(read_run_status(view, run).state.has_succeeded for run in runs)
+        return any(_has_completed(view, run) for run in runs)
     tasks = view.tasks_of_service(service_id)
     if spec_version:
         tasks = _updated_tasks(view, service, tasks)
     if condition == COMPLETED:
         return any(task.state is TaskState.COMPLETE for task in tasks)
     return any(_counts_as_started(task, condition) for task in tasks)
+
+
+def _has_completed(view: Reader, job: Service) -> bool:
+    """Return whether a job has completed. A global job need not run on nodes that have none of a
+    device that it reserves, where its task would wait for ever."""
+    run = read_run_status(view, job)
+    if run.state.has_succeeded or not (is_pinned(job) and run.results) or is_cancelled(job):
+        return run.state.has_succeeded
+    return bool(run.unfinished) and all(
+        slot and _lacks_device(view, slot[-1]) for slot in run.unfinished
+    )
+
+
+def _lacks_device(view: Reader, task: Task) -> bool:
+    node = view.node(task.node_id)
+    if task.state > TaskState.PENDING or node is None or node.description is None:
+        return False
+    offered = [device.kind for device in node.description.resources.generic]
+    return any(device.kind not in offered for device in task.spec.resources.reservations.generic)
 
 
 def _kept_runs(view: Reader, job: Service) -> list[Service]:

@@ -304,7 +304,9 @@ class _LogStreamSource:
                 raise Unimplemented(NO_READING)
             await self._fetch(task, query, put)
         except Unavailable:
-            self._missing[f"node {task.node_id} is not available"] = None
+            queued = (other for other, _ in self._unread.get(task.node_id, ()))
+            if self._is_single_task or not all(map(self._is_of_earlier_run, (task, *queued))):
+                self._missing[f"node {task.node_id} is not available"] = None
             return False
         except SwarmError as error:
             self._missing[f"task {task.id}: {error.message}"] = None
@@ -314,6 +316,13 @@ class _LogStreamSource:
                 self._error = error
                 self._scope.cancel()
         return True
+
+    def _is_of_earlier_run(self, task: Task) -> bool:
+        """A job's log counts as complete without the unfinished tasks of its earlier runs."""
+        service = self._backend.store.service(task.service_id)
+        if service is None or service.job_status is None or task.state is TaskState.COMPLETE:
+            return False
+        return task.job_iteration != service.job_status.iteration
 
     async def _fetch(self, task: Task, query: core.LogQuery, put: core.LineSink) -> None:
         position = core.LogPosition(query)

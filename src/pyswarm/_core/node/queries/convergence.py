@@ -69,12 +69,14 @@ from pyswarm.model.draining import is_graceful
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.step_notes import split_note
 from pyswarm.model.stopping import STOPPED
+from pyswarm.model.stored_texts import NO_IMAGE
 from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.policy import MakeScheduler
 
 FAILURES_MAX = 3
+ATTEMPTS_AWAITED_MAX = 10  # with the back-off, more attempts take over a quarter of an hour
 """The number of tasks of one slot that must fail before a wait gives up on the service. By default,
 a slot's history keeps five tasks."""
 
@@ -440,13 +442,25 @@ def recent_crash(view: Reader, service: Service) -> Steps[Failed | None]:
 
 def _retrying_slots(view: Reader, service: Service) -> Iterable[list[Task]]:
     """Return the slots that could be restarted for ever. A job with a limit on its attempts ends by
-    itself, and a failure with an exit code that is not retried is final."""
+    itself, unless that would take very long and its image exists nowhere. A failure with an exit
+    code that is not retried is final."""
     if not is_job(service):
         return by_slot(view.tasks_of_service(service.id)).values()
     policy = service.spec.task.restart
-    if is_cancelled(service) or (policy is not None and policy.max_attempts and not policy.window):
+    if is_cancelled(service):
         return ()
-    return [slot for slot in read_run_status(view, service).unfinished if any(map(is_live, slot))]
+    is_limited = policy is not None and policy.max_attempts and not policy.window
+    if policy is not None and is_limited and policy.max_attempts <= ATTEMPTS_AWAITED_MAX:
+        return ()
+    run = read_run_status(view, service)
+    if is_limited and (run.results or not all(map(_lacks_image, run.unfinished))):
+        return ()
+    return [slot for slot in run.unfinished if any(map(is_live, slot))]
+
+
+def _lacks_image(slot: Iterable[Task]) -> bool:
+    """Return whether no task of a slot has got further than the search for its image."""
+    return all(task.state < TaskState.STARTING or task.err.startswith(NO_IMAGE) for task in slot)
 
 
 def skipped_node_warnings(view: Reader, outcome: Outcome) -> tuple[str, ...]:
