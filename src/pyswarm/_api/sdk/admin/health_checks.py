@@ -21,7 +21,7 @@ from pyswarm._api.sdk.backends.paused_reads import BegunRead
 from pyswarm._api.sdk.backends.protocols import NodeBackend, StoreBackend, has_node, supports
 from pyswarm._api.sdk.leases.locks import Locks
 from pyswarm._api.sdk.object_requests import object_problems
-from pyswarm._base.steps import SERVICE_COST, Steps, compute
+from pyswarm._base.steps import SERVICE_COST, Steps, begin, compute
 from pyswarm._core.node.coordination.objects import describe_object, object_problem
 from pyswarm._core.node.coordination.work_report import work_findings
 from pyswarm._core.node.members.voters import wanted_voters
@@ -122,8 +122,18 @@ async def stored_health(backend: StoreBackend) -> Health:
     if not has_node(backend):
         status = await backend.status()
         return assess(status, await backend.loop.evaluate(partial(stored_contents, backend)))
-    begun = await backend.loop.evaluate(partial(_begin_health, backend))
+    begun = await backend.loop.evaluate(partial(_begin_if_prepared, backend))
+    if not isinstance(begun, BegunRead):
+        await backend.loop.run(backend.pacer.run, begun)
+        begun = await backend.loop.evaluate(partial(_begin_health, backend))
     return await begun.result(backend.loop, backend.pacer)
+
+
+def _begin_if_prepared(backend: NodeBackend) -> BegunRead[Health] | Steps[None]:
+    """Begin the check, or return the long preparation that a manager's first check needs."""
+    suspects = backend.suspects
+    rest = (None,) if suspects is None else begin(suspects.clear_first_objects())
+    return _begin_health(backend) if isinstance(rest, tuple) else rest
 
 
 def _begin_health(backend: NodeBackend) -> BegunRead[Health]:
@@ -142,9 +152,7 @@ def examine_suspects(
     backend: NodeBackend,
 ) -> Steps[tuple[Status, Contents | None, list[ExaminedService]]]:
     """Return a node's status, its contents without services, and the services that have a problem
-    or may get one. Run it in the node's loop."""
-    if (suspects := backend.suspects) is not None:
-        yield from suspects.clear_first_objects()
+    or may get one. Run it in the node's loop, after ``Suspects.clear_first_objects``."""
     status, suspects = backend.current_status(counts_tasks=False), backend.suspects
     if suspects is None:
         yield None  # as `BegunRead` expects
