@@ -10,6 +10,7 @@ import trio
 from pyswarm import Cluster, MemoryNetwork
 from pyswarm._core.node import snapshots
 from pyswarm._runtime import node
+from pyswarm.errors import ReadFailed
 from pyswarm.raft import Entry
 from pyswarm.raft.snapshot import StoredChunks
 from support.swarms import executor, one_node, until
@@ -101,6 +102,24 @@ async def test_a_leader_replaces_a_snapshot_that_it_cannot_read(tmp_path, caplog
         async with Cluster.join(first.addr, token, **options(tmp_path / "b", network)) as second:
             assert await texts(second) == await texts(first)
     assert "snapshot.failed" in caplog.text and "is damaged" in caplog.text
+
+
+@pytest.mark.long
+async def test_a_follower_that_cannot_read_a_received_snapshot_keeps_running(tmp_path, monkeypatch):
+    def fail(self):
+        raise ReadFailed("Input/output error")
+
+    network = MemoryNetwork()
+    async with Cluster.init(**options(tmp_path / "a", network)) as first:
+        await fill(first)
+        token = await first.join_token("worker")
+        async with Cluster.join(first.addr, token, **options(tmp_path / "b", network)) as second:
+            monkeypatch.setattr(snapshots.SnapshotRestorer, "step", fail)
+            with trio.move_on_after(1):
+                await (await first.nodes.get(second.node_id)).promote()
+            await until(lambda: bool(manager_of(second) and manager_of(second).disk_error))
+            assert (await second.status()).log.disk_error == "Input/output error"
+            assert not manager_of(second).replica.may_campaign
 
 
 @pytest.mark.virtual_time

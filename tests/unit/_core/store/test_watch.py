@@ -40,6 +40,23 @@ def test_watch_filters_by_kind() -> None:
     assert watch.version == 2  # the position also advances past filtered changes
 
 
+@pytest.mark.parametrize("has_missed_node", [False, True])
+def test_watch_falls_behind_only_if_its_own_kinds_are_dropped(has_missed_node: bool) -> None:
+    store = Store()
+    store._history.changes_max = 3
+    watch = store.watch(kinds=["node"])
+    _commit(store, "n1")
+    assert has_missed_node or watch.take()
+    for _ in range(10):
+        _commit(store)
+    _commit(store, "n2")
+    if has_missed_node:
+        with pytest.raises(Compacted):
+            watch.take()
+    else:
+        assert [change.id for commit in watch.take() for change in commit.changes] == ["n2"]
+
+
 def test_take_returns_at_most_the_requested_number_of_commits() -> None:
     store = Store()
     watch = store.watch()
