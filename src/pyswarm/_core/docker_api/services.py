@@ -52,7 +52,7 @@ from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
 from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
-from pyswarm.model.specs import MODE_WORDS
+from pyswarm.model.specs import MODE_WORDS, ReplicatedJob, scaled_job
 
 FILTERS = ("name", "id", "label", "mode", "runtime")
 NAME_ATTEMPTS = 5
@@ -238,6 +238,9 @@ def update(request: HttpRequest, reference: str) -> Conversation:
         yield Submit(UpdateService(current.id, version, rollback=True))
         return json_response({"Warnings": None})
     _check_networks(body, spec, current)
+    match current.spec.mode, spec.mode:
+        case ReplicatedJob(0) as job, ReplicatedJob(0, completions):  # `docker service scale`
+            spec = attrs.evolve(spec, mode=scaled_job(job, completions))
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     warnings = yield ListWarnings(spec)

@@ -47,6 +47,19 @@ def test_create_and_update_show_their_progress_and_end(cli: Cli) -> None:
     cli("n2", "service rm web job")
 
 
+def test_a_job_without_replicas_runs_when_it_is_scaled_up_unless_it_is_suspended(cli: Cli) -> None:
+    mode = "service inspect -f '{{json .Spec.Mode.ReplicatedJob}}' later"
+    create = "service create -d --name later --mode replicated-job"
+    cli("n2", f"{create} --replicas 0 busybox true")
+    assert cli("n2", "service scale later=2").endswith("job complete")
+    cli("n2", "service rm later")
+    cli("n2", f"{create} --replicas 2 --max-concurrent 0 busybox true")
+    for count in (0, 3):
+        cli("n2", f"service scale -d later={count}")
+    assert cli("n2", mode) == '{"MaxConcurrent":0,"TotalCompletions":3}'
+    cli("n2", "service rm later")
+
+
 def test_interrupted_streams_leave_nothing_behind(cli: Cli) -> None:
     path = cli.daemons.socket("n2")
     line = "service create -d --name talk busybox sh -c 'while echo hello; do sleep 0.1; done'"

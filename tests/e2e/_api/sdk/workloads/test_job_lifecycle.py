@@ -610,3 +610,32 @@ async def test_wrong_settings_are_refused(options, message):
     async with job_swarm() as jobs:
         with pytest.raises(InvalidArgument, match=message):
             await jobs.submit(**options)
+
+
+# -- a job without replicas
+
+
+@pytest.mark.parametrize("rerun", [True, False])
+async def test_a_job_without_replicas_runs_when_it_is_scaled_up(rerun):
+    async with job_swarm() as jobs:
+        job = await jobs.submit(replicas=0, env={"SECONDS": "1"})
+        await (job.scale(3) if rerun else job.update(replicas=3, rerun=False))
+        assert len((await job.wait_converged(check=True)).tasks) == 3
+
+
+@pytest.mark.parametrize(
+    ("options", "changes"),
+    [
+        ({"replicas": 0, "max_concurrent": 0}, []),
+        ({"replicas": 0}, [{"max_concurrent": 0}]),
+        ({"replicas": 0}, [{"replicas": 2, "max_concurrent": 0}]),
+        ({"replicas": 2, "max_concurrent": 0}, [{"replicas": 0}, {"env": {"A": "b"}}]),
+    ],
+)
+async def test_a_suspended_job_stays_so_when_it_is_scaled_up(options, changes):
+    async with job_swarm() as jobs:
+        job = await jobs.submit(**options)
+        for change in changes:
+            await job.update(**change)
+        assert isinstance(await job.scale(3).wait_converged(), Blocked)
+        assert jobs.started() == []
