@@ -6,7 +6,7 @@ import { ArrowList } from "./focus.js";
 const TONES = {
   failing: "failed", pending: "waiting", paused: "waiting", running: "running",
   starting: "coming", updating: "coming", stopping: "coming", completed: "done",
-  suspended: "waiting", cancelled: "done",
+  suspended: "waiting", cancelled: "ended",
 };
 
 export const isBroken = (service) => Boolean(service.problem);
@@ -15,7 +15,8 @@ const rankOf = (service) => (isBroken(service) ? 0 : isMoving(service) ? 1 : 2);
 
 /** The state of a service as a badge, in the past tense if it may be outdated. */
 export function stateBadge(swarm, service) {
-  return swarm.isStale && TONES[service.state] !== "done" ? badge(`was ${service.state}`, "unknown")
+  const isFinal = ["done", "ended"].includes(TONES[service.state]);
+  return swarm.isStale && !isFinal ? badge(`was ${service.state}`, "unknown")
     : badge(service.state, TONES[service.state]);
 }
 
