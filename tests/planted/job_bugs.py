@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
+from pyswarm._core.node.handlers import nodes
 from pyswarm._core.orchestrator import job_expiry, jobs, restart, task
 from pyswarm._core.orchestrator.job_state import JobState, RunStatus
 from pyswarm.model.requests import UpdateService
@@ -22,6 +23,23 @@ def a_job_completes_while_its_node_is_cut_off(swarm: Swarm) -> None:
 def repeats_a_completed_slot(patch: Patch) -> None:
     """A successor starts although its lost predecessor has reported its completion."""
     patch.setattr(restart, "is_slot_completed", lambda task, tasks: False)
+
+
+@scenario("jobs", workers=2)
+def an_index_completes_twice(swarm: Swarm) -> None:
+    swarm.create_job("count", 8, constraints=["node.role==worker"], result_limit=64)
+    (task,) = swarm.store.tasks_of_service(swarm.service("count").id)
+    lost = next(name for name, host in swarm.world.hosts.items() if host.node_id == task.node_id)
+    swarm.world.network.partition([name for name in swarm.world.hosts if name != lost], [lost])
+    swarm.world.run(60)
+    swarm.world.network.heal()
+    swarm.world.run(20)
+
+
+@planted(an_index_completes_twice, finds="results: .* has completed second")
+def keeps_the_result_of_a_second_completion(patch: Patch) -> None:
+    """The leader does not look for an earlier result of the index."""
+    patch.setattr(nodes, "tasks_of_slot", lambda *_: [])
 
 
 @scenario("jobs")

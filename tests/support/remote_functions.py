@@ -103,3 +103,7 @@ def fork_twice() -> list[int]:
     if os.fork() == 0:
         return []
     return [os.waitstatus_to_exitcode(status) for status in (first, os.wait()[1])]
+
+
+def slot_of(task) -> int:
+    return task.slot

@@ -115,9 +115,10 @@ def field_number(cls: type, name: str) -> int:
     return {field.name: number for number, field in _counted(cls)}[name]
 
 
-def encoder_of(cls: type, apart: Names = ()) -> Function:
-    """Return the function ``encode(value) -> dict`` of a class."""
-    return _encoder_of(cls, apart)
+def encoder_of(cls: type, apart: Names = (), *, for_store: bool = False) -> Function:
+    """Return the function ``encode(value) -> dict`` of a class. Only ``for_store`` does it include
+    the fields that are :func:`~pyswarm.model.value.stored_only`."""
+    return _encoder_of(cls, apart, for_store)
 
 
 def differ_of(cls: type, apart: Names = ()) -> Function:
@@ -131,11 +132,11 @@ def decoder_of(cls: type, *, trusted: bool, apart: Names = ()) -> Function:
 
 
 @cached
-def _encoder_of(cls: type, apart: Names) -> Function:
+def _encoder_of(cls: type, apart: Names, for_store: bool) -> Function:
     scope: dict[str, Any] = {}
     lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
-        if field.name in apart:
+        if field.name in apart or ("stored_only" in field.metadata and not for_store):
             continue
         put = f"out[{number}] = {_encoded(scope, f'e{number}', hint)}"
         read, default = f"o.{field.name}", field.default

@@ -295,6 +295,17 @@ async def test_a_service_needs_no_name() -> None:
         await run(f"service rm {name}")
 
 
+async def test_the_results_of_a_job_are_printed() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        await run("service create --mode replicated-job --name job --result-limit 1k greets")
+        assert (await run("service results job")).stdout == "0: None\n"
+        printed = json.loads((await run("service results --json job")).stdout)
+        assert printed["results"] == [{"index": 0, "result": None}]
+        await run("service create --mode replicated-job --name plain greets")
+        assert "keeps no results" in (await run("service results plain", 1)).stderr
+
+
 async def test_a_job_is_asked_for_its_outcome_suspended_and_cancelled() -> None:
     async with daemons("pyswarm"):
         await run("swarm init")

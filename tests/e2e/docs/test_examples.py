@@ -66,6 +66,19 @@ def test_the_ci_system_passes_its_test_under_faults() -> None:
 
 
 @pytest.mark.long
+def test_the_workflow_engine_passes_results_between_processes() -> None:
+    assert _run("workflow_engine.py") == (0, "{'total': 14}\n")
+    assert len((EXAMPLES / "workflow_engine.py").read_text().splitlines()) < 150
+
+
+@pytest.mark.long
+def test_the_workflow_engine_passes_its_tests_in_virtual_time(tmp_path: Path) -> None:
+    for name in ("workflow_engine.py", "test_workflow_engine.py"):
+        shutil.copy(EXAMPLES / name, tmp_path)
+    subprocess.run([sys.executable, "-m", "pytest", "-p", "no:asyncio"], cwd=tmp_path, check=True)
+
+
+@pytest.mark.long
 def test_each_notebook_server_reports_only_its_own_progress() -> None:
     assert _run("notebook_servers.py") == (
         0,

@@ -366,6 +366,7 @@ METHODS: Mapping[str, Permission] = {
     **dict.fromkeys(("cluster.status", "cluster.explain", "nodes.list"), _MONITOR_ALL),
     **dict.fromkeys(("node.tasks", "services.list", "service.logs"), _MONITOR_ALL),
     **dict.fromkeys(("service.tasks", "service.running", "service.explain"), _MONITOR_ALL),
+    "service._results": _MONITOR_ALL,
     **dict.fromkeys(("tasks.get", "tasks.list", "tasks.running", "task.explain"), _MONITOR_ALL),
 }
 

@@ -237,7 +237,7 @@ def name_of(obj: Any) -> str:
 
 
 def without_secrets(obj: Any) -> Any:
-    """Return an object without its secret fields."""
+    """Return an object without its secret fields, and a task without its result."""
     if isinstance(obj, Swarm):
         root = _without_keys(obj.root_ca)
         return attrs.evolve(
@@ -248,6 +248,8 @@ def without_secrets(obj: Any) -> Any:
             network_keys=(),
             inherited_digest_keys=(),
         )
+    if isinstance(obj, Task):
+        return attrs.evolve(obj, packed_result=b"") if obj.packed_result else obj
     if isinstance(obj, Secret):
         predecessors = obj.predecessors and attrs.evolve(obj.predecessors, digests=())
         return attrs.evolve(obj, payload=None, predecessors=predecessors)

@@ -244,6 +244,8 @@ class Worker:
 
     def _assign_task(self, now: float, task: Task) -> None:
         local = self._tasks.get(task.id)
+        if local is not None and local.status.packed_result and task.state < TaskState.COMPLETE:
+            self._reporter.add(task.id, local.status)
         if local is None:
             # `at` was the time of the assignment; the leader stamps what this node reports.
             status = attrs.evolve(task.status, at=0.0)

@@ -1,5 +1,5 @@
-"""Checks when the tasks of jobs may start, and when jobs may expire. The checks do not call the
-code under test."""
+"""Checks when the tasks of jobs may start, which results they keep, and when jobs may expire. The
+checks do not call the code under test."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Service, Task, TaskState
 
 RETRY_EXIT_CODES = "pyswarm.retry-exit-codes"
+RESULT_LIMIT = "pyswarm.result-limit"
 
 
 def check_jobs(view: Reader, commit: Commit) -> Iterator[Violation]:
@@ -19,6 +20,7 @@ def check_jobs(view: Reader, commit: Commit) -> Iterator[Violation]:
             yield from _check_expiry(view, commit, change.old)
         elif change.kind == "task" and (change.new or change.old).job_iteration is not None:
             yield from _check_task(view, change)
+            yield from _check_result(view, commit, change)
 
 
 def _check_task(view: Reader, change: Change) -> Iterator[Violation]:
@@ -44,6 +46,31 @@ def _check_task(view: Reader, change: Change) -> Iterator[Violation]:
             and str(failed.exit_code) not in codes.split(",")
         ):
             yield Violation("retries", f"{task.name} repeats the exit code {failed.exit_code}")
+
+
+def _check_result(view: Reader, commit: Commit, change: Change) -> Iterator[Violation]:
+    """Check that an index has the result of its first recorded completion, which in the simulator
+    is the id of that task."""
+    old, task = change.old, change.new
+    if old is None or task is None or RESULT_LIMIT not in task.service_labels:
+        return
+    job = view.service(task.service_id)
+    if job is None or job.job_status is None or job.job_status.iteration != task.job_iteration:
+        return
+    if task.state is not TaskState.COMPLETE or old.state is TaskState.COMPLETE:
+        if task.packed_result != old.packed_result:
+            yield Violation("results", f"the result of {task.name} changed outside its completion")
+        return
+    others = [one for one in view.tasks_of_service(job.id) if _place(one) == _place(task)]
+    holders = [one for one in others if one.packed_result]
+    if task.packed_result not in (b"", task.id.encode()):
+        yield Violation("results", f"{task.name} has the result of another task")
+    elif len(holders) > 1:
+        yield Violation("results", f"{task.name} has completed second, but its result is kept")
+    elif not holders and task.desired_state is not TaskState.REMOVE:
+        deleted = (one.old for one in commit.changes if one.kind == "task" and one.new is None)
+        if not any(one.packed_result and _place(one) == _place(task) for one in deleted):
+            yield Violation("results", f"{task.name} has completed first, but has no result")
 
 
 def _is_released(task: Task) -> bool:

@@ -13,6 +13,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.deferred_updates import is_update_deferred as is_update_deferred
 from pyswarm.model.label_settings import SCHEDULE, pause_after, schedule_of
 from pyswarm.model.objects import Service, Task
+from pyswarm.model.results import result_limit
 from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob, ServiceSpec, total_completions
 from pyswarm.model.states import TaskOrigin, TaskState
 
@@ -85,6 +86,13 @@ def check_run_may_continue(service: Service, spec: ServiceSpec) -> None:
         raise InvalidArgument(f"a forced update of job {name} cannot continue its run", hint=hint)
     if has_never_run(service) and schedule_of(spec) is None:
         raise InvalidArgument(f"job {name} has not run yet, so no run can continue", hint=hint)
+    limit, new_limit = result_limit(service.spec.labels), result_limit(spec.labels)
+    if new_limit < limit or (new_limit and not limit):
+        raise InvalidArgument(
+            f"the run of job {name} can continue with a higher result_limit, but that setting "
+            "cannot be added, lowered or removed",
+            hint=hint,
+        )
     if isinstance(before, ReplicatedJob) and isinstance(after, ReplicatedJob):
         count, wanted = total_completions(before), total_completions(after)
         if wanted < count:

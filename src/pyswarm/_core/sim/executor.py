@@ -21,7 +21,9 @@ from pyswarm._core.agent import (
     TaskGone,
     TaskRejected,
 )
+from pyswarm._core.agent.executor import Returned
 from pyswarm.errors import SwarmError
+from pyswarm.model.results import RESULT_LIMIT
 
 BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
 SICK = "cannot create the task's files: Read-only file system"
@@ -123,7 +125,9 @@ class SimulatedExecutor:
         if command[:1] == ("exit",):
             return float(command[2]) if command[2:] else 0.001, Exited(int(command[1])), None
         if command[:1] == ("sleep",):
-            return float(command[1]), Exited(0), None
+            has_result = RESULT_LIMIT in effect.task.service_labels
+            ended = Returned(0, packed_result=effect.task.id.encode()) if has_result else Exited(0)
+            return float(command[1]), ended, None
         if _image(effect) == CRASHING:
             return CRASHES_AFTER_S, Exited(1), None
         if (ends_at := self._running[effect.task.id]) is None:

@@ -46,7 +46,7 @@ class SlicedDigest:
             return encode(obj)
         if id(obj.spec) not in self._spec_hashes:
             self._spec_hashes[id(obj.spec)] = self._hash(encode(obj.spec))
-        return [encoder_of(Task, ("spec",))(obj), self._spec_hashes[id(obj.spec)]]
+        return [encoder_of(Task, ("spec",), for_store=True)(obj), self._spec_hashes[id(obj.spec)]]
 
     def _hash(self, form: Any) -> bytes:
         data = msgpack.packb(_canonical(form))

@@ -115,7 +115,7 @@ def _object_hash(kind: str, obj: Any, spec_digests: dict[int, bytes]) -> int:
         return int.from_bytes(_hash([kind, encode(obj)]), "big")
     if id(obj.spec) not in spec_digests:  # computed once for all tasks that share the object
         spec_digests[id(obj.spec)] = _hash(encode(obj.spec))
-    plain = encoder_of(Task, ("spec",))(obj)
+    plain = encoder_of(Task, ("spec",), for_store=True)(obj)
     return int.from_bytes(_hash([kind, plain, spec_digests[id(obj.spec)]]), "big")
 
 

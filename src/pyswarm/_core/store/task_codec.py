@@ -39,8 +39,8 @@ CURRENT, PREVIOUS, FIRST_LISTED = 0, 1, 2
 """The codes for a task's spec: the service's current spec, its previous spec, or (from
 ``FIRST_LISTED`` on) a position in the list of specs that are written in full."""
 
-_encode_whole = encoder_of(Task, _SHARED)
-_encode_new = encoder_of(Task, _SHARED + STAMPS)
+_encode_whole = encoder_of(Task, _SHARED, for_store=True)
+_encode_new = encoder_of(Task, _SHARED + STAMPS, for_store=True)
 _encode_changed = differ_of(Task, (*_SHARED, "version", "updated_at"))
 _decode = decoder_of(Task, trusted=True, apart=_SHARED)
 

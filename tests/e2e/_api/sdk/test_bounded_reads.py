@@ -160,6 +160,7 @@ READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "service.logs": lambda w: drained(w.service.logs()),
     "service.outcome": lambda w: each(w.service.outcome(), w.unplaced.outcome()),
     "service.progress": lambda w: each(w.service.progress(), w.unplaced.progress()),
+    "service._results": lambda w: w.job._results(),
     "service.running": lambda w: w.service.running(),
     "service.tasks": lambda w: w.service.tasks(),
     "service.update_progress": lambda w: drained(w.service.update_progress()),
@@ -316,7 +317,7 @@ async def populated(swarm, exits, directory, scale):
     )
     w.unplaced = await cluster.services.create("unplaced", replicas=10 * scale, **pinned)
     w.job = await cluster.services.create(
-        "job", image="idle", mode="replicated-job", replicas=10 * scale
+        "job", image="idle", mode="replicated-job", replicas=10 * scale, result_limit=1
     )
     parts = [
         PART.format(number=number, constraint="node.role==worker" if number % 2 else "node.id==x")

@@ -45,6 +45,16 @@ def test_a_job_is_suspended_and_cancelled(caller: Caller) -> None:
     caller.run(behaviour)
 
 
+def test_a_job_returns_its_results(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        options = {"image": "echo", "mode": "replicated-job", "replicas": 2, "result_limit": "4k"}
+        job = await done(cluster.services.create("job", command=["hello"], **options))
+        await done(job.wait_converged(timeout=60, check=True))
+        assert await done(job.results()) == {0: None, 1: None}
+
+    caller.run(behaviour)
+
+
 def test_a_controller_declines_ownership_and_is_told_of_sharing(caller: Caller, caplog) -> None:
     def plain(session, cluster) -> dict:
         cluster.services.apply("shared", image="greeter")

@@ -125,6 +125,7 @@ READS = {
     "ServiceHandle.usage": lambda w: w.service.usage(),
     "ServiceHandle.wait_converged": lambda w, **t: w.service.wait_converged(**t),
     "ServiceHandle.outcome": lambda w: w.service.outcome(),
+    "ServiceHandle.results": lambda w: w.service.results(),
     "ServiceHandle.progress": lambda w: w.service.progress(),
     "ServiceHandle.update_progress": lambda w: w.service.update_progress(),
     "ServiceHandle.explain": lambda w: w.service.explain(),

@@ -10,11 +10,19 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm import ContainerExecutor, DeadlineExceeded, FailedPrecondition, RemoteError, blocking
+from pyswarm import (
+    Cluster,
+    ContainerExecutor,
+    DeadlineExceeded,
+    FailedPrecondition,
+    RemoteError,
+    blocking,
+)
 from support import remote_functions as remote
 from support.code_archives import INVALID, as_code
 from support.containers import WITH_PYTHON
 from support.engines import IMAGE, NAMES, EngineProcess, engine
+from support.result_files import check_result_files
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.release
@@ -55,6 +63,25 @@ def test_call_returns_a_large_result_or_the_exception(cluster) -> None:
         call(remote.fail, "key")
     with pytest.raises(RemoteError, match="python3"):
         call.options(mounts=[])(remote.zeros, 1)
+
+
+async def test_a_container_of_any_user_leaves_its_result(an_engine: EngineProcess) -> None:
+    options = {"image": IMAGE, "networks": ["host"], "user": "1234", "read_only": True}
+    async with Cluster.init(executor=ContainerExecutor(an_engine.address)) as cluster:
+        await check_result_files(cluster, **options)
+        job = await cluster.services.create(
+            "function",
+            function="support.remote_functions:slot_of",
+            mode="replicated-job",
+            result_limit=16,
+            networks=["host"],
+            **WITH_PYTHON,
+        )
+        await job.wait_converged(timeout=WAIT_S, check=True)
+        assert await job.results() == {0: 0}
+        for service in await cluster.services.list():
+            await service.remove(wait=True, timeout=WAIT_S)
+        await until(lambda: not an_engine.containers())
 
 
 TWO_REPLICAS = """

@@ -42,3 +42,18 @@ def test_typed_keywords_match_the_accepted_parameters() -> None:
     assert {*options.NetworkOptions.__annotations__, "name"} == {*attrs.fields_dict(NetworkSpec)}
     assert {*placement.NodeKeys.__annotations__, "name"} == {*planfile.NODE_KEYS}
     assert {*placement.ServiceKeys.__annotations__, "name"} == {*planfile.SERVICE_KEYS}
+
+
+@pytest.mark.parametrize(
+    ("keyword", "advice"),
+    [
+        ("retries", "restart_max_attempts"),
+        ("completions", "`replicas`"),
+        ("ttl", "remove_after"),
+        ("parallelism", "max_concurrent"),
+    ],
+)
+async def test_a_job_keyword_of_another_system_leads_to_ours(keyword: str, advice: str) -> None:
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        with pytest.raises(TypeError, match=advice):
+            await swarm["node-1"].services.create("job", mode="replicated-job", **{keyword: 3})

@@ -32,6 +32,7 @@ Feature = Literal[
     "recover",
     "reschedule",
     "resolve",
+    "results",
     "state_quota",
     "task_commands",
     "transactions",
@@ -160,6 +161,7 @@ DOCKER: Unsupported = {
         "reschedule()", "Docker's scheduler has no plug-ins, and retries by itself"
     ),
     "resolve": _not_on_docker("resolve()", _NEEDS_A_NODE),
+    "results": _not_on_docker("results()", "let the tasks write their results to shared storage"),
     "state_quota": _not_on_docker("state_quota", "Docker's managers do not limit their state"),
     "task_commands": _not_on_docker("task.run()", "use `docker exec` on the task's node"),
     "volumes": _not_on_docker("volumes", "use `docker volume` on the node"),

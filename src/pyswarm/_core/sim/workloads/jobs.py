@@ -95,6 +95,7 @@ class JobsWorkload(Workload):
             restart_delay=rng.choice((0.2, 3.0)),
             restart_max_attempts=rng.below(3),
             retry_exit_codes=rng.choice((None, None, [], [75])),
+            result_limit=None if is_global else rng.choice((None, 64)),
             **rng.choice(({}, {}, lifetimes[0], *lifetimes)),
         )
 

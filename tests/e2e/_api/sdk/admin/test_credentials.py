@@ -110,6 +110,7 @@ ANY_GRANT = """
 MONITOR = """
     cluster._health cluster.explain cluster.status node.refresh node.tasks nodes.get nodes.list
     service.explain service.logs service.refresh service.running service.tasks services.get
+    service._results
     services.list task.explain task.logs task.refresh tasks.get tasks.list tasks.running
 """
 KINDS_OF_GRANTS = {
