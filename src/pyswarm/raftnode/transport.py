@@ -23,6 +23,7 @@ take a second connection.
 from __future__ import annotations
 
 import contextlib
+import logging
 import select
 import socket
 import ssl
@@ -140,8 +141,11 @@ class MemoryTransport:
                 loop.soon(lambda: receive(frames))
 
         if self._address in self._hub:
-            hint = "this works only in memory; a TcpTransport raises OSError"
-            log_event(self._address, "transport.address_in_use", "warning", {"hint": hint})
+            logging.getLogger("pyswarm").warning(
+                "A MemoryTransport takes the address %s, which is in use. This works only in "
+                "memory; a TcpTransport raises OSError",
+                self._address,
+            )
         self._hub[self._address] = deliver
         task_status.started()
         try:

@@ -321,7 +321,7 @@ async def restart_properly(directory):
         (open_twice, "opened while it is open"),
         (use_two_identities, "second log"),
         (write_before_load, "before its load"),
-        (share_an_address, "address_in_use"),
+        (share_an_address, "is in use"),
         (restart_properly, None),
     ],
 )
