@@ -62,6 +62,18 @@ def test_a_migration_is_placed_first_and_then_frees_its_room(load):
         p.assert_placed(fleet.lose("a"), "migrate", on="a")
 
 
+def test_an_assertion_that_names_a_migration_checks_it(load):
+    stack = STACK.replace("[db]\n    deploy: {", "[db]\n    deploy: {mode: replicated-job, ")
+    stack = stack.replace("-job, ", "-job, restart_policy: {condition: on-failure}, ")
+    load(stack, WEB=2).assert_survives(services=["migrate", "web"])
+    fleet = load(stack.replace("-job, ", "-job, placement: {constraints: [node.hostname==a]}, "))
+    fleet.assert_survives()
+    for each in fleet, fleet.scale("web", 3):
+        for names in "migrate", ["web", "migrate"]:
+            with pytest.raises(AssertionError, match="after the loss of a, migrate lacks 1"):
+                each.assert_survives(services=names)
+
+
 def test_a_migration_that_finds_no_room_never_ends(load):
     with pytest.raises(AssertionError, match="without any loss, migrate lacks 1"):
         load(MIGRATE=3).assert_survives()
