@@ -14,12 +14,12 @@ from pyswarm.model.faults import (
     fault_subjects,
     reported_faults,
 )
-from pyswarm.model.objects import PROBLEM_LABEL, Node, NodeDescription
+from pyswarm.model.objects import PROBLEM_LABEL, FailedStart, Node, NodeDescription
 from pyswarm.model.specs import TaskSpec
 from pyswarm.model.strings import abridged
 
 SERVICES_MIN = 2  # the trouble of one service may be its own, even if no mark says so
-NEEDS = "needs "  # the prefix of :func:`needs_of_run`
+NEEDS = "needs "  # begins the `program` of a failure for which the node is not to blame
 
 REJECTABLE = (
     *("image", "user", "groups", "dir", "mounts", "hostname", "hosts", "read_only", "tty"),
@@ -53,11 +53,17 @@ def disk_fault(description: NodeDescription | None) -> str:
     return faults.get("disk") or faults.get(DISK_FULL, "")
 
 
+def blamed_failures(node: Node) -> list[FailedStart]:
+    """Return the failed starts that count against a node."""
+    proven = (failure for failure in node.failed_starts if failure.starts_elsewhere)
+    return [failure for failure in proven if not failure.program.startswith(NEEDS)]
+
+
 def observed_sickness(node: Node) -> str:
     """Describe the failed starts that make a node sick, or return ""."""
     if not node.failed_starts:
         return ""
-    blamed = [failure for failure in node.failed_starts if failure.starts_elsewhere]
+    blamed = blamed_failures(node)
     if len(blamed) < SERVICES_MIN:
         return ""
     names = abridged([failure.service for failure in blamed])

@@ -30,7 +30,7 @@ class SickNodesComeLast:
             return
         nodes = [change for change in commit.changes if change.kind == "node" and change.new]
         for failure in (failure for change in nodes for failure in change.new.failed_starts):
-            may_blame = failure.starts_elsewhere or not failure.program.startswith(NEEDS)
+            may_blame = not failure.program.startswith(NEEDS)
             if may_blame and failure.error.startswith((NO_IMAGE, "task: non-zero exit")):
                 yield Violation("sick nodes", f"a node is blamed for: {failure.error}")
         if any(change.because.code == "failed-starts" for change in nodes):

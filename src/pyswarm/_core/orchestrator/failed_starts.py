@@ -4,8 +4,8 @@ The tasks themselves cannot show that, because those of ``run`` and ``call`` are
 A failure counts against its node only when another node starts such a task. A node's records end
 when it starts any task, when it returns or its disk recovers, or after five minutes.
 
-A failure that the task's spec explains never counts. It is recorded only for a run, so that equal
-runs go elsewhere, and the starts of other programs do not end that record.
+A failure that the task's spec explains never counts. It is recorded only for a run or a replicated
+job, so that equal tasks go elsewhere, and the starts of other programs do not end that record.
 
 A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
 A sick node gets no task whose start could clear it, so the services that have made it sick must
@@ -26,7 +26,7 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import DEFAULT_POLICY, may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.backoff import DRIVER_ERROR, ended_by_itself
-from pyswarm.model.format_gates import SICKNESS_FORMAT, SPEC_ERRORS_FORMAT
+from pyswarm.model.format_gates import NEEDS_OF_JOBS_FORMAT, SICKNESS_FORMAT, SPEC_ERRORS_FORMAT
 from pyswarm.model.label_settings import may_retry
 from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
@@ -34,6 +34,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.sickness import (
     NEEDS,
     SERVICES_MIN,
+    blamed_failures,
     disk_fault,
     needs_of_run,
     observed_sickness,
@@ -98,9 +99,13 @@ class FailedStarts:
             elif not tx.has_swarm or tx.format < SICKNESS_FORMAT:
                 return
             elif not is_explained:
-                self._on_failure(tx, node, task)
-            elif KEEP_OUTPUT in task.service_labels and not re.match(DRIVER_ERROR, task.err):
+                self._on_failure(tx, node, task, _program_of(task))
+            elif re.match(DRIVER_ERROR, task.err):
+                return  # the leader has asked the driver
+            elif KEEP_OUTPUT in task.service_labels:
                 self._on_unmet_need(tx, node, task)
+            elif task.is_in_replicated_job and tx.format >= NEEDS_OF_JOBS_FORMAT:
+                self._on_failure(tx, node, task, _needs_of(task))
 
     def _on_unmet_need(self, tx: Transaction, node: Node, task: Task) -> None:
         needs, error = needs_of_run(task.spec), truncated(task.err, ERROR_CHARACTERS_MAX)
@@ -125,7 +130,9 @@ class FailedStarts:
             for shared in dict.fromkeys(f.program for f in node.failed_starts if f not in kept):
                 for other in self._unproven_nodes(tx, shared):
                     self._write(tx, other, [f for f in other.failed_starts if f.program != shared])
-        self._set_proven(tx, self._unproven_nodes(tx, program), program, True)
+        is_run = KEEP_OUTPUT in task.service_labels
+        for proven in (program,) if is_run else (program, _needs_of(task)):
+            self._set_proven(tx, self._unproven_nodes(tx, proven), proven, True)
 
     def _unproven_nodes(self, view: Reader, program: str) -> Iterable[Node]:
         return filter(None, map(view.node, sorted(self._unproven.get(program, ()))))
@@ -138,8 +145,8 @@ class FailedStarts:
             ]
             self._write(tx, node, records)
 
-    def _on_failure(self, tx: Transaction, node: Node, task: Task) -> None:
-        name, program, since = task.service_name, _program_of(task), tx.now - RECENT_S
+    def _on_failure(self, tx: Transaction, node: Node, task: Task, program: str) -> None:
+        name, since = task.service_name, tx.now - RECENT_S
         alike = [record for record in node.failed_starts if record.program == program]
         if is_queued := task.is_in_replicated_job and KEEP_OUTPUT not in task.service_labels:
             name += f".{task.slot}"  # like runs, each of these is a piece of work that can be lost
@@ -149,7 +156,7 @@ class FailedStarts:
         proven = [record.program for record in node.failed_starts if record.starts_elsewhere]
         is_proven = (
             program in proven
-            or PROBATION in proven
+            or (PROBATION in proven and not program.startswith(NEEDS))
             or (program not in self._unproven and _starts_elsewhere(tx, task, since))
         )
         if is_queued and not is_proven:
@@ -209,7 +216,7 @@ def _most_important(records: list[FailedStart], count: int = RECORDS_MAX) -> lis
 
 
 def _is_other_need(record: FailedStart, started: Task) -> bool:
-    return record.program.startswith(NEEDS) and record.program != needs_of_run(started.spec)
+    return record.program.startswith(NEEDS) and record.program != _needs_of(started)
 
 
 def _is_excused(task: Task, node: Node) -> bool:
@@ -233,7 +240,7 @@ def _excused(node: Node) -> tuple[str, ...]:
     """Return the sources of the failures for which a node is sick, or was before its probation."""
     sources = [source for record in node.failed_starts for source in record.excused]
     if observed_sickness(node):
-        blamed = (one.program for one in node.failed_starts if one.starts_elsewhere)
+        blamed = (one.program for one in blamed_failures(node))
         sources += (_source_of(program) for program in blamed if program != PROBATION)
     return tuple(dict.fromkeys(sources))
 
@@ -274,6 +281,11 @@ def _starts_elsewhere(view: Reader, task: Task, since: float) -> bool:
 def _program_of(task: Task) -> str:
     is_run = KEEP_OUTPUT in task.service_labels
     return program_of_run(task.spec) if is_run else f"{task.service_id} {task.spec_version}"
+
+
+def _needs_of(task: Task) -> str:
+    is_run = KEEP_OUTPUT in task.service_labels
+    return needs_of_run(task.spec) if is_run else NEEDS + _program_of(task)
 
 
 def _may_be_repaired(old: Node, new: Node) -> bool:

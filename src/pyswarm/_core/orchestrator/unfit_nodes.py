@@ -1,0 +1,56 @@
+"""Keeps a job's queue away from the nodes that lack something that it needs, such as a mount.
+
+Such a node rejects each task at once, so it always has room, and would use up the whole queue. It
+is not sick, since it can run other work. The scheduler is therefore shown the job's waiting tasks
+with a constraint against that node, for as long as the node's records of them last.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from pyswarm.model.objects import Node, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.sickness import NEEDS, SERVICES_MIN
+from pyswarm.model.states import TaskState
+
+SpecKey = tuple[str, int]  # a service's id, and a version of its spec
+
+
+class UnfitNodes:
+    """The nodes that have failed to start several tasks of a job that starts elsewhere."""
+
+    def __init__(self) -> None:
+        self.by_spec: dict[SpecKey, list[str]] = {}
+
+    def update(self, old: Node | None, new: Node | None) -> list[str]:
+        """Note a node's change, and return the ids of the jobs that it concerns."""
+        before, after = _rejected_specs(old), _rejected_specs(new)
+        changed = [key for key in (*before, *after) if (key in before) != (key in after)]
+        for key in changed:
+            others = [id for id in self.by_spec.pop(key, ()) if old is None or id != old.id]
+            if nodes := [*others, new.id] if new is not None and key in after else others:
+                self.by_spec[key] = sorted(dict.fromkeys(nodes))
+        return [service_id for service_id, _ in changed]
+
+    def constrained(self, task: Task) -> Task:
+        """Return a task as the scheduler should see it."""
+        nodes = self.by_spec.get((task.service_id, task.spec_version))
+        if not nodes or task.state is not TaskState.PENDING or task.node_id:
+            return task
+        placement = task.spec.placement
+        added = (f"node.id!={id}" for id in nodes)
+        constraints = tuple(dict.fromkeys((*placement.constraints, *added)))
+        spec = replace(task.spec, placement=replace(placement, constraints=constraints))
+        return replace(task, spec=spec)
+
+
+def _rejected_specs(node: Node | None) -> list[SpecKey]:
+    if node is None or not node.failed_starts:
+        return []
+    proven = Counter(record.program for record in node.failed_starts if record.starts_elsewhere)
+    return [
+        (program.split()[1], int(program.split()[2]))
+        for program, count in proven.items()
+        if program.startswith(NEEDS) and count >= SERVICES_MIN
+    ]

@@ -1,0 +1,117 @@
+"""Every kind of work avoids a node on which it keeps failing to start, whatever the reason."""
+
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from pyswarm import CallableExecutor, Failed, TaskState
+from pyswarm.errors import FailedPrecondition, TaskFailed, TaskRejected
+from pyswarm.testing import LocalSwarm
+
+BAD, PIECES = "node-1", 30
+OWN_FAULT = "read-only disk"
+REASONS = {
+    OWN_FAULT: partial(TaskRejected, "cannot create the task's files: Read-only file system"),
+    "mount": partial(TaskRejected, "no such directory", details={"cause": "spec"}),
+    "port": partial(TaskFailed, "port is already allocated", details={"cause": "spec"}),
+    "image": partial(TaskRejected, "No such image: work"),
+    "pull": partial(TaskRejected, "cannot pull image work: no route to host"),
+    "executable": partial(TaskFailed, "exec: x: not found", exit_code=127),
+}
+
+
+async def work(task):
+    await trio.sleep(1e6 if task.task.service_name == "web" else 3)
+
+
+async def service(cluster):
+    web = await cluster.services.create("web", image="work", replicas=3)
+    await trio.sleep(200)
+    assert len(await web.running()) == 3
+
+
+async def job(cluster):
+    options = {"mode": "replicated-job", "restart_condition": "none", "max_concurrent": 3}
+    await cluster.services.create("job", image="work", replicas=PIECES, **options)
+    await trio.sleep(60)
+
+
+async def job_that_fills_the_nodes(cluster):
+    options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
+    await cluster.services.create("job", image="work", replicas=PIECES, **options)
+    await trio.sleep(60)
+
+
+async def runs(cluster):
+    for number in range(PIECES):
+        with suppress(FailedPrecondition):
+            await cluster.run(["x", str(number)], image="work")
+
+
+async def runs_beside_other_work(cluster):
+    for _ in range(2):
+        await runs(cluster)
+        await cluster.run(["x"], image="other", constraints=[f"node.hostname=={BAD}"])
+
+
+@pytest.mark.parametrize("reason", REASONS)
+@pytest.mark.parametrize(
+    ("load", "most"),
+    [(service, 7), (job, 7), (job_that_fills_the_nodes, 7), (runs, 2), (runs_beside_other_work, 4)],
+)
+async def test_work_avoids_a_bad_node_which_is_blamed_only_for_its_own_faults(load, most, reason):
+    failures = []
+
+    def executor(name):
+        class Executor(CallableExecutor):
+            async def prepare(self, task):
+                if name == BAD and task.container.image == "work":
+                    failures.append(task.id)
+                    raise REASONS[reason]()
+                await super().prepare(task)
+
+        return Executor({"work": work, "other": work}, own_thread=False, cpus=2)
+
+    async with LocalSwarm(1, 2, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        await load(swarm[BAD])
+        problems = [problem.code for problem in (await swarm[BAD].health()).problems]
+    assert 0 < len(failures) <= most, len(failures)
+    assert reason == OWN_FAULT or "node-sick" not in problems
+
+
+async def test_a_wait_outlasts_a_queue_that_avoids_a_node():
+    def executor(name):
+        images = {} if name == BAD else {"work": work}
+        return CallableExecutor(images, own_thread=False, cpus=2)
+
+    options = {"mode": "replicated-job", "reserve_cpu": 1}
+    async with LocalSwarm(1, 2, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        queue = await swarm[BAD].services.create("job", image="work", replicas=PIECES, **options)
+        await queue.wait_converged(check=True, timeout=60)
+
+
+@pytest.mark.parametrize("bad_nodes", [1, 2, 3])
+async def test_a_queue_ends_soon_however_many_nodes_lack_its_mount(bad_nodes):
+    def executor(name):
+        class Executor(CallableExecutor):
+            async def prepare(self, task):
+                if name <= f"node-{bad_nodes}" and task.container.image == "work":
+                    raise REASONS["mount"]()
+                await super().prepare(task)
+
+        return Executor({"work": work, "other": work}, own_thread=False, cpus=2)
+
+    options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
+    async with LocalSwarm(1, 2, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        cluster = swarm[BAD]
+        queue = await cluster.services.create("job", image="work", replicas=PIECES, **options)
+        await trio.sleep(2)
+        assert (await cluster.run(["x"], image="other", reserve_cpu=1, timeout=4)).node == BAD
+        assert isinstance(await queue.wait_converged(timeout=60), Failed)
+        await trio.sleep(60)
+        tasks = await queue.tasks()
+    assert len(tasks) == PIECES and all(task.state > TaskState.RUNNING for task in tasks)
+    assert not any(task.spec.placement.constraints for task in tasks)
+    assert sum(bool(task.err) for task in tasks) <= (4 * bad_nodes if bad_nodes < 3 else PIECES)
