@@ -153,6 +153,7 @@ STDLIB_EXCEPTIONS = {
     ("errors", "pyswarm"): "for annotations only: an error carries the outcome of a wait",
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",
+    ("secretstore", "logging"): "Sealer(None) is usually a mistake, but has always been accepted",
     ("node", "inspect"): "whether an admission function is a coroutine function",
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",

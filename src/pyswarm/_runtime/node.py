@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import trio
@@ -66,6 +66,7 @@ from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.dataplane.rootless import NodeNetworks
 from pyswarm._io.dataplane.task_names import TaskNames
 from pyswarm._io.ioutil.clock import LagMonitor, SystemClock, simulated_clock
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.host.disk_space import DiskSpace
 from pyswarm._io.ioutil.host.memory import release_free_memory
 from pyswarm._io.ioutil.host.temporary import has_temporary_directory
@@ -83,14 +84,19 @@ from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.node_messages import NodeMessages
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
-from pyswarm.errors import Compacted
+from pyswarm.errors import Compacted, TemporaryFailure
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
+from pyswarm.executors.guard import HANG_S, is_custom
 from pyswarm.model import Sealed
 from pyswarm.model.limits import LIMIT_REACHED
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
 from pyswarm.storage.protocol import SyncTimes
+
+TAKE_UP_PAUSES_S = (1.0, 2.0, 4.0, 8.0)
+"""The pauses before a custom executor's ``take_up`` is repeated. They end, because the caller waits
+for the node's start."""
 
 GONE_REASONS, CRASHED = ("left", "removed"), "crashed"
 """Values of ``Halted.reason``. ``GONE_REASONS`` mean that the node has left the swarm permanently,
@@ -453,7 +459,7 @@ class RunningNode:
                     task_status.started()
                     await self.driver.run()
                     if self.halted is not None and self.halted.reason in GONE_REASONS:
-                        await self._hand_over_tasks(executor, is_lasting=False)
+                        await self._clean_up_after_leaving(bridge)
                     if self.passes_executor_on and self.machine.disk_refusal:
                         bridge.tasks_to_release = [id for id, _ in self.machine.agent.tasks()]
         finally:
@@ -467,7 +473,29 @@ class RunningNode:
         this node."""
         if isinstance(executor, OutlivesNodes):
             tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
+            for pause in TAKE_UP_PAUSES_S if is_custom(executor) else ():
+                with suppress(TemporaryFailure):
+                    await executor.take_up(self.machine.node_id, tasks, is_lasting=is_lasting)
+                    return
+                await trio.sleep(pause)
             await executor.take_up(self.machine.node_id, tasks, is_lasting=is_lasting)
+
+    async def _clean_up_after_leaving(self, bridge: ExecutorBridge) -> None:
+        """Have the tasks removed, since no later run of this node will do so."""
+        executor = bridge.executor
+        # `leave()` has returned, so the block may be ending. It waits for a limited time.
+        scope = trio.CancelScope(shield=is_custom(executor))
+
+        async def end_shield() -> None:
+            await trio.sleep(HANG_S)
+            scope.shield = False
+
+        if isinstance(executor, OutlivesNodes):
+            with scope:
+                async with run_alongside(end_shield):
+                    await self._hand_over_tasks(executor, is_lasting=False)
+        elif is_custom(executor):  # the others remove them in `aclose`
+            await bridge._remove_all(task_id for task_id, _ in self.machine.agent.tasks())
 
     def end(self) -> None:
         """Cancel :meth:`run` at once, without stopping tasks cleanly."""

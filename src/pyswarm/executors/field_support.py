@@ -14,6 +14,7 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm._core.agent.abilities import DeclaresFields
+from pyswarm._core.agent.health import Prober, healthcheck_of
 from pyswarm.errors import TaskRejected
 from pyswarm.executors.blame import explained_by_spec
 from pyswarm.model.probes import is_probe
@@ -203,9 +204,22 @@ def reject_unsupported(
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
 
 
+def ignores_health_check(executor: object, container: ContainerSpec) -> bool:
+    """Return whether a health check needs ``probe``, which the executor lacks. One that runs the
+    checks itself, or rejects them, declares that in ``honours``."""
+    if healthcheck_of(container) is None or is_probe(container.healthcheck):
+        return False
+    declared = executor.honours if isinstance(executor, DeclaresFields) else {}
+    support = str(declared.get("healthcheck", Support.IGNORED))
+    return support == Support.IGNORED.value and not isinstance(executor, Prober | None)
+
+
 def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
     """Yield a warning for each way in which ``executor`` will not run the service as specified."""
     container = spec.task.container
+    prefix, who = f"service {spec.name}:", f"this node's {type(executor).__name__}"
+    if container is not None and ignores_health_check(executor, container):
+        yield f"{prefix} {who} has no probe(), so it ignores the health check"
     if container is None or not isinstance(executor, DeclaresFields):
         return
     if is_probe(container.healthcheck):  # the node runs it, and the executor never sees it
@@ -214,7 +228,6 @@ def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
     table = {name: str(declared.get(name)) for name in (*names(), "healthcheck.start_interval")}
     rejected = [name for name in table if table[name] == Support.REJECTED.value]
     ignored = [name for name in table if table[name] == Support.IGNORED.value]
-    prefix, who = f"service {spec.name}:", f"this node's {type(executor).__name__}"
     if requested := [name for name in rejected if is_requested(container, name)]:
         yield f"{prefix} {who} rejects tasks that set {', '.join(requested)}; {SEE_TABLE}"
     enforced: Container[str] = getattr(executor, "_cgroup_fields", ())  # possible without root

@@ -8,12 +8,13 @@ A task is *stuck* while a call for it hangs, or is repeated in vain although the
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from math import inf
 from typing import Protocol
 
 import trio
 
+from pyswarm._base.backoff import backoff
 from pyswarm._core.agent import Executor, Exited, Started, TaskContext
 from pyswarm._core.agent.abilities import ReportsOutages
 from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
@@ -31,6 +32,17 @@ STOPS = ("shutdown", "terminate", "remove")
 
 HANG_S = 20.0
 """A call that should be brief is reported after this time, but it may still finish."""
+
+SHUTDOWN_SLACK_S = 5.0  # ``terminate`` replaces a ``shutdown`` that overruns by this much
+
+GIVE_UP_S = 300.0
+"""A custom executor's ``terminate`` or ``remove`` is cancelled and repeated after this time. The
+limit then doubles, so that a call that is only slow gets to its end."""
+
+
+def is_custom(executor: object) -> bool:
+    """Return whether an executor's class is the application's own."""
+    return not type(executor).__module__.startswith("pyswarm.")
 
 
 def may_give_up_start(task: Task) -> bool:
@@ -71,14 +83,15 @@ class ExecutorGuard:
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
         self._reports_outages = isinstance(executor, ReportsOutages)
-        self._is_plugin = not type(executor).__module__.startswith("pyswarm.")
+        self.is_custom: bool = is_custom(executor)
         self.faults: Faults | None = None
         self.task_faults: Faults | None = None
         self.names: dict[str, str] = {}  # by task id, until the task is removed
         self._pids: dict[str, int] = {}
+        self._timeouts: dict[str, int] = {}  # by task id; see ``GIVE_UP_S``
 
     async def prepare(self, task: TaskContext) -> None:
-        may_pull = self._is_plugin or self._reports_outages  # an image can have any size
+        may_pull = self.is_custom or self._reports_outages  # an image can have any size
         with self._watch("prepare", inf if may_pull else START_TIMEOUT_S, task.id):
             await self._executor.prepare(task)
 
@@ -118,24 +131,46 @@ class ExecutorGuard:
         with self._watch("shutdown", inf, task_id):  # the bridge limits its time
             await self._executor.shutdown(task_id)
 
+    async def stop(self, task_id: str, limit_s: float) -> None:
+        """Shut a task down, and terminate it if that takes more than ``limit_s`` or fails
+        temporarily."""
+        await self.send_stop_signal(task_id)  # a slow engine must not use up the period
+        try:
+            with trio.fail_after(limit_s):
+                await self.shutdown(task_id)
+        except (trio.TooSlowError, TemporaryFailure) as error:
+            if isinstance(error, TemporaryFailure) and self._reports_outages:
+                raise  # the stop is repeated, and has its grace period after the outage
+            await self.terminate(task_id)
+
     async def terminate(self, task_id: str) -> None:
-        with self._watch("terminate", HANG_S, task_id):
+        with self._watch("terminate", HANG_S, task_id), self._limit(task_id):
             await self._executor.terminate(task_id)
 
     async def remove(self, task_id: str) -> None:
-        with self._watch("remove", HANG_S, task_id):
+        with suppress(TaskGone), self._watch("remove", HANG_S, task_id), self._limit(task_id):
             await self._executor.remove(task_id)
-        self.names.pop(task_id, None)
-        self._pids.pop(task_id, None)
+        for table in (self.names, self._pids, self._timeouts):
+            table.pop(task_id, None)
+
+    @contextmanager
+    def _limit(self, task_id: str) -> Iterator[None]:
+        timeouts = self._timeouts.get(task_id, 0)
+        limit_s = backoff(GIVE_UP_S, inf, timeouts) if self.is_custom else inf
+        with trio.move_on_after(limit_s) as scope:
+            yield
+        if scope.cancelled_caught:
+            self._timeouts[task_id] = timeouts + 1
+            raise TemporaryFailure(f"it was cancelled after {limit_s:g} s")
 
     @contextmanager
     def _watch(self, method: str, limit_s: float, task_id: str) -> Iterator[None]:
         with self._watch_task(method, limit_s, task_id):
             is_stop = method in STOPS
-            if is_stop and not self._is_plugin:
+            if is_stop and not self.is_custom:
                 yield
                 return
-            limit_s = limit_s if self._is_plugin else inf
+            limit_s = limit_s if self.is_custom else inf
             with self._watch_executor(method, limit_s, task_id if is_stop else ""):
                 yield
 

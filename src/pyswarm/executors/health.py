@@ -32,12 +32,14 @@ from pyswarm._core.agent.health import (
 )
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import SwarmError, TaskGone
+from pyswarm.executors.field_support import ignores_health_check
 from pyswarm.executors.function import CallableExecutor
-from pyswarm.executors.guard import ExecutorGuard
+from pyswarm.executors.guard import SHUTDOWN_SLACK_S, ExecutorGuard
 from pyswarm.executors.probes import Address, NetworkProbes, OpenSocket
 from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import Healthcheck, PortConfig
+from pyswarm.model.stopping import grace_period_of
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -67,6 +69,7 @@ class HealthWatch:
         """Returns where other hosts expect a task to listen; set if the node has a routing mesh."""
         # isinstance() is slow for protocols, so it is called once and not for each task.
         self._can_probe = isinstance(executor, Prober)
+        self._has_warned = False
         self._images = executor if isinstance(executor, HasImageChecks) else None
 
     def of(self, task_id: str) -> Health | None:
@@ -98,7 +101,7 @@ class HealthWatch:
             self._network_probes.expect(task.id, expected)
         ended = await self._probe_until_decided(task.id, health, report)
         if health.state is HealthState.UNHEALTHY:
-            await self._shut_down(task.id)
+            await self._shut_down(task)
             return unhealthy_exit(health)
         return ended if ended is not None and ended.code else started
 
@@ -111,7 +114,7 @@ class HealthWatch:
         health = self._health.get(task.id) or self._track(task, healthy=True)
         if health is None:
             return await self.guard.wait(task.id)
-        async with run_alongside(partial(self._watch, task.id, health, is_stopping, report)):
+        async with run_alongside(partial(self._watch, task, health, is_stopping, report)):
             exited = await self.guard.wait(task.id)
         self.forget(task.id)
         if health.state is HealthState.UNHEALTHY and not is_stopping():
@@ -122,7 +125,13 @@ class HealthWatch:
         container = task.spec.container
         if container is not None and is_probe(container.healthcheck):
             return container.healthcheck
-        if container is None or not self._can_probe:
+        if container is None:
+            return None
+        if not self._can_probe:
+            if not self._has_warned and ignores_health_check(self._executor, container):
+                self._has_warned = True  # the service's warnings cover only a manager's executor
+                message = "%s has no probe(), so it ignores health checks such as that of task %s"
+                logger.warning(message, type(self._executor).__name__, task.name)
             return None
         if container.healthcheck is None and self._images is not None:
             image_check = self._images.image_healthcheck(container.image)
@@ -163,17 +172,17 @@ class HealthWatch:
 
     async def _watch(
         self,
-        task_id: str,
+        task: Task,
         health: Health,
         is_stopping: Callable[[], bool],
         report: Callable[[], None],
     ) -> None:
         while health.state is HealthState.HEALTHY:
-            await self._probe(task_id, health)
+            await self._probe(task.id, health)
             if is_stopping():
                 return
         report()
-        await self._shut_down(task_id)
+        await self._shut_down(task)
 
     async def _probe(self, task_id: str, health: Health) -> None:
         await trio.sleep_until(health.due)
@@ -198,7 +207,7 @@ class HealthWatch:
         output = executor.probe_output(task_id) if isinstance(executor, ReportsProbeOutput) else ""
         return code, probe_failure(code, output)
 
-    async def _shut_down(self, task_id: str) -> None:
-        self.forget(task_id)
+    async def _shut_down(self, task: Task) -> None:
+        self.forget(task.id)
         with suppress(TaskGone):
-            await self.guard.shutdown(task_id)
+            await self.guard.stop(task.id, grace_period_of(task) + SHUTDOWN_SLACK_S)

@@ -210,8 +210,8 @@ class MemoryDirectory:
 
     def _set_open(self, is_open: bool) -> None:
         self.is_open, self._is_closed = is_open, not is_open
-        for part in (self.state, *self._logs.values()):
-            part._flusher.is_closed = not is_open
+        for flusher in (self.state._flusher, *(log._flusher for log in self._logs.values())):
+            flusher.is_closed = not is_open
 
     def log(self, identity: Identity) -> MemoryStorage:
         """Return the log of ``identity``, the same one in each run."""

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 import attrs
 
+from pyswarm._base.backoff import backoff
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent.events import (
@@ -57,6 +58,7 @@ from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import TaskState
 
 RETRY_SECONDS = 1.0  # delay after a temporary failure of the executor, as in Swarm
+REMOVE_RETRY_MAX_SECONDS = 15.0  # that delay doubles up to this while a removal keeps failing
 
 FILES_TIMEOUT_SECONDS = 20.0
 """How long a resumed task waits for a session to send its secrets again."""
@@ -86,6 +88,7 @@ class LocalTask:
     operation: Operation | None = None
     stop_failed: bool = False
     removing: bool = False
+    failed_removals: int = 0
     unprepared: bool = False
     successor: Task | None = None
 
@@ -431,7 +434,9 @@ class Worker:
 
     def _on_removed(self, now: float, local: LocalTask, answer: OperationDone) -> None:
         if isinstance(answer.error, TemporaryFailure):
-            self._retries.set(local.task.id, now + RETRY_SECONDS)
+            pause = backoff(RETRY_SECONDS, REMOVE_RETRY_MAX_SECONDS, local.failed_removals)
+            local.failed_removals += 1
+            self._retries.set(local.task.id, now + pause)
             return
         service_id = local.task.service_id
         del self._tasks[local.task.id], self._by_service[service_id][local.task.id]

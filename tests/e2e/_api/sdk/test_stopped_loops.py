@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from pyswarm import Cluster, Unavailable
+from pyswarm import Cluster, FailedPrecondition, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.testing import LocalSwarm
 
@@ -133,3 +133,14 @@ async def test_the_status_of_a_crashed_leader_names_no_leader():
         status = await cluster.status()
         assert not (cluster.is_leader or status.is_leader or status.leader_id or status.has_session)
         assert not any(manager.is_leader for manager in status.managers)
+
+
+def test_a_running_local_swarm_refuses_a_second_start_and_goes_on():
+    async def main():
+        async with LocalSwarm(1, 0) as swarm:
+            for start in (swarm.start, swarm.__aenter__):
+                with pytest.raises(FailedPrecondition, match="running already"):
+                    await start()
+            assert await swarm.leader()
+
+    asyncio.run(main())

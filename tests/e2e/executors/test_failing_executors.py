@@ -1,0 +1,216 @@
+"""Whatever a custom executor creates is stopped and removed, whichever of its methods fails."""
+
+from collections import Counter
+from contextlib import asynccontextmanager
+from itertools import pairwise
+from math import inf
+
+import pytest
+import trio
+
+from pyswarm.errors import NotFound, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
+from pyswarm.executors import Exited, Started, Usage
+from pyswarm.model import NodeDescription
+from pyswarm.testing import LocalSwarm
+
+pytestmark = pytest.mark.computes
+
+HANG = None
+ERRORS = [TaskFailed, TaskRejected, TaskGone, TemporaryFailure, NotFound, RuntimeError, HANG]
+CHECK = {"test": ["CMD", "true"], "interval": "5s", "retries": 1}
+
+
+class Cloud:
+    """Keeps a ledger of machines. A failing ``prepare`` or ``start`` has its effect first."""
+
+    def __init__(self, **failures):
+        self.failures = failures  # by method: the error, and how many calls raise it
+        self.machines = {}
+        self.calls = Counter()
+        self.removals = []
+        self._stopped = {}
+
+    @property
+    def running(self):
+        return list(self.machines.values()).count("running")
+
+    async def _call(self, method):
+        self.calls[method] += 1
+        error, times = self.failures.get(method, (None, 0))
+        if self.calls[method] <= times:
+            await trio.sleep(inf if error is HANG else 0)
+            raise error("the cloud's API answered 500")
+
+    def _stop(self, task_id):
+        if task_id not in self.machines:
+            raise TaskGone(task_id)
+        self.machines[task_id] = "stopped"
+        self._stopped[task_id].set()
+
+    def describe(self):
+        return NodeDescription()
+
+    async def prepare(self, task):
+        self.machines.setdefault(task.id, "created")
+        self._stopped.setdefault(task.id, trio.Event())
+        await self._call("prepare")
+
+    async def start(self, task_id):
+        self.machines[task_id] = "running"
+        await self._call("start")
+        return Started(task_id)
+
+    async def wait(self, task_id):
+        await self._call("wait")
+        await self._stopped[task_id].wait()
+        return Exited(0)
+
+    async def shutdown(self, task_id):
+        await self._call("shutdown")
+        self._stop(task_id)
+
+    async def terminate(self, task_id):
+        await self._call("terminate")
+        self._stop(task_id)
+
+    async def remove(self, task_id):
+        self.removals.append(trio.current_time())
+        await self._call("remove")
+        self.machines.pop(task_id, None)
+
+    async def logs(self, task_id, **options):
+        for line in ():
+            yield line
+
+    async def stats(self, task_id):
+        return Usage()
+
+    async def aclose(self):
+        pass
+
+
+class CheckedCloud(Cloud):
+    sick = ()
+
+    async def probe(self, task_id):
+        await self._call("probe")
+        return int(task_id in self.sick)
+
+
+@asynccontextmanager
+async def running_on(cloud, **spec):
+    async with LocalSwarm(1, 0, executor=lambda name: cloud, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        yield cluster, await cluster.services.create("web", image="vm", **spec)
+
+
+def name_of(value):
+    return "hang" if value is HANG else getattr(value, "__name__", None)
+
+
+@pytest.mark.parametrize("error", ERRORS, ids=name_of)
+@pytest.mark.parametrize(
+    "method", ["prepare", "start", "wait", "probe", "shutdown", "terminate", "remove"]
+)
+async def test_no_machine_is_left_after_a_failure(method, error):
+    if (method, error) == ("remove", TaskGone):
+        error = TimeoutError  # `TaskGone` would confirm the removal
+    cloud = CheckedCloud(**{method: (error, 1)})
+    if method == "terminate":
+        cloud.failures["shutdown"] = (TaskFailed, 1)
+    async with running_on(cloud, healthcheck=CHECK) as (_, service):
+        await trio.sleep(40)
+        assert cloud.running <= 1, "a failed task runs beside its replacement"
+        await service.remove()
+        await trio.sleep(330 if error is HANG else 30)
+        assert cloud.calls[method] and cloud.machines == {}
+
+
+@pytest.mark.parametrize("error", [one for one in ERRORS if one is not TaskGone], ids=name_of)
+async def test_an_unhealthy_task_ends_although_its_shutdown_never_works(error):
+    cloud = CheckedCloud(shutdown=(error, inf))
+    async with running_on(cloud, healthcheck=CHECK) as (_, service):
+        await service.wait_converged()
+        (first,) = cloud.sick = list(cloud.machines)
+        await trio.sleep(60)
+        assert (cloud.machines[first], cloud.running) == ("stopped", 1)
+
+
+async def test_a_wait_that_fails_during_a_stop_does_not_cut_the_grace_period():
+    stopping = trio.Event()
+
+    class Graceful(Cloud):
+        async def wait(self, task_id):
+            await stopping.wait()
+            raise TaskFailed("the cloud's API answered 500")
+
+        async def shutdown(self, task_id):
+            stopping.set()
+            await trio.sleep(5)
+            await super().shutdown(task_id)
+
+    async with running_on(cloud := Graceful()) as (_, service):
+        await service.wait_converged()
+        await service.remove()
+        await trio.sleep(30)
+        assert (cloud.machines, cloud.calls["terminate"]) == ({}, 0)
+
+
+async def test_a_removal_that_keeps_failing_backs_off_and_is_reported():
+    cloud = Cloud(remove=(TaskFailed, inf))
+    async with running_on(cloud) as (cluster, service):
+        await service.wait_converged()
+        await service.remove()
+        await trio.sleep(120)
+        pauses = [round(later - earlier) for earlier, later in pairwise(cloud.removals)]
+        assert pauses[:6] == [1, 2, 4, 8, 15, 15]
+        assert "remove() failed" in str((await cluster.health()).problems)
+        cloud.failures.clear()
+        await trio.sleep(60)
+        assert not cloud.machines and not (await cluster.health()).problems
+
+
+async def test_a_removal_that_is_only_slow_gets_to_its_end():
+    class Slow(Cloud):
+        async def remove(self, task_id):
+            await trio.sleep(400)
+            await super().remove(task_id)
+
+    async with running_on(cloud := Slow()) as (_, service):
+        await service.wait_converged()
+        await service.remove()
+        await trio.sleep(720)
+        assert not cloud.machines
+
+
+@pytest.mark.parametrize(("error", "is_left"), [(TaskFailed, False), (HANG, True)])
+async def test_a_node_that_leaves_removes_its_tasks_or_names_them(caplog, error, is_left):
+    async with running_on(cloud := Cloud(remove=(error, 1))) as (cluster, service):
+        await service.wait_converged()
+        await cluster.leave(force=True)
+    assert bool(cloud.machines) == ("were not removed" in caplog.text) == is_left
+
+
+async def test_take_up_is_repeated_after_a_temporary_failure_also_when_the_node_leaves():
+    class Lasting(Cloud):
+        async def take_up(self, node_id, tasks, *, is_lasting):
+            await self._call("take_up")
+            self.machines = {id: self.machines[id] for id in tasks}
+
+    async with running_on(cloud := Lasting(take_up=(TemporaryFailure, 2))) as (cluster, service):
+        await service.wait_converged()
+        cloud.calls.clear()
+        await cluster.leave(force=True)
+    assert (cloud.calls["take_up"], cloud.machines) == (3, {})
+
+
+class SelfCheckingCloud(Cloud):
+    honours = {"healthcheck": "honoured"}  # noqa: RUF012
+
+
+@pytest.mark.parametrize("kind", [Cloud, CheckedCloud, SelfCheckingCloud])
+async def test_only_a_health_check_that_cannot_run_gets_a_warning(caplog, kind):
+    async with running_on(kind(), healthcheck=CHECK) as (_, service):
+        assert ("has no probe()" in str(service.warnings)) == (kind is Cloud)
+        await service.wait_converged()
+    assert ("ignores health checks" in caplog.text) == (kind is Cloud)
