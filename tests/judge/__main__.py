@@ -6,6 +6,7 @@ import sys
 from collections import Counter
 
 from judge.findings import STATED_LIMITS
+from judge.histories import FILTERS
 from judge.running import MODES, history_of, run, shrink
 
 
@@ -17,11 +18,12 @@ def main():
     parser.add_argument(
         "--shrink", action="store_true", help="print a short history for each failure"
     )
+    parser.add_argument("--filter", choices=FILTERS, help="give every history this custom rule")
     args = parser.parse_args()
     logging.disable(logging.CRITICAL)
     counts, findings = Counter(), Counter()
     for seed in range(args.first, args.first + args.count):
-        judge = run(args.mode, history := history_of(args.mode, seed))
+        judge = run(args.mode, history := history_of(args.mode, seed, args.filter))
         counts += judge.counts
         for kind, text in judge.found.items():
             findings[kind] += 1

@@ -5,7 +5,7 @@ from collections import Counter
 import attrs
 
 from judge.rules import is_placed, is_wanted, only
-from pyswarm.model import TaskState
+from pyswarm.model import TaskOrigin, TaskState
 
 FINDINGS = {
     "rule": "A task was placed against a filter, or a node or a GPU is overcommitted.",
@@ -13,12 +13,13 @@ FINDINGS = {
     "no-preempt": "At rest, it waits although it would fit without tasks of lower priority.",
     "deadlock": "Waiting for a service to end holds back one that has run, or lasts too long.",
     "idle": "A reservation blocks CPUs or memory that it will inherit with a GPU.",
+    "hoards": "The waiting tasks have reserved more room than a limit lets them use together.",
     "partial": "At rest, a gang runs incomplete.",
     "order": "A new job started before an equal, older one.",
     "victim": "A task was preempted for one that did not start, or that is not above it.",
     "victim-returns": "A victim is back on its node, so its room was not needed.",
     "victim-diverted": "A victim's room went to an earlier task in a way that the manual lists.",
-    "budget": "Preemption exceeded a budget for a task that had waited, or had another choice.",
+    "budget": "Preemption exceeded a budget for a new task that had waited, or had another choice.",
     "starved": "A task that needs only jobs to end was overtaken for many generations of jobs.",
     "rebuilt": "At rest, an election or a new scheduler starts or stops a task.",
     "explain": "An explanation accepts or rejects the wrong nodes.",
@@ -123,7 +124,8 @@ class Judge:
         def stays(task):
             return world.need(task).budget or not world.may_preempt(world.needs[name], task)
 
-        if winners and all(task.id in self._waiting_before for task in winners):
+        is_lost = any(task.origin is TaskOrigin.RESTARTED for task in winners)
+        if winners and not is_lost and all(task.id in self._waiting_before for task in winners):
             self.report("budget", f"{show(victim)} was stopped for {name}, which had waited")
         elif winners and world.all_fit(
             winners, world.with_reserved(winners, only(world.layout(), stays))
@@ -139,11 +141,20 @@ class Judge:
         for unit in self.world.units():
             self._check_waiting(unit, is_late)
             self._check_gang(unit)
+        self._check_reserved()
         for victim in self.victims if self.changes == 1 else ():
             self._check_victim(victim)
         self.victims, self._diverted, self.changes = [], [], 0
         self._active_before = self.world.active()
         self._waiting_before = [task.id for task in self.world.waiting()]
+
+    def _check_reserved(self):
+        world = self.world
+        layout = {id: [] for id in world.machines}
+        for task in (task for task in world.waiting() if task.reserved_on in layout):
+            if world.exceeds_limit(task, task.reserved_on, layout):
+                self.report("hoards", f"{show(task)} has a reservation")
+            layout[task.reserved_on].append(task)
 
     def _check_waiting(self, unit, is_late):
         world, text = self.world, f"{show(unit[0])} waits"
@@ -178,7 +189,7 @@ class Judge:
         def counts(owner):
             return world.need(owner).avoids or not world.inherits_everything(owner)
 
-        has_other_rules = need.gpus or need.port or need.avoids or world.custom_rule
+        has_other_rules = need.gpus or need.port or need.avoids or world.filter
         return not has_other_rules and world.all_fit(
             unit, world.with_reserved(unit, actual, counts)
         )
@@ -215,7 +226,7 @@ class Judge:
             t for t in world.waiting() if t.reserved_on == node_id and t.service_name != winner
         )
         has_rival = any(world.need(task).priority >= priority for task in rivals)
-        return bool(world.custom_rule) and has_job and has_rival
+        return bool(world.filter) and has_job and has_rival
 
     def check_explanation(self, task, explanation):
         self.counts["explanations"] += 1
@@ -225,7 +236,7 @@ class Judge:
         set_aside |= {other.kept_room.node_id for other in world.tasks.values() if other.kept_room}
         for id in (id for id in layout if task.node_id in ("", id)):
             name, rule = world.machines[id].name, world.refusal(task, id, layout)
-            may_be_rejected = rule or id in set_aside or need.per_zone
+            may_be_rejected = rule or id in set_aside or need.per_zone or world.needs_licence(task)
             if not may_be_rejected if name in rejected else rule:
                 self.report("explain", f"{show(task)} on {name}: expected {rule!r}\n{explanation}")
         if explanation.ranking and not need.is_gang:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import attrs
 
+from judge.twins import TWINNED, TWINS, licensed
 from pyswarm.model import TaskState
 from pyswarm.scheduler import ready_node
 
@@ -75,7 +76,12 @@ class Need:
     def __repr__(self):
         return f"Need({', '.join(f'{key}={value!r}' for key, value in self.settings().items())})"
 
-    def keywords(self):
+    def keywords(self, filter=""):
+        if filter == "twins":  # the custom filters read these rules from labels
+            labels = {name: str(getattr(self, name)) for name in TWINNED if getattr(self, name)}
+            rest = attrs.evolve(self, **{name: getattr(Need(), name) for name in labels})
+            if not self.is_global:  # a filter does not keep a global service from having a task
+                return rest.keywords() | {"labels": {"team": self.team, **labels}}
         rules = {
             "node.labels.zone==": self.zone,
             "services==": self.beside,
@@ -111,29 +117,33 @@ class Need:
 
 
 class CustomFilter(NamedTuple):
-    plugin: Callable
-    rule: Callable  # the same, as the judge states it
+    plugins: list[Callable]
+    rule: Callable | None  # the same, if the judge states it as a rule about one node
 
 
 FILTERS = {
     "label": CustomFilter(
-        lambda node, group: node.labels.get("zone") != "b" or group.service_labels["team"] == "x",
+        [lambda node, group: node.labels.get("zone") != "b" or group.service_labels["team"] == "x"],
         lambda machine, need, others: machine.zone != "b" or need.team == "x",
     ),
     "load": CustomFilter(
-        lambda node, group: len(node.tasks) < 3,
+        [lambda node, group: len(node.tasks) < 3],
         lambda machine, need, others: len(others) < 3,
     ),
     "beside": CustomFilter(
-        lambda node, group: (
-            group.service_labels["team"] == "x"
-            or any(task.service_name == "s0" for task in node.tasks.values())
-        ),
+        [
+            lambda node, group: (
+                group.service_labels["team"] == "x"
+                or any(task.service_name == "s0" for task in node.tasks.values())
+            )
+        ],
         lambda machine, need, others: (
             need.team == "x"
             or any(task.service_name == "s0" and task.state > TaskState.PENDING for task in others)
         ),
     ),
+    "twins": CustomFilter(TWINS, None),
+    "licences": CustomFilter([licensed], None),
 }
 
 
@@ -146,7 +156,7 @@ class History:
 
     @property
     def plugins(self):
-        filters = [FILTERS[self.filter].plugin] if self.filter else []
+        filters = FILTERS[self.filter].plugins if self.filter else []
         return {"strategy": self.strategy, "filters": filters}
 
 

@@ -15,7 +15,7 @@ class Player:
 
     def __init__(self, history):
         self.history = history
-        self.world = World(FILTERS[history.filter].rule if history.filter else None)
+        self.world = World(history.filter, FILTERS[history.filter].rule if history.filter else None)
         self.judge, self.existing = Judge(self.world), set()
 
     async def play(self):

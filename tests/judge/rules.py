@@ -7,6 +7,7 @@ from collections import Counter
 
 import attrs
 
+from judge.twins import LICENCES
 from pyswarm.model import TaskState
 
 
@@ -29,7 +30,8 @@ def only(layout, stays):
 class World:
     """What the judge knows of a cluster."""
 
-    def __init__(self, custom_rule):
+    def __init__(self, filter, custom_rule):
+        self.filter = filter
         self.custom_rule = custom_rule
         self.machines = {}  # by node id
         self.needs = {}  # by the service's name
@@ -83,7 +85,26 @@ class World:
             return "max replicas"
         if 0 < need.per_zone <= len(self._other_slots(task, machine.zone, layout)):
             return "max replicas per label"
+        if self.needs_licence(task) and len(self._licensed(layout) - {task.id}) >= LICENCES:
+            return "licences"
         return "custom" if self.custom_rule and not self.custom_rule(machine, need, others) else ""
+
+    def needs_licence(self, task):
+        return self.filter == "licences" and self.need(task).team == "y"
+
+    def _licensed(self, layout):
+        return {
+            task.id
+            for id, tasks in layout.items()
+            for task in tasks
+            if self.needs_licence(task) and (is_wanted(task) or self.machines[id].state != "down")
+        }
+
+    def exceeds_limit(self, task, node_id, layout):
+        """Return whether a limit across nodes keeps a task off a node."""
+        others = self._other_slots(task, self.machines[node_id].zone, layout)
+        lacks_licence = self.needs_licence(task) and len(self._licensed(layout)) >= LICENCES
+        return lacks_licence or 0 < self.need(task).per_zone <= len(others)
 
     def gpus_suffice(self, machine, tasks):
         by_name = Counter()
@@ -216,4 +237,12 @@ class World:
             stopped[name] += theirs.replicas if theirs.is_gang else 1
             return theirs.budget and stopped[name] > self.spare_budget(name)
 
-        return self.all_fit(unit, only(layout, stays))
+        if not self.needs_licence(unit[0]):
+            return self.all_fit(unit, only(layout, stays))
+        # A task takes a licence only from a task on the node that it would use.
+        emptied = only(layout, stays)
+        return any(
+            self.all_fit([attrs.evolve(task, node_id=id) for task in unit], layout | {id: tasks})
+            for id, tasks in emptied.items()
+            if unit[0].node_id in ("", id)
+        )

@@ -12,9 +12,13 @@ from judge.swarm import Swarm
 MODES = {"standalone": Standalone, "swarm": Swarm}
 
 
-def history_of(mode, seed):
+def history_of(mode, seed, filter=None):
     has_long_queue = seed % (3 if mode == "swarm" else 8) == 0  # they are slow to judge
-    return Generator(seed, without=() if has_long_queue else ["flood"]).history()
+    generator = Generator(seed, without=() if has_long_queue else ["flood"])
+    if filter is None:
+        return generator.history()
+    generator.features |= {"filter", "per-zone"}
+    return attrs.evolve(generator.history(), filter=filter)
 
 
 def run(mode, history):

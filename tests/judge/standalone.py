@@ -46,7 +46,9 @@ class Standalone(Player):
     def _declare(self, name):
         need = self.world.needs[name]
         homes = tuple(self.world.homes.get((name, slot + 1), "") for slot in range(need.replicas))
-        self.services[name] = Service(name, service_spec(name, **need.keywords()), slot_nodes=homes)
+        self.services[name] = Service(
+            name, service_spec(name, **need.keywords(self.history.filter)), slot_nodes=homes
+        )
         self.scheduler.upsert_service(self.services[name])
 
     def _decide(self):

@@ -92,11 +92,13 @@ class Swarm(Player):
         await self.swarm.advance(seconds)
 
     async def create_service(self, name):
-        await self.cluster.services.create(name, **self.world.needs[name].keywords())
+        await self.cluster.services.create(
+            name, **self.world.needs[name].keywords(self.history.filter)
+        )
 
     async def update_service(self, name, before):
         need = self.world.needs[name]
-        keywords = need.keywords() | {"priority": need.priority}
+        keywords = need.keywords(self.history.filter) | {"priority": need.priority}
         del keywords["mode"]
         await (await self.cluster.services.get(name)).update(**keywords)
 

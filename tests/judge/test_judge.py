@@ -18,6 +18,12 @@ def test_a_scheduler_alone_keeps_the_rules(seed, offset):
     check("standalone", history_of("standalone", 8 * seed + offset))
 
 
+@pytest.mark.parametrize("filter", ["twins", "licences"])
+@pytest.mark.seeds("seed", range(2), others=pytest.mark.release)
+def test_a_custom_rule_holds_like_a_built_in_one(seed, filter):
+    check("standalone", history_of("standalone", 8 * seed + 1, filter))
+
+
 @pytest.mark.parametrize(("cpus", "victims"), [(4, 0), (5, 1)])
 def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus, victims):
     steps = (

@@ -13,6 +13,9 @@ placement preferences, such as a zone.
 A task that moves holds its resources on the old node until its successor runs, so no move relies on
 resources that another move frees. A task with data on its node never moves, and neither does a task
 on a node that keeps its tasks but takes no new ones, such as a paused or tainted node.
+
+A custom filter must accept the successor beside the old task, since both run for a while. A custom
+strategy scores the nodes as they will be after the moves, or it would move too many tasks.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import MountType, TaskState
 from pyswarm.scheduler.explain import GroupView
 from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.ranking.plugins import GuardedStrategy
 from pyswarm.scheduler.ranking.strategy import paths_of
 from pyswarm.scheduler.scheduler import Scheduler
 
@@ -74,9 +78,17 @@ def rebalance(
 
 
 def rebalance_in_steps(
-    scheduler: Scheduler, tasks: Iterable[Task], now: float, max_moves: int | None = None
+    scheduler: Scheduler,
+    tasks: Iterable[Task],
+    now: float,
+    max_moves: int | None = None,
+    blocked: dict[str, str] | None = None,
 ) -> Steps[tuple[Move, ...]]:
-    scheduler.may_evict = False
+    """``blocked`` receives why custom filters keep tasks from moving, by task id."""
+    scheduler.may_evict, blocked = False, {} if blocked is None else blocked
+    if isinstance(strategy := scheduler._plugins.strategy, GuardedStrategy):
+        strategy.ignores_stopping = True
+        scheduler.reschedule()
     movable = yield from select(
         lambda task: task.node_id in scheduler.by_id and not has_local_data(task), tasks
     )
@@ -89,7 +101,7 @@ def rebalance_in_steps(
             for group in (yield from compute(len(staying), _groups, staying.values(), criterion)):
                 order = _by_load if criterion == BY_LOAD else _by_crowding
                 for task in (yield from order(scheduler, group)):
-                    if (move := _find_move(scheduler, task, now, criterion)) is not None:
+                    if (move := _find_move(scheduler, task, now, criterion, blocked)) is not None:
                         by_service.setdefault(task.service_id, []).append(move)
                         del staying[task.id]
                     yield SERVICE_COST
@@ -158,7 +170,9 @@ def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> Steps[list[Task]]:
     return _highest_first(tasks, keys)
 
 
-def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move | None:
+def _find_move(
+    scheduler: Scheduler, task: Task, now: float, last: int, blocked: dict[str, str]
+) -> Move | None:
     """Place one task again and return its move; None if no other node is better by the criteria up
     to ``last``."""
     info = scheduler.by_id[task.node_id]
@@ -176,9 +190,19 @@ def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move 
     if not reason or criterion > last or placed is None:
         scheduler.upsert_task(task)
         return None
+    name = task.service_name or task.service_id
+    if scheduler.filters:
+        scheduler.upsert_task(task)
+        group = scheduler.group_of(replace(pending, id=f"{task.id}.moved"))
+        if (refusing := scheduler._plugins.refusing_filter(target, group)) is not None:
+            blocked[task.id] = (
+                f"{name}.{task.slot} cannot move to {target.name}, because the filter "
+                f"{refusing.name} rejects a new task there while the old one still runs"
+            )
+            return None
+        blocked.pop(task.id, None)
     scheduler.upsert_task(replace(task, desired_state=TaskState.SHUTDOWN))
     scheduler.upsert_task(replace(placed, id=f"{task.id}.moved"))
-    name = task.service_name or task.service_id
     return Move(task.id, name, task.slot, info.name, target.name, target.id, reason)
 
 

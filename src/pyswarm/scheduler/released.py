@@ -1,12 +1,17 @@
 """The members that ``Scheduler`` had up to release 1.3, when it inherited from its state.
 
 Each one forwards to the part that has it now. This list never grows. The parts call each other
-directly, so a method that a program overrides or patches is passed on to its part.
+directly, so a method that a program overrides or patches is passed on to its part. So is
+a property that computes one of the caller's settings.
+
+A pickle contains the parts, whose classes are internal. It loads only in the release that wrote it,
+whereas a dump loads in every later release.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -46,19 +51,37 @@ _METHODS = {
 """The methods that the parts call themselves, by the part that has them."""
 _PART_OF = {name: attrgetter(path) for path, names in _METHODS.items() for name in names.split()}
 _RENAMED = {"shape": "of"}
+_SETTINGS = ("may_evict", "infers_policies")
+"""The attributes that the parts only read, so that a subclass can compute them in a property."""
 
 
 def _attribute(path: str) -> Any:
     """Return a property that reads and writes the attribute at this path from the scheduler."""
     owner, _, name = path.rpartition(".")
-    part_of = attrgetter(owner)
-    return property(attrgetter(path), lambda self, value: setattr(part_of(self), name, value))
+    part_of, read, early = attrgetter(owner), attrgetter(path), f"_early {path}"
+
+    def get(self: ReleasedMembers) -> Any:
+        try:
+            return read(self)
+        except AttributeError:
+            if early in vars(self):
+                return vars(self)[early]
+            raise
+
+    def put(self: ReleasedMembers, value: object) -> None:
+        if hasattr(self, "_tracked"):
+            setattr(part_of(self), name, value)
+        else:  # a subclass uses the name before it calls the constructor, which sets it anew
+            vars(self)[early] = value
+
+    return property(get, put)
 
 
 class ReleasedMembers:
     """The members that serve a swarm's own reconcilers. An orchestrator needs none of them."""
 
     _tracked: ClusterState
+    _computed_settings: tuple[str, ...] = ()  # the `_SETTINGS` that a subclass has as properties
 
     strategy: Strategy = _attribute("_tracked.strategy")
     filters: tuple[Filter, ...] = _attribute("_tracked.filters")
@@ -121,6 +144,8 @@ class ReleasedMembers:
     equivalents: property = _attribute("_rankings.equivalents")
     by_shape: property = _attribute("_placement.by_shape")
     guarded_strategy: property = _attribute("_plugins.strategy")
+    guarded_filters: tuple[Filter, ...] = _attribute("_plugins.filters")
+    """The custom filters, wrapped so that they never raise."""
 
     # These call the methods of the classes, because a part may have been given an override.
 
@@ -237,8 +262,35 @@ class ReleasedMembers:
         for name in _PART_OF:
             # A wrapper copies a function's module and name, but not its globals.
             home = getattr(getattr(type(self), name), "__globals__", {}).get("__package__")
-            if home != __package__:
+            if home != __package__ or name in vars(self):
                 self._pass_on(name)
+        for name in self._own_properties():
+            with suppress(AttributeError):  # it may have no setter
+                setattr(self, name, getattr(ReleasedMembers, name).fget(self))
+            self._computed_settings += (name,) if name in _SETTINGS else ()
+
+    def _own_properties(self) -> list[str]:
+        """Return the released attributes that a subclass has replaced by properties."""
+        return [
+            name
+            for name, released in vars(ReleasedMembers).items()
+            if isinstance(released, property)
+            and (own := getattr(type(self), name)) is not released
+            and isinstance(own, property)
+        ]
+
+    @contextmanager
+    def _with_computed_settings(self) -> Iterator[None]:
+        """Give the parts the values of a subclass's properties for the duration of the block."""
+        released = {getattr(ReleasedMembers, name): name for name in self._computed_settings}
+        stored = {attribute: attribute.fget(self) for attribute in released}
+        for attribute, name in released.items():
+            attribute.fset(self, getattr(self, name))
+        try:
+            yield
+        finally:
+            for attribute, value in stored.items():
+                attribute.fset(self, value)
 
     def _pass_on(self, name: str) -> None:
         setattr(_PART_OF[name](self), _RENAMED.get(name, name), getattr(self, name))
@@ -247,10 +299,10 @@ class ReleasedMembers:
 
         def __setattr__(self, name: str, value: object) -> None:
             super().__setattr__(name, value)
-            if name in _PART_OF:
+            if name in _PART_OF and hasattr(self, "_tracked"):
                 self._pass_on(name)
 
         def __delattr__(self, name: str) -> None:
             super().__delattr__(name)
-            if name in _PART_OF:
+            if name in _PART_OF and hasattr(self, "_tracked"):
                 self._pass_on(name)

@@ -18,6 +18,7 @@ after a counted amount of work, and the next call continues with the same decisi
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from math import inf
 
 from pyswarm._base.arguments import as_tuple, check_type
@@ -182,7 +183,7 @@ class Scheduler(ReleasedMembers):
             "Scheduler",
             strategy=next(names, None),
             has_filters=bool(self._tracked.filters),
-            may_evict=self._tracked.may_evict,
+            may_evict=self.may_evict,
             may_defer=self._tracked.settings.may_defer,
             **saving.fields_of(self._tracked),
             progress=self._progress().save(),
@@ -214,7 +215,8 @@ class Scheduler(ReleasedMembers):
             )
         self = cls(strategy=strategy, filters=filters or ())
         with saved.as_invalid("Scheduler"):
-            self._tracked.may_evict = fields["may_evict"]
+            with suppress(AttributeError):  # a subclass may compute it
+                self.may_evict = fields["may_evict"]
             self._tracked.settings.may_defer = fields.get("may_defer", False)
             tasks = saving.restore(self._tracked, fields)
             if "progress" in fields:  # releases before 1.3 saved none
@@ -243,12 +245,20 @@ class Scheduler(ReleasedMembers):
         """
         check_type("now", now, float | int, "a number of seconds")
         check_type("limit", limit, float | int, "a number")
+        if not self._computed_settings:
+            return self._schedule(now, limit, version)
+        with self._with_computed_settings():
+            return self._schedule(now, limit, version)
+
+    def _schedule(self, now: float, limit: int, version: int | None) -> list[Decision]:
         decisions: list[Decision] = []
         steps, decisions = self._paused or (self._decide(now, limit, version, decisions), decisions)
-        self._paused = None
+        self._paused, cluster = None, self._tracked.cluster
+        cluster._work = 0
         pause_at = self._tracked.work + DECISION_WORK * len(decisions) + self._slice_work
         for work in steps:
-            self._tracked.work += work
+            self._tracked.work += work + cluster._work
+            cluster._work = 0
             if self._tracked.work + DECISION_WORK * len(decisions) >= pause_at:
                 self._paused = steps, decisions
                 self._pauses += 1
@@ -368,15 +378,6 @@ class Scheduler(ReleasedMembers):
     def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
         """Return copies of the nodes on which room is set aside for a group, without that room."""
         return self._reasons.without_own_room(group)
-
-    @property
-    def guarded_filters(self) -> tuple[Filter, ...]:
-        """The custom filters, wrapped so that they never raise."""
-        return self._plugins.filters
-
-    @guarded_filters.setter
-    def guarded_filters(self, filters: tuple[Filter, ...]) -> None:
-        self._plugins.filters = filters
 
 
 def _merged(decisions: list[Decision]) -> list[Decision]:

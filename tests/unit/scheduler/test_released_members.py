@@ -1,12 +1,14 @@
 """A scheduler still has the members that it once inherited, and its parts call their overrides."""
 
 import copy
+import pickle
 from unittest.mock import patch
 
 import pytest
 
 from pyswarm.model import TaskState, service_spec
 from pyswarm.scheduler import Policy, Scheduler, pending_task, ready_node
+from pyswarm.scheduler.released import ReleasedMembers
 
 
 def submit(scheduler, name, **options):
@@ -58,3 +60,43 @@ def test_a_released_attribute_is_the_one_that_the_parts_use():
     assert evicted(submit(copy.deepcopy(scheduler), "urgent", priority=5)) == []
     scheduler.policies, scheduler.may_evict = {}, False
     assert evicted(submit(scheduler, "urgent", priority=5)) == []
+
+
+ATTRIBUTES = [name for name, one in vars(ReleasedMembers).items() if isinstance(one, property)]
+
+
+def test_a_subclass_can_set_any_released_attribute_before_the_constructor():
+    class Early(Scheduler):
+        def __init__(self):
+            for name in ATTRIBUTES:
+                setattr(self, name, name)
+            assert [getattr(self, name) for name in ATTRIBUTES] == ATTRIBUTES
+            self.can_evict = lambda task: False
+            super().__init__(strategy="binpack")
+
+    scheduler = with_node(Early())
+    assert scheduler.strategy.name == "binpack" and submit(scheduler, "web")[0].node_id == "a"
+    assert evicted(submit(scheduler, "urgent", priority=5)) == []
+
+
+def test_a_property_that_overrides_may_evict_counts():
+    class Freezable(Scheduler):
+        is_frozen = True
+
+        @property
+        def may_evict(self):
+            return self._is_allowed and not self.is_frozen
+
+        @may_evict.setter
+        def may_evict(self, value):
+            self._is_allowed = value
+
+    submit(scheduler := with_node(Freezable()), "web")
+    assert evicted(submit(scheduler, "urgent", priority=5)) == []
+    scheduler.is_frozen = False
+    assert evicted(submit(scheduler, "more-urgent", priority=9)) == ["web"]
+
+
+def test_a_scheduler_can_be_pickled_within_one_release():
+    submit(scheduler := with_node(Scheduler()), "web")
+    assert evicted(submit(pickle.loads(pickle.dumps(scheduler)), "urgent", priority=5)) == ["web"]

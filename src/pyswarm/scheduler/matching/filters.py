@@ -321,6 +321,12 @@ class FunctionFilter:
         self.name: str = getattr(function, "__name__", type(function).__name__).strip("<>")
         self._function = function
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, FunctionFilter) and self._function == other._function
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
     def check(self, node: NodeInfo, group: TaskGroup) -> bool:
         return self._function(node, group)
 

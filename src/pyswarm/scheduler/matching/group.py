@@ -51,11 +51,12 @@ def is_planned(task: Task) -> bool:
 
     That is so if the swarm stops its predecessor on purpose, as in an update or a drain. It is also
     so if only a later change, such as one of a node's labels, admits it: the task has found no room
-    before, or is the first of a global service that is older than the task.
+    before, or is the first of a global service that is older than the task. The replacement of a
+    task that was lost or has failed is never planned work, however long it has waited.
     """
     if task.replaces or task.takes_over or task.origin is TaskOrigin.UPDATED:
         return True
-    return bool(task.err or (task.origin is TaskOrigin.CREATED and task.queued_at))
+    return task.origin is TaskOrigin.CREATED and bool(task.err or task.queued_at)
 
 
 def queued_at(task: Task) -> float:
@@ -80,7 +81,18 @@ def _placement_order(task: Task) -> tuple[bool, float, int, str]:
 
 
 class TaskGroup:
-    """Pending tasks of one service and spec version."""
+    """Pending tasks of one service and spec version, for which a rule judges a node.
+
+    A rule usually reads these members:
+
+    * ``service_name`` and ``service_labels`` describe the service.
+    * ``task`` is the task that is being placed, with its ``spec``, and ``slot`` is its slot.
+    * ``count_on(node)`` is the number of the service's active tasks on a node.
+    * ``cluster`` is a :class:`ClusterView` of all nodes and tasks, for rules across nodes.
+    * ``policy`` has the service's priority and other scheduling policies.
+
+    The methods ``put``, ``drop`` and ``in_order`` are only for the scheduler.
+    """
 
     __slots__ = (
         "key",
@@ -149,7 +161,7 @@ class TaskGroup:
     @property
     def service_name(self) -> str:
         """The service's name. Unlike its id, it is the same in a plan and in a swarm."""
-        return self.task.service_name
+        return self._name
 
     @property
     def service_labels(self) -> Mapping[str, str]:

@@ -14,7 +14,6 @@ checked once per class.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from copy import copy
 
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
@@ -84,7 +83,18 @@ def class_key(node: Node) -> ClassKey:
 
 
 class NodeInfo:
-    """One node with its tasks. Strategies and filters may read everything, but change nothing."""
+    """One node with its tasks. Strategies and filters may read everything, but change nothing.
+
+    A rule usually reads ``name``, ``labels`` and these attributes:
+
+    * ``node`` is the stored node, and ``offer`` has its total resources.
+    * ``nano_cpus`` and ``memory_bytes`` are the resources that are neither used nor reserved.
+    * ``tasks`` has the node's tasks by id, from their assignment until they have ended. That
+      includes tasks that are stopping, and tasks that were lost because the node is down.
+    * ``active_tasks`` is the number of its tasks that have not been told to stop.
+
+    The methods ``add``, ``remove``, ``claim`` and ``set_node`` are only for the scheduler.
+    """
 
     __slots__ = (
         "index",
@@ -261,13 +271,3 @@ def without(info: NodeInfo, is_gone: Callable[[Holder], bool]) -> NodeInfo:
 def tasks_and_owners(info: NodeInfo) -> list[Task]:
     """Return a node's tasks, and a stand-in for the owner of each reservation."""
     return [*info.tasks.values(), *[one.stand_in for one in info._reservations.values()]]
-
-
-def with_owners(info: NodeInfo) -> NodeInfo:
-    """Return a read-only version of a node whose ``tasks`` are its :func:`tasks_and_owners`."""
-    if not info._reservations:
-        return info
-    result = copy(info)
-    result._reservations = {}
-    result.tasks = {task.id: task for task in tasks_and_owners(info)}
-    return result

@@ -68,6 +68,11 @@ class Reservation:
             endpoint=self.endpoint,
         )
 
+    @cached_property
+    def active_stand_in(self) -> Task:
+        """The owner as an active task of the node, for custom filters that count tasks."""
+        return replace(self.stand_in, desired_state=self.owner.desired_state)
+
 
 Holder = Task | Reservation
 """Anything that takes room on a node."""
@@ -87,6 +92,11 @@ def resources_of(holder: Holder) -> Resources:
 def is_set_aside(holder: Holder) -> bool:
     """Return whether this is a reservation of either kind."""
     return isinstance(holder, Reservation)
+
+
+def is_stopping(holder: Holder) -> bool:
+    """Return whether this is a task that has been told to stop."""
+    return isinstance(holder, Task) and holder.desired_state > TaskState.COMPLETE
 
 
 def is_queued(holder: Holder) -> bool:

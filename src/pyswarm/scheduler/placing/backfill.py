@@ -15,13 +15,20 @@ back no service that has run before, and it lapses when the awaited slot is ``SH
 A node on which only jobs must end is preferred, since jobs are certain to end. Among such nodes, a
 task keeps the node that it has reserved already, or else takes the node with the smallest shortage
 of resources.
+
+Custom filters see the nodes that the search has reserved as they will be, and the other nodes only
+without their stopping tasks. A task therefore reserves no idle node in the hope that a job on
+another one frees a licence. Nor does it reserve room that is free already, if a filter that reads
+the cluster accepts it as soon as one more task ends: its place in the queue is enough for that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import partial
 from itertools import chain
 from math import nextafter
+from operator import is_
 
 import attrs
 
@@ -82,6 +89,16 @@ class Backfill:
     ) -> Steps[None]:
         """Find a node for as many tasks as possible. ``earlier`` has the service's reservations
         from previous searches, which take room although they are not on their nodes yet."""
+        state = self._state
+        with state.cluster._assuming(self._after_decision):
+            yield from self._search(shared, waiting, earlier)
+            accepts = state.fit.filters_accept_all(waiting, self.reservations, self._after_decision)
+            if not (yield from accepts):
+                self.reservations = {}
+
+    def _search(
+        self, shared: SharedAnswers, waiting: Waiting, earlier: Iterable[Reservation]
+    ) -> Steps[None]:
         state = self._state
         self._counts = state.counts_without(self._service_id, self._own)
         self._may_have_reservations = len(waiting) < len(first_group(waiting).tasks)
@@ -174,7 +191,7 @@ class Backfill:
             )
             for reservation in self._taken.get(info.index, ()):
                 trial._put(reservation)
-        if state.fit.rejected_by(trial, group) is not None:
+        if state.fit.rejected_by(trial, group) is not None or self._is_next(info, group, task):
             return False
         reservation = self.reservations[task.id] = reservation_for(task, trial)
         reservation.is_tentative = since != NEVER
@@ -183,9 +200,34 @@ class Backfill:
         self._add(info, reservation)
         return True
 
+    def _is_next(self, info: NodeInfo, group: TaskGroup, task: Task) -> bool:
+        """Return whether a task has room on a node now, and a limit across nodes admits it there
+        after the end of a single task."""
+        state = self._state
+        if not state.plugins.filter_reads.sees_cluster or group.policy.is_gang or task.reserved_on:
+            return False
+        return group.shape.fits(info) and any(
+            state.fit.has_room(without(info, partial(is_, ending)), group)
+            for ending in filter(self.is_expected_to_end, info.tasks.values())
+        )
+
+    def _after_decision(self, info: NodeInfo) -> NodeInfo:
+        """Return a node as custom filters see it while they are asked about another one."""
+        if (taken := self._taken.get(info.index)) is None:
+            is_leaving = self._state.reservations.is_leaving
+            if not self._own and info.active_tasks == len(info.tasks):
+                return info
+            return without(info, lambda holder: holder.id in self._own or is_leaving(holder))
+        since = self._since if any(one.is_tentative for one in taken) else NEVER
+        trial = without(info, lambda holder: self._will_end(holder, since))
+        for reservation in taken:
+            trial._put(reservation)
+        return trial
+
     def _add(self, info: NodeInfo, reservation: Reservation) -> None:
         self._taken.setdefault(info.index, []).append(reservation)
         self._counts[info.index] = self._counts.get(info.index, 0) + 1
+        self._state.cluster._forget()
 
     def _future_node(self, info: NodeInfo, since: float) -> NodeInfo:
         """Return a copy of a node without the tasks that are expected to end, or the node itself if

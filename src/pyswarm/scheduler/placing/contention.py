@@ -151,9 +151,19 @@ class Contention:
             self._kept_rooms.release(decisions[start:])
             return
         if is_returning:
-            self._kept_rooms.restore([task], decisions)
+            is_unwanted = (
+                rejected in self._plugins.filters and task.origin is not TaskOrigin.UPDATED
+            )
+            if is_unwanted and not (yield from self._kept_rooms.may_keep(group, task)):
+                self._kept_rooms.give_up(task, decisions)
+            else:
+                self._kept_rooms.restore([task], decisions)
         yield from self._reserving.set_room_aside([group], decisions, limit)
-        if task.err != (text := rejected.explain(1) + self._reserving.budget_note(group)):
+        others = [
+            f for f in self._plugins.filters if f is not rejected and not f.check(info, group)
+        ]
+        text = "; ".join(one.explain(1) for one in (rejected, *others))
+        if task.err != (text := text + self._reserving.budget_note(group)):
             self._rewrites.rewrite(task, decisions, err=text, status_at=state.now)
         self._agenda.discard_task(task.id)
 

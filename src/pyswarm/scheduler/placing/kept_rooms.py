@@ -10,10 +10,18 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 
 from pyswarm.model.objects import KeptRoom, Task
-from pyswarm.scheduler.base.steps import Steps
+from pyswarm.model.states import TaskOrigin, TaskState
+from pyswarm.scheduler.base.steps import COPY_WORK, Steps
 from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, is_invalid_node, queued_on, without
-from pyswarm.scheduler.matching.reservation import is_queued
+from pyswarm.scheduler.matching.reservation import (
+    KEPT,
+    Holder,
+    is_queued,
+    is_set_aside,
+    is_stopping,
+    task_of,
+)
 from pyswarm.scheduler.matching.shape import FITS, Needs, Shape, generic_needs, needs_of
 from pyswarm.scheduler.placing.answers import SharedAnswers
 from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, Decision, GroupPlacement
@@ -54,7 +62,7 @@ class KeptRooms:
         leaving = (yield from self._leaving_sick_nodes(group, tasks)) if self._state.sick else ()
         keepers = []
         for task in tasks:
-            if self._may_keep(group.shape, kept[task.id]) and task.id not in leaving:
+            if task.id not in leaving and (yield from self.may_keep(group, task)):
                 keepers.append(task)
             else:
                 self.give_up(task, decisions)
@@ -73,18 +81,48 @@ class KeptRooms:
         found = yield from search.try_healthy_nodes(group, on_sick_nodes)
         return found if search.victims else ()
 
-    def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
+    def may_keep(self, group: TaskGroup, task: Task) -> Steps[bool]:
         """Return whether a slot keeps its room. The slot loses the room if it must move to another
-        node. If no node admits its new spec, it keeps the room for the rollback."""
-        state = self._state
+        node, or a custom filter rejects its node. If no node admits its new spec, it keeps the room
+        for the rollback."""
+        state, shape = self._state, group.shape
 
-        def is_allowed(info: NodeInfo) -> bool:
+        def is_admitted(info: NodeInfo) -> bool:
             return shape.class_fit(info) == FITS and shape.named(info)
 
-        info = state.by_id.get(room.node_id)
+        info = state.by_id.get(state.reservations.kept[task.id].node_id)
         if info is None or is_invalid_node(info.node):
             return False
-        return is_allowed(info) or not any(map(is_allowed, state.by_id.values()))
+        if is_admitted(info):
+            if self._filters_accept(info, group, task):
+                return True
+            if task.origin is not TaskOrigin.UPDATED:
+                return False
+        for other in filter(is_admitted, state.by_id.values()):
+            if self._filters_accept(other, group, task):
+                return False
+            yield COPY_WORK + len(other.tasks)
+        return True
+
+    def _filters_accept(self, info: NodeInfo, group: TaskGroup, task: Task) -> bool:
+        """Return whether the custom filters accept a node once the slot's earlier task is gone. A
+        rejection does not count if it is only due to tasks that are starting or stopping there."""
+        state, plugins = self._state, self._plugins
+        if not plugins.filters:
+            return True
+        own = (state.reservations.kept[task.id].task_id, KEPT + task.id)
+
+        def is_gone(holder: Holder) -> bool:
+            return holder.id in own or is_set_aside(holder) or is_stopping(holder)
+
+        def is_unsettled(holder: Holder) -> bool:
+            return is_gone(holder) or task_of(holder).state < TaskState.RUNNING
+
+        group.counts = state.counts_without(group.service_id, own)
+        versions = (without(info, is_left_out) for is_left_out in (is_gone, is_unsettled))
+        is_accepted = any(plugins.refusing_filter(one, group) is None for one in versions)
+        group.counts = state.counts_of(group.service_id)
+        return is_accepted or plugins.has_read_more()
 
     def place_on_kept_nodes(
         self, group: TaskGroup, returning: Sequence[Task], decisions: list[Decision]

@@ -34,6 +34,7 @@ from pyswarm.scheduler.placing.backfill import NEVER, Backfill
 from pyswarm.scheduler.placing.pool_cache import Rankings, limit_levels, view_key
 from pyswarm.scheduler.placing.preemption import Preemption
 from pyswarm.scheduler.ranking.failures import NO_PENALTIES
+from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.ranking.pools import INDEX_BITS, INDEX_MASK, Pool
 from pyswarm.scheduler.ranking.strategy import LeastFragmentation, Score, ScoredPool, best_nodes
 from pyswarm.scheduler.ranking.tree import Scorer, Tree
@@ -73,6 +74,7 @@ class GroupPlacement:
         self._state, self._plugins, self._rankings = state, state.plugins, rankings
         self._follows_demand = type(state.strategy) is LeastFragmentation
         self.by_shape: bool = self._plugins.strategy.by_shape or self._follows_demand
+        self._must_ask_all = False  # whether no answer of a plug-in can be reused for this group
 
     def place_one(self, group: TaskGroup, decisions: list[Decision]) -> bool:
         """Place a group of one ordinary task, or return False if it needs :meth:`place`.
@@ -113,10 +115,10 @@ class GroupPlacement:
         state = self._state
         group.counts = state.open_counts(group.service_id)
         shape = group.shape
-        if state.filters and not self._plugins.watches_load:
-            group.shape = yield from self._rankings.filtered(
-                group, self._plugins.filters, self._plugins.filter_reads
-            )
+        self._must_ask_all = self._plugins.strategy_reads.scope is Scope.TASK
+        if state.filters and not self._must_ask_all:
+            filtered = yield from self._rankings.filtered(group)
+            group.shape, self._must_ask_all = filtered or shape, filtered is None
         if group.policy.max_replicas_per:
             state.note_full_labels(group)
         wanted = len(decisions) + len(tasks)
@@ -233,12 +235,7 @@ class GroupPlacement:
         is_spread = state.spreads and not group.policy.affinities
         needs_scan = group.full and not (is_spread and limit_levels(group))
         is_cacheable = state.spreads or self.by_shape
-        if (
-            self._plugins.watches_load
-            or needs_scan
-            or not is_cacheable
-            or self._plugins.has_read_more()
-        ):
+        if self._must_ask_all or needs_scan or not is_cacheable or self._plugins.has_read_more():
             return self._place_by_score(group, tasks, decisions)
         if is_spread:
             return self._spread(group, tasks, decisions)

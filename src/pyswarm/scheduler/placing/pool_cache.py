@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable
 
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.base.steps import (
@@ -16,12 +16,10 @@ from pyswarm.scheduler.base.steps import (
     Steps,
     batches,
 )
-from pyswarm.scheduler.matching.filters import Filter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.matching.shape import FITS, Level, Needs, Shape, direct_key
 from pyswarm.scheduler.ranking.equivalence import EquivalentNodes
-from pyswarm.scheduler.ranking.plugins import Reads
 from pyswarm.scheduler.ranking.pools import Pool, ServicePool
 from pyswarm.scheduler.ranking.strategy import ScoredPool
 from pyswarm.scheduler.ranking.tree import NO_SERVICE, Scorer, Tree
@@ -69,12 +67,13 @@ class Exclusions:
     """The nodes that custom filters reject for one kind of service, and the shapes that exclude
     these nodes. Services are of one kind if they agree in everything that the filters have read."""
 
-    __slots__ = ("nodes", "position", "shapes")
+    __slots__ = ("nodes", "position", "shapes", "depends_on_tasks")
 
     def __init__(self) -> None:
         self.nodes: dict[int, None] = {}
         self.position: int = -1
         self.shapes: dict[Needs, Shape] = {}
+        self.depends_on_tasks: bool = False  # if so, no answer can be kept
 
 
 class Rankings:
@@ -105,22 +104,24 @@ class Rankings:
         for tree in list(self._state.trees.get(service_id, ())):
             self._lend(tree, NO_SERVICE, {}, {})
 
-    def filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Steps[Shape]:
-        """Return the group's shape without the nodes that ``filters`` reject.
-
-        The result is valid only if the scope of ``reads`` is still ``NODE`` afterwards.
-        """
-        state = self._state
+    def filtered(self, group: TaskGroup) -> Steps[Shape | None]:
+        """Return the group's shape without the nodes that the custom filters reject, or None if
+        their answers for this kind of service depend on more than the node."""
+        state, reads = self._state, self._state.plugins.filter_reads
         parts = len(reads.service_parts)
         exclusions = self._exclusions.pop(reads.key(group), None) or Exclusions()
         changed = state.nodes_changed.since(exclusions.position)
         exclusions.position = state.nodes_changed.end
         for index in range(len(state.nodes)) if changed is None else changed:
+            if exclusions.depends_on_tasks:
+                break
             info = state.nodes[index]
-            if info is None or all(plugin.check(info, group) for plugin in filters):
+            is_accepted = info is None or state.plugins.lasting_answer(info, group)
+            if is_accepted:
                 exclusions.nodes.pop(index, None)
             else:
                 exclusions.nodes[index] = None
+            exclusions.depends_on_tasks = is_accepted is None
             yield FILTER_WORK
         # The filters have read a further attribute of the service.
         if len(reads.service_parts) != parts:
@@ -128,6 +129,8 @@ class Rankings:
         self._exclusions[reads.key(group)] = exclusions  # at the end: the dict is in order of use
         if len(self._exclusions) > EXCLUSIONS_MAX:
             del self._exclusions[next(iter(self._exclusions))]
+        if exclusions.depends_on_tasks:
+            return None
         needs = group.shape.needs
         if needs not in exclusions.shapes:
             if len(exclusions.shapes) >= FILTERED_SHAPES_MAX:

@@ -17,6 +17,9 @@ recent failures and affinities, the number of victims, their size, and the strat
 Sick nodes come last, and have victims only for a task that could run on no healthy node.
 
 When all tasks have room, every victim whose room turned out not to be needed is spared.
+
+Throughout the search, custom filters see the swarm as it will be after the decision so far. If they
+do not accept the whole decision in the end, nothing is preempted or reserved.
 """
 
 from __future__ import annotations
@@ -163,21 +166,8 @@ class Preemption:
     def search(self, waiting: Waiting, own_nodes: Sequence[NodeInfo]) -> Steps[None]:
         """Find room for as many tasks as possible, in their order."""
         self._changed = dict.fromkeys(info.index for info in own_nodes)
-        yield from self._fill(waiting)
-        gangs = [victim for victim in self.victims if len(victim.tasks) > 1]
-        has_mixed_victims = 0 < len(gangs) < len(self.victims)
-        if has_mixed_victims and len(self.reservations) > 1:
-            # The room that a gang frees may be enough for tasks that chose their victims earlier.
-            self.victims, self._stopped = [], {}
-            for gang in gangs:
-                self._stop(gang)
-            yield from self._fill(waiting)
-        if len(self.reservations) > 1:
-            for victim in sorted(self.victims, key=_sparing_order):
-                self._spare_if_possible(victim)
-                yield sum(
-                    search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
-                )
+        with self._state.cluster._assuming(self._future_node):
+            yield from self._choose_victims(waiting)
         exceeds_budget = any(victim.priority > self._priority for victim in self.victims)
         may_give_way = exceeds_budget and self._respects_budgets and not self._gives_way
         if may_give_way and (yield from self._loses_room_to_earlier(waiting)):
@@ -191,11 +181,34 @@ class Preemption:
             if len(unbounded.reservations) < len(waiting):
                 self.held_back = {}
 
+    def _choose_victims(self, waiting: Waiting) -> Steps[None]:
+        yield from self._fill(waiting)
+        gangs = [victim for victim in self.victims if len(victim.tasks) > 1]
+        has_mixed_victims = 0 < len(gangs) < len(self.victims)
+        if has_mixed_victims and len(self.reservations) > 1:
+            # The room that a gang frees may be enough for tasks that chose their victims earlier.
+            self.victims, self._stopped = [], {}
+            for gang in gangs:
+                self._stop(gang)
+            yield from self._fill(waiting)
+        if len(self.reservations) > 1:
+            for victim in sorted(self.victims, key=_sparing_order):
+                yield from self._spare_if_possible(victim, waiting)
+                yield sum(
+                    search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
+                )
+        if not (yield from self._is_accepted(waiting)):
+            self.reservations, self._taken, self.victims, self._stopped = {}, {}, [], {}
+
+    def _is_accepted(self, waiting: Waiting) -> Steps[bool]:
+        return self._state.fit.filters_accept_all(waiting, self.reservations, self._future_node)
+
     def try_healthy_nodes(self, group: TaskGroup, tasks: Sequence[Task]) -> Steps[Collection[str]]:
         """Return the ids of the tasks for which a search finds room on a healthy node."""
         state, counts = self._state, group.counts
         if tasks and (state.stopping or self._priority > state.settings.lowest_priority):
-            yield from self._fill([(group, task) for task in tasks])
+            with state.cluster._assuming(self._future_node):
+                yield from self._fill([(group, task) for task in tasks])
             group.counts = counts
             state.note_full_labels(group)
         return {
@@ -208,6 +221,7 @@ class Preemption:
         """Find room for each task, first on the node where it has room set aside already."""
         state = self._state
         self.reservations, self._taken, self.held_back = {}, {}, {}
+        state.cluster._forget()
         self._counts = state.counts_without(first_group(waiting).service_id, self._own)
         remaining: dict[TaskGroup, list[Task]] = {}
         for group, task in waiting:
@@ -493,6 +507,7 @@ class Preemption:
         for victim in vacancy.victims:
             changed |= self._stop(victim)
         self._changed[index] = None
+        self._state.cluster._forget()
         return changed
 
     def _stop(self, victim: Victim) -> dict[int, None]:
@@ -515,10 +530,19 @@ class Preemption:
 
     # One node
 
-    def _vacancy_without_victims(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
+    def _future_node(self, info: NodeInfo) -> NodeInfo:
+        """Return a node as the decision so far leaves it. The result may be the node itself."""
+        may_change = info.index in self._changed or info.active_tasks < len(info.tasks)
+        return self._future_copy(info) if may_change or info._reservations else info
+
+    def _future_copy(self, info: NodeInfo) -> NodeInfo:
         trial = without(info, self._is_gone)
         for _, task in self._taken.get(info.index, ()):
             trial._put(self.reservations[task.id])
+        return trial
+
+    def _vacancy_without_victims(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
+        trial = self._future_copy(info)
         if not group.shape.admits(info) or not self._state.fit.has_room(trial, group):
             return None
         vacancy = self._vacancy(info, group) if self._may_need_neighbours(group) else None
@@ -675,23 +699,32 @@ class Preemption:
             self._gangs[service_id] = Victim(policy.priority, tasks, size_of(tasks))
         return self._gangs[service_id]
 
-    def _spare_if_possible(self, victim: Victim) -> None:
-        """Let a victim keep running if all reservations on its nodes fit beside it."""
-        state, ids = self._state, [task.id for task in victim.tasks]
+    def _spare_if_possible(self, victim: Victim, waiting: Waiting) -> Steps[None]:
+        """Let a victim keep running if all reservations fit beside it."""
+        ids = [task.id for task in victim.tasks]
         for id in ids:
             del self._stopped[id]
-        renewed = {}
+        self._state.cluster._forget()
+        renewed = self._reservations_beside(victim)
+        if renewed is not None and (yield from self._is_accepted(waiting)):
+            self.victims.remove(victim)
+            self.reservations |= renewed
+        else:
+            self._stopped |= dict.fromkeys(ids)
+        self._state.cluster._forget()
+
+    def _reservations_beside(self, victim: Victim) -> dict[str, Reservation] | None:
+        """Return new reservations on the nodes of a spared victim, or None if one does not fit."""
+        state, renewed = self._state, {}
         for index in self._nodes_of(victim):
             trial = without(state.node_at(index), self._is_gone)
             for group, task in self._taken.get(index, ()):
                 if not state.fit.has_room(trial, group):
-                    self._stopped |= dict.fromkeys(ids)
-                    return
+                    return None
                 units = reservation_for(task, trial).assigned_generic
                 renewed[task.id] = attrs.evolve(self.reservations[task.id], assigned_generic=units)
                 trial._put(renewed[task.id])
-        self.victims.remove(victim)
-        self.reservations |= renewed
+        return renewed
 
 
 def _exchange(trial: NodeInfo, added: list[Holder], removed: list[Holder]) -> None:

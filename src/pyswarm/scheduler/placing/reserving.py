@@ -17,7 +17,7 @@ from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job
 from pyswarm.scheduler.matching.node import without
-from pyswarm.scheduler.matching.reservation import KEPT, Reservation
+from pyswarm.scheduler.matching.reservation import KEPT, Reservation, is_queued
 from pyswarm.scheduler.matching.shape import Needs, Shape
 from pyswarm.scheduler.placing.answers import SharedAnswers, search_work
 from pyswarm.scheduler.placing.backfill import NEVER, Backfill
@@ -203,6 +203,14 @@ class Reserving:
         first = self.first_jobs.get((group.shape.needs, group.policy.priority), "")
         return self._state.reservations.is_in_force(first)
 
+    def _follows_sibling(self, group: TaskGroup) -> bool:
+        """Return whether an earlier task of a job has a reservation, and only the plug-ins keep the
+        two from being one group. Otherwise a long job would reserve every node."""
+        if group.policy.is_gang or group.policy.max_replicas_per or group.task.node_id:
+            return False
+        siblings = filter(is_queued, self._state.reservations.of_service(group.service_id))
+        return any(one.owner.spec_version == group.task.spec_version for one in siblings)
+
     def is_refused(self, group: TaskGroup) -> bool:
         """If an equal or smaller task has just found no room, leave a due group pending and return
         True."""
@@ -323,6 +331,8 @@ class Reserving:
         group, task = waiting[0]
         is_unique = group.policy.is_gang or group.has_limits or state.filters or task.node_id
         if not is_unique and self._follows_equal_job(group):
+            return {}
+        if state.waiting.by_task and self._follows_sibling(group):
             return {}
         if any(state.running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task

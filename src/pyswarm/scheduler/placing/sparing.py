@@ -22,7 +22,7 @@ def spare_needless_victims(
     state: ClusterState, rewrites: Rewrites, decisions: list[Decision]
 ) -> Steps[None]:
     """Remove the preemptions whose room no task needs any more from ``decisions``."""
-    if state.filters or state.shapes.on_neighbours:
+    if state.fit.filters_read_tasks or state.shapes.on_neighbours:
         return  # a task may have been placed only because a victim is leaving
     # A sibling may have taken the victim's place under a limit of replicas.
     placed_services = {one.new.service_id: None for one in decisions if one.placed}

@@ -143,6 +143,8 @@ class Progress:
             state.reservations.install(reservation)
         for path, names in PARTS.items():
             _write(attrgetter(path)(self), names, fields["parts"][SAVED_AS.get(path, path)])
+        state.cluster._owners = state.reservations.owners  # that dict was just replaced
+        state.cluster._forget()
 
 
 def _read(part: object, names: str) -> list[object]:

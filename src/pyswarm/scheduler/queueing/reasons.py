@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from pyswarm.model.replace import replace
-from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
+from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, SORTED_PER_UNIT, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, without
@@ -17,8 +19,10 @@ from pyswarm.scheduler.matching.verdicts import (
     first_rejection,
     sentence,
 )
-from pyswarm.scheduler.placing.placement import Decision
+from pyswarm.scheduler.placing.placement import ASSIGNED, Decision
+from pyswarm.scheduler.placing.preemption import Waiting, first_group
 from pyswarm.scheduler.placing.reserving import Reserving
+from pyswarm.scheduler.tracking.reservations import reservation_for
 from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
@@ -32,11 +36,13 @@ class Reasons:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._reserving = reserving
         self.explained: int = 0  # the position in `altered` up to which reasons were written
+        self._gang_refusals: dict[tuple[Filter, str], int] = {}  # valid for one `write`
 
     def write(self, decisions: list[Decision], limit: int) -> Steps[None]:
         """Write the reasons of pending tasks, where they have changed."""
         state, agenda = self._state, self._agenda
         freed_end = state.freed.end
+        self._gang_refusals.clear()
         owners = yield from self._owners_on_changed_nodes()
         for shape, pending in agenda.pending.items():
             verdicts = pending.verdicts
@@ -74,6 +80,7 @@ class Reasons:
                         break
                     new = group.tasks[task.id] = replace(task, err=text, status_at=state.now)
                     decisions.append(Decision(task, new))
+        self._gang_refusals.clear()
 
     def _owners_on_changed_nodes(self) -> Steps[dict[Shape, dict[GroupKey, TaskGroup]]]:
         """Return the pending groups with room set aside on a changed node. A reason leaves that
@@ -107,6 +114,54 @@ class Reasons:
             for info in filter(None, map(state.by_id.get, node_ids))
         }
 
+    def _hidden_refusals(self, plugin: Filter, group: TaskGroup) -> Steps[int]:
+        """Return the number of nodes that a custom filter rejects, if it alone would keep a group
+        waiting. The counts by first filter miss that if the nodes are also full, or if the filter
+        accepts only a part of a gang."""
+        state = self._state
+        if not (group.policy.is_gang and state.fit.filters_read_tasks):
+            return (yield from self._try_in_turn(plugin, [(group, group.task)]))
+        key = (plugin, group.service_id)
+        if (count := self._gang_refusals.get(key)) is None:
+            groups = state.waiting.groups_of(group.service_id)
+            members = [(one, task) for one in groups for task in one.in_order().values()]
+            count = yield from self._try_in_turn(plugin, members)
+            self._gang_refusals[key] = count
+        return count
+
+    def _try_in_turn(self, plugin: Filter, waiting: Waiting) -> Steps[int]:
+        """Put each task on the first node that a filter accepts. If no node has room, assume that
+        all have. Return how many nodes the first task without a node has tried, or else 0."""
+        state, trials = self._state, dict[int, NodeInfo]()
+        for group, _ in waiting:
+            trials |= self.without_own_room(group)
+        counts = dict(state.counts_of(first_group(waiting).service_id))
+
+        def future(info: NodeInfo) -> NodeInfo:
+            return trials.get(info.index, info)
+
+        with state.cluster._assuming(future) if len(waiting) > 1 else nullcontext():
+            for group, task in waiting:
+                nodes = list(filter(group.shape.admits, map(future, state.by_id.values())))
+                nodes = list(filter(group.shape.fits, nodes)) or nodes
+                yield len(state.by_id) // SORTED_PER_UNIT
+                for info in nodes:
+                    yield FILTER_WORK
+                    actual, group.counts = group.counts, counts
+                    is_accepted = plugin.check(info, group)
+                    group.counts = actual
+                    if is_accepted:
+                        break
+                else:
+                    return len(nodes)
+                trial = trials[info.index] = without(info, lambda holder: False)
+                units = reservation_for(task, trial).assigned_generic
+                trial.add(replace(task, node_id=info.id, state=ASSIGNED, assigned_generic=units))
+                counts[info.index] = counts.get(info.index, 0) + 1
+                if len(waiting) > 1:
+                    state.cluster._forget()
+        return 0
+
     def text_for(self, group: TaskGroup, verdicts: Verdicts) -> Steps[str]:
         state = self._state
         if self._agenda.is_postponed(group):
@@ -121,6 +176,8 @@ class Reasons:
                 if rejected is not None:
                     counts[rejected] += 1
                 yield FILTER_WORK
+            for plugin in self._plugins.filters:
+                counts[plugin] = counts[plugin] or (yield from self._hidden_refusals(plugin, group))
             numbers = list(counts.items())
             labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
             numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])

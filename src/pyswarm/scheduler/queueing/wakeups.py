@@ -73,6 +73,7 @@ class Wakeups:
         may_change = self.seen != state.freed.end or agenda.due or agenda.preassigned_due
         if not (may_change and state.fit.filters_read_tasks):
             return False
+        agenda.review_reasons()
         if self._plugins.filter_reads.scope is Scope.TASK:  # the answer may change for any node
             agenda.add_preassigned(state.waiting.preassigned)
             agenda.renew_reservations()

@@ -4,7 +4,7 @@ A plug-in gets proxies of the node and the group, which record the attributes th
 tells the scheduler how long an answer stays valid (:class:`Scope`), without a declaration that
 could be wrong. A filter on node labels is asked once per node, and a filter that reads the slot is
 asked for every task. The scope only ever widens, and a wider scope gives the same placements more
-slowly.
+slowly. A service for which the filters read only the node keeps its cached ranking in any scope.
 
 A filter that raises or returns no answer rejects that node. If a strategy raises or returns no
 score, that node ranks last. Explanations call the plug-in again to report the error. The guards
@@ -26,7 +26,9 @@ from pyswarm.model.objects import Task
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler.matching.filters import Filter
 from pyswarm.scheduler.matching.group import TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo, with_owners
+from pyswarm.scheduler.matching.node import NodeInfo, without
+from pyswarm.scheduler.matching.reservation import is_stopping
+from pyswarm.scheduler.matching.view import Owners
 from pyswarm.scheduler.ranking.strategy import (
     BinPack,
     CheckedStrategy,
@@ -154,27 +156,37 @@ class GuardedFilter:
         A task that only has a reservation may keep others away, but must not attract them. So a
         filter that reads tasks must accept the node both without and with such tasks.
         """
-        if not self._answer(node, group):
+        cluster, reads = group.cluster, self._reads
+        is_copy = cluster._future is not None or cluster._nodes.get(node.node.id) is not node
+        if not self._answer(node, group, is_copy):
             return node
-        reads, cluster = self._reads, group.cluster
-        sees_owners = node._reservations and (reads.sees_tasks or reads.sees_cluster)
-        if not (sees_owners or (reads.sees_cluster and cluster._reserved)):
+        if reads.scope is Scope.NODE or not (node._reservations or cluster._owners or is_copy):
             return None
-        node, cluster._shows_owners = with_owners(node), True
+        task = group.task
+        owners = Owners.ALL if task.kept_room is None else Owners.QUEUED
+        asker = task.id if len(group.tasks) == 1 else ""
+        shown = cluster._with_owners(node, owners, asker)
+        if shown is node and not reads.sees_cluster:
+            return None
+        cluster._shown, cluster._asker = owners, asker
         try:
-            return None if self._answer(node, group) else node
+            return None if self._answer(shown, group, is_copy) else shown
         finally:
-            cluster._shows_owners = False
+            cluster._shown, cluster._asker = Owners.NONE, ""
 
-    def _answer(self, node: NodeInfo, group: TaskGroup) -> bool:
+    def _answer(self, node: NodeInfo, group: TaskGroup, is_copy: bool) -> bool:
         # A search for victims asks about a copy of the node without them. The cluster must show
         # that copy too, or a task would preempt the very task that its filter requires.
-        actual = group.cluster._substitute(node)
+        cluster, reads = group.cluster, self._reads
+        if is_copy or cluster._shown:
+            cluster._asked, cluster._is_copy = node, is_copy
         try:
-            answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
+            if reads.sees_cluster:  # saves two calls for each node
+                answer: object = self._plugin.check(node, group)
+            else:
+                answer = self._plugin.check(reads.node(node), reads.group(group))
         finally:
-            if actual is not node:
-                group.cluster._substitute(actual)
+            cluster._asked, cluster._is_copy = None, False
         if answer is not True and answer is not False:
             _check_answer(answer, "True or False")
             if mistake := mistake_in_verdict(answer, node):
@@ -202,8 +214,12 @@ class GuardedStrategy:
         self.name: str = plugin.name
         self.by_shape: bool = getattr(plugin, "by_shape", False)
         self._plugin, self._reads, self._errors = plugin, reads, errors
+        self.ignores_stopping: bool = False
+        """Whether it scores a node as it will be once its stopping tasks have ended."""
 
     def score(self, node: NodeInfo, group: TaskGroup) -> Score:
+        if self.ignores_stopping and node.active_tasks < len(node.tasks):
+            node = without(node, is_stopping)
         try:
             return self._score(node, group)
         except Exception as error:
@@ -261,6 +277,20 @@ class Plugins:
                 self.has_refused = True
                 return plugin
         return None
+
+    def lasting_answer(self, info: NodeInfo, group: TaskGroup) -> bool | None:
+        """Return whether the filters accept a node, or None if they have read more than
+        ``Scope.NODE`` for this answer. What they have read for other services does not matter."""
+        reads = self.filter_reads
+        scope, sees_tasks, sees_cluster = reads.scope, reads.sees_tasks, reads.sees_cluster
+        reads.scope, reads.sees_tasks, reads.sees_cluster = Scope.NODE, False, False
+        try:
+            is_accepted = all(plugin.check(info, group) for plugin in self.filters)
+            return is_accepted if reads.scope is Scope.NODE else None
+        finally:
+            reads.scope = max(scope, reads.scope)
+            reads.sees_tasks |= sees_tasks
+            reads.sees_cluster |= sees_cluster
 
     def has_read_more(self) -> bool:
         """Return whether a plug-in has read more than ``scope``. If so, placing must stop until

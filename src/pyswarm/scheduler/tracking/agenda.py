@@ -91,6 +91,12 @@ class Agenda:
         pending.freed = freed_end
         group.text = None
 
+    def review_reasons(self) -> None:
+        """Have all reasons checked. They name the custom filters that reject full nodes, and that
+        can change while the verdicts of the built-in filters stay the same."""
+        for pending in self.pending.values():
+            pending.stale = True
+
     def forget(self, group: TaskGroup) -> None:
         """Note that a group is neither due nor pending."""
         self.due.pop(group.key, None)

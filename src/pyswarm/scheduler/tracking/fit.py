@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 import attrs
 
 from pyswarm.model.objects import Task
+from pyswarm.scheduler.base.steps import COPY_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS, Filter
 from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, without
+from pyswarm.scheduler.matching.reservation import Reservation
 from pyswarm.scheduler.matching.verdicts import LABEL_LIMITS, PASSES, REPLICAS, first_rejection
 from pyswarm.scheduler.ranking.failures import NO_PENALTIES, Failures
 from pyswarm.scheduler.ranking.plugins import Plugins, Scope
@@ -40,6 +42,30 @@ class Fit:
         """Return whether a node passes all filters but the limits of replicas."""
         passes = first_rejection(info, group.shape) == PASSES
         return passes and self._plugins.refusing_filter(info, group) is None
+
+    def filters_accept_all(
+        self,
+        waiting: Iterable[tuple[TaskGroup, Task]],
+        reservations: Mapping[str, Reservation],
+        future: Callable[[NodeInfo], NodeInfo],
+    ) -> Steps[bool]:
+        """Return whether the custom filters accept a whole decision: each task on the node of its
+        reservation, beside all the others. ``future`` returns a node as the decision leaves it.
+
+        A search has asked about each task at its turn, but the later tasks and their victims can
+        change the answer of a filter that reads the cluster.
+        """
+        for group, task in waiting if self._plugins.filter_reads.sees_cluster else ():
+            if (own := reservations.get(task.id)) is not None:
+                info = without(future(self._by_id[own.node_id]), lambda other: False)
+                info._take(own)
+                group.counts[info.index] -= 1
+                refusing = self._plugins.refusing_filter(info, group)
+                group.counts[info.index] += 1
+                if refusing is not None:
+                    return False
+                yield COPY_WORK + len(info.tasks)
+        return True
 
     def spared_nodes(self, group: TaskGroup) -> Collection[int]:
         """Return the nodes on which a group preempts nothing, since its tasks would probably not

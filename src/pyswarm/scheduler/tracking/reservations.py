@@ -173,6 +173,11 @@ class Reservations:
         # this task no longer needs to.
         return reservation is not None and reservation.node_id == task.node_id
 
+    def will_return(self, holder: Holder) -> bool:
+        """Return whether kept room or a stopping task is all that its slot has on any node."""
+        keeper = self.keeper_of(holder)
+        return not (keeper is None or keeper.id in self._placed or self.is_in_force(keeper.id))
+
     def lift_kept(self, task_id: str) -> bool:
         """Free a task's kept room for its own placement; False if it is not free yet."""
         return self._take(KEPT + task_id) is not None

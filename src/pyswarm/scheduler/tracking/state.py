@@ -113,7 +113,8 @@ class ClusterState:
             self.by_id, self.tasks, self.agenda, self._touch_reserved, self._may_end
         )
         self.cluster: ClusterView = ClusterView(self.by_id, self.settings.labels)
-        self.cluster._reserved = self.reservations.in_force
+        self.cluster._owners = self.reservations.owners
+        self.cluster._will_return = self.reservations.will_return
         self.waiting: WaitingTasks = WaitingTasks(
             self.settings,
             self.shapes,
@@ -353,6 +354,8 @@ class ClusterState:
         self.touch_altered(info)
         self.nodes_changed.record(info.index, len(self.by_id))
         self._note_sickness(info, sickness(node))
+        if self.filters:
+            self.agenda.review_reasons()
 
     def _note_sickness(self, info: NodeInfo, cause: str) -> None:
         """Note a node's change. No filter's verdict wakes the tasks that have passed over a sick
@@ -403,6 +406,7 @@ class ClusterState:
     def touch_freed(self, info: NodeInfo) -> None:
         """Note that a node may rank better, or fit where it did not."""
         self.freed.record(info.index, len(self.by_id))
+        self.cluster._forget()
         self.note_load_change(info)
         if self.filters:
             self.agenda.add_preassigned(self.waiting.preassigned_by_node.get(info.id, {}))
@@ -416,6 +420,7 @@ class ClusterState:
     def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
         """Note that the room that is set aside on a node has changed."""
         self.altered.record(info.index, len(self.by_id))
+        self.cluster._forget()
         self.note_load_change(info)
         if is_freed:
             self.freed.record(info.index, len(self.by_id))
@@ -461,6 +466,7 @@ class ClusterState:
                 info = self.by_id.get(task.node_id)
                 held = self.orphans[task.node_id] if info is None else info.tasks
                 held[task.id] = task
+                self.cluster._forget()
                 if info is not None and (old.desired_state <= COMPLETE) != (
                     task.desired_state <= COMPLETE
                 ):
@@ -547,6 +553,8 @@ class ClusterState:
             return
         self.tasks[task.id] = info.tasks[task.id] = task
         info.active_tasks += 1
+        if self.cluster._found:
+            self.cluster._forget()
         if (counts := self.services.get(service_id)) is None:
             self.services[service_id] = {info.index: 1}
         else:
@@ -568,6 +576,8 @@ class ClusterState:
         """Add a task to a node, and update the counters and change logs."""
         if self._slots and task.service_id in self._slots:
             self._slots[task.service_id].add(task)
+        if self.cluster._found or self.cluster._versions:  # saves a call for each task
+            self.cluster._forget()
         if info.add(task):
             self.touch_altered(info)
             if is_job(task):

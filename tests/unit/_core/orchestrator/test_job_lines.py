@@ -119,6 +119,15 @@ def test_parking_and_pausing_change_no_placement(seed, priorities, rules, monkey
         assert all(task.node_id or task.err for task in leader.store.tasks())
 
 
+def test_a_job_that_gains_parked_tasks_in_its_turn_reserves_only_once(monkeypatch):
+    monkeypatch.setattr(job_lines, "FRONT_TASKS", 1)
+    queue = Queue()
+    queue.write(*(node(f"n{number}", cpus=2) for number in range(4)))
+    queue.write(*job("first", 4, 2))
+    queue.write(*job("second", 5, 2, max_replicas_per_node=2))
+    assert [task.id for task in queue.store.tasks() if task.reserved_on] == ["second.0"]
+
+
 def test_parked_jobs_start_in_order_once_the_neighbour_that_they_need_runs(monkeypatch):
     monkeypatch.setattr(job_lines, "FRONT_TASKS", 2)
     queue = Queue()

@@ -34,13 +34,13 @@ class Rebalanced(Serializable):
     made: tuple[core.Move, ...] = ()
     """The moves that were made. It is empty after a dry run."""
     failure: str = ""
-    """Why the rebalance stopped early, if it did."""
+    """Why the rebalance stopped early, or which custom filter keeps a task from moving."""
     skipped: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
     """The names of the services that were left out, because an update or rollback was in progress.
     An update lasts until its last monitoring period is over."""
 
     def __str__(self) -> str:
-        if not self.moves and not self.skipped:
+        if not (self.moves or self.skipped or self.failure):
             return "every task is where it would be placed now"
         if self.made or self.failure:
             done = dict.fromkeys(self.made)
@@ -126,16 +126,21 @@ async def rebalance(
     names = () if services is None else as_strings("services", services)
     check_type("max_moves", max_moves or 0, Integral, "an integer or None")
     now, make_scheduler = backend.cluster_time(), backend.make_scheduler
+    blocked: dict[str, str] = {}
 
     def read_moves(store: Store) -> Steps[tuple[tuple[core.Move, ...], tuple[str, ...]]]:
+        blocked.clear()
         moves = yield from core.rebalancing.plan_moves_in_steps(
-            store, names, max_moves, now, make_scheduler
+            store, names, max_moves, now, make_scheduler, blocked
         )
         count = len(names) or store.count("service")
         return moves, (yield from compute(count, core.rebalancing.skipped_services, store, names))
 
     moves, skipped = await backend.read_in_steps(read_moves)
-    if dry_run or not moves:
+    obstacle = next(iter(blocked.values()), "")
+    if not moves:
+        return Rebalanced(moves, failure=obstacle, skipped=skipped)
+    if dry_run:
         return Rebalanced(moves, skipped=skipped)
     await backend.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
     await backend.barrier()
@@ -145,4 +150,4 @@ async def rebalance(
         timeout=timeout,
         late=lambda view: compute(0, watcher.timeout_error, timeout or 0.0),
     )
-    return attrs.evolve(result, skipped=skipped)
+    return attrs.evolve(result, failure=result.failure or obstacle, skipped=skipped)

@@ -36,6 +36,14 @@ def plugin_name(plugin: object) -> str:
     return " ".join(name.replace(",", " ").split())  # commas separate the names in the label
 
 
+def shared_names(kind: str, plugins: Iterable[object]) -> list[str]:
+    """Return the names that different plug-ins share. A swarm cannot tell when a manager lacks only
+    one of those plug-ins."""
+    first: dict[str, object] = {}
+    named = ((kind + plugin_name(one), one) for one in plugins)
+    return sorted({name: None for name, one in named if first.setdefault(name, one) != one})
+
+
 def plugins_of(node: Node | None) -> list[str]:
     """Return the plug-ins that a node had when it last reported."""
     labels = node.description.engine_labels if node is not None and node.description else {}

@@ -47,6 +47,7 @@ def plan_moves_in_steps(
     max_moves: int | None,
     now: float,
     make_scheduler: MakeScheduler,
+    blocked: dict[str, str] | None = None,
 ) -> Steps[tuple[Move, ...]]:
     if max_moves is not None and max_moves < 1:
         raise InvalidArgument(f"max_moves must be at least 1, not {max_moves}")
@@ -58,7 +59,7 @@ def plan_moves_in_steps(
     tasks = (task for service in at_rest for task in view.tasks_of_service(service.id))
     movable = yield from select(lambda task: _can_move(view, task), tasks)
     limit = min(max_moves or MOVES_MAX, MOVES_MAX)
-    return (yield from rebalance_in_steps(scheduler, movable, now, limit))
+    return (yield from rebalance_in_steps(scheduler, movable, now, limit, blocked))
 
 
 def skipped_services(view: Reader, services: Sequence[str] = ()) -> tuple[str, ...]:

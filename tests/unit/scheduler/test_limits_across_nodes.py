@@ -1,0 +1,298 @@
+"""A custom filter that limits tasks across nodes works like a built-in limit."""
+
+import logging
+from collections import Counter
+from functools import partial
+
+import pytest
+import trio
+
+from pyswarm import service_spec
+from pyswarm.model import KeptRoom, TaskOrigin, TaskState, replace
+from pyswarm.scheduler import Scheduler, pending_task, plan, ready_node
+from pyswarm.scheduler.rebalance import rebalance
+from pyswarm.testing import LocalSwarm, placement
+
+JOB = {"mode": "replicated-job"}
+
+
+def licences(seats, *names, stopping=False):
+    def licensed(node, group):
+        used = (group.cluster.tasks_of(name, stopping=stopping) for name in names)
+        return group.service_name not in names or sum(map(len, used)) < seats
+
+    return licensed
+
+
+class World:
+    """A scheduler alone, whose tasks end only when the test says so."""
+
+    def __init__(self, check, strategy="spread", **cpus):
+        self.scheduler = Scheduler(filters=[check], strategy=strategy)
+        self.tasks, self.now = {}, 0
+        for name, count in cpus.items():
+            self.scheduler.upsert_node(ready_node(name, cpus=count, labels={"rack": name[0]}))
+
+    def put(self, task):
+        self.tasks[task.id] = task
+        self.scheduler.upsert_task(task)
+
+    def add(self, name, cpus, replicas=1, on="", **keys):
+        spec = service_spec(name, image="work", reserve_cpu=cpus, replicas=replicas, **keys)
+        self.scheduler.upsert_service(spec)
+        self.now += 1
+        for slot in range(1, replicas + 1):
+            task = pending_task(spec, slot, id=f"{name}.{slot}", now=self.now)
+            self.put(replace(task, node_id=on[slot - 1], state=TaskState.RUNNING) if on else task)
+        return self.decide()
+
+    def restart(self, id, **fields):
+        """Replace a task by a successor that keeps its room."""
+        old = self.tasks[id]
+        room = KeptRoom(id, old.node_id, old.spec.resources.reservations)
+        fields = {"origin": TaskOrigin.RESTARTED, "created_at": self.now + 1, **fields}
+        self.put(
+            replace(old, id=f"{id}+", node_id="", state=TaskState.PENDING, kept_room=room, **fields)
+        )
+
+    def end(self, id):
+        self.scheduler.remove_task(self.tasks.pop(id).id)
+
+    def decide(self):
+        decisions = self.scheduler.schedule(self.now)
+        self.tasks |= {one.new.id: one.new for one in decisions}
+        return [one.new.id for one in decisions if one.evicted]
+
+    @property
+    def reserving(self):
+        return [task.id for task in self.tasks.values() if task.reserved_on]
+
+
+@pytest.mark.parametrize(
+    ("seats", "is_gang", "victims"), [(2, True, 0), (3, True, 3), (2, False, 2)]
+)
+def test_only_tasks_that_the_limit_admits_preempt_and_reserve(seats, is_gang, victims):
+    world = World(licences(seats, "solver"), a=4, b=4, c=4)
+    world.add("web", 4, 3)
+    assert len(world.add("solver", 4, 3, gang=is_gang, priority=5)) == victims
+    assert len(world.reserving) == victims
+
+
+@pytest.mark.parametrize(("seats", "reserving"), [(2, 0), (3, 3)])
+def test_a_gang_waits_for_the_room_of_jobs_only_if_the_limit_admits_it(seats, reserving):
+    world = World(licences(seats, "solver"), a=4, b=4, c=4)
+    world.add("batch", 3, 3, **JOB)
+    world.add("solver", 4, 3, gang=True)
+    assert len(world.reserving) == reserving
+
+
+@pytest.mark.parametrize("as_job", [{}, JOB])
+def test_a_gang_counts_on_no_room_whose_task_another_member_needs(as_job):
+    def needs_cache(node, group):
+        is_first = (group.service_name, group.slot) == ("gang", 1)
+        return not is_first or bool(group.cluster.tasks_of("cache"))
+
+    world = World(needs_cache, a=4, b=4)
+    world.add("cache", 4, on="b", **as_job)
+    assert world.add("gang", 4, 2, gang=True, priority=0 if as_job else 5) == []
+    assert world.reserving == []
+
+
+def test_a_victim_whose_licence_the_gang_needs_is_not_spared():
+    world = World(licences(2, "low", "gang"), a=8, b=8)
+    world.add("low", 1, 2, on="ab")
+    assert sorted(world.add("gang", 1, 2, gang=True, priority=5)) == ["low.1", "low.2"]
+
+
+def test_a_job_behind_its_limit_reserves_no_free_room():
+    world = World(licences(2, "solver"), a=4, b=4)
+    world.add("solver", 2, 20, **JOB)
+    assert world.reserving == []
+
+
+def test_a_job_reserves_one_node_whatever_its_filter_reads():
+    world = World(licences(99, "solver"), a=4, b=4, c=4)
+    world.add("batch", 1, 3, **JOB)
+    world.add("solver", 4, 3, **JOB)
+    assert world.reserving == ["solver.1"]
+
+
+@pytest.mark.parametrize("stopping", [False, True])
+def test_a_victims_successor_does_not_take_back_the_licence(stopping):
+    world = World(licences(1, "nightly", "urgent", stopping=stopping), a=8, b=4)
+    world.add("nightly", 4, on="a")
+    waiting = replace(world.tasks["nightly.1"], id="next", node_id="", state=TaskState.PENDING)
+    assert world.add("urgent", 6, priority=5) == ["nightly.1"]
+    world.put(waiting)
+    world.decide()
+    assert "licensed" not in world.tasks["urgent.1"].err or stopping  # its own reservation
+    world.end("nightly.1")
+    world.decide()
+    assert (world.tasks["urgent.1"].node_id, world.tasks["next"].node_id) == ("a", "")
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_a_restarting_slot_keeps_its_licence(is_stopping):
+    world = World(licences(1, "solver"), a=4, b=4)
+    world.add("web", 4, on="b")
+    world.add("solver", 4, 2, priority=5)
+    if is_stopping:
+        world.put(replace(world.tasks["solver.1"], desired_state=TaskState.SHUTDOWN))
+    world.restart("solver.1", desired_state=TaskState.READY)
+    if not is_stopping:
+        world.end("solver.1")
+    assert world.decide() == []
+    assert "solver.2" not in world.reserving
+
+
+def test_slots_that_keep_room_do_not_wait_for_each_other_under_a_lowered_limit():
+    world = World(licences(1, "solver"), a=4, b=4)
+    world.add("solver", 4, 2, on="ab")
+    for id in ("solver.1", "solver.2"):
+        world.restart(id)
+        world.end(id)
+    world.decide()
+    assert sorted(task.node_id for task in world.tasks.values()) == ["", "a"]
+
+
+@pytest.mark.parametrize(
+    ("accepted", "origin", "keeps"),
+    [("b", "UPDATED", False), ("", "RESTARTED", False), ("", "UPDATED", True)],
+)
+def test_a_slot_keeps_rejected_room_only_for_a_rollback(accepted, origin, keeps):
+    world = World(lambda node, group: node.name == accepted, a=4, b=4)
+    world.add("web", 4, on="b")
+    world.add("db", 4, on="a")
+    world.restart("db.1", origin=TaskOrigin[origin])
+    world.end("db.1")
+    world.decide()
+    assert (world.tasks["db.1+"].kept_room is not None) == keeps
+
+
+def test_a_slot_keeps_its_room_while_its_filter_waits_for_a_starting_task():
+    def none_is_starting(node, group):
+        return all(task.state is TaskState.RUNNING for task in node.tasks.values())
+
+    world = World(none_is_starting, a=4)
+    world.add("db", 2, on="a")
+    world.add("web", 1)
+    world.restart("db.1")
+    world.end("db.1")
+    world.decide()
+    assert world.tasks["db.1+"].kept_room is not None
+
+
+@pytest.mark.parametrize(("cpus", "is_gang"), [(4, False), (4, True), (1, True)])
+@pytest.mark.parametrize("seats", [2, 9])
+def test_a_reason_names_a_filter_that_alone_would_keep_the_task_waiting(cpus, is_gang, seats):
+    world = World(licences(seats, "first", "solver"), a=4, b=4)
+    world.add("first", cpus, 1 if is_gang else 2)
+    world.add("web", cpus)
+    world.add("solver", 1, 2, gang=is_gang)
+    assert ("filter licensed" in world.tasks["solver.1"].err) == (seats == 2)
+
+
+def test_a_reason_follows_the_filters_answer_about_a_full_node():
+    world = World(lambda node, group: node.labels["rack"] == "a", a=4)
+    world.add("web", 4, 2)
+    world.scheduler.upsert_node(ready_node("a", cpus=4, labels={"rack": "b"}))
+    world.decide()
+    assert world.tasks["web.2"].err == (
+        "no suitable node (insufficient resources on 1 node; rejected by filter lambda on 1 node)"
+    )
+
+
+def test_tasks_of_counts_a_stopping_task_on_request_unless_its_node_is_down():
+    world = World(licences(9, "solver"), a=4)
+    world.add("solver", 1, on="a")
+    world.put(stopping := replace(world.tasks["solver.1"], desired_state=TaskState.SHUTDOWN))
+    tasks_of = partial(world.scheduler.cluster.tasks_of, "solver")
+    assert (tasks_of(), tasks_of(stopping=True)) == ([], [stopping])
+    world.scheduler.upsert_node(ready_node("a", cpus=4, state="down"))
+    assert tasks_of(stopping=True) == []
+
+
+def test_a_service_for_which_the_filter_reads_no_task_is_asked_about_each_node_once():
+    asked, check = Counter(), licences(5, "solver")
+
+    def counted(node, group):
+        asked[group.service_name] += 1
+        return check(node, group)
+
+    services = [placement.service(name, replicas=10) for name in ("solver", "web")]
+    plan(placement.nodes(20), services, filters=[counted])
+    assert asked["web"] == 20
+
+
+def swarm_with(work, workers=2, **plugins):
+    return LocalSwarm(1, workers, virtual_time=True, images={"work": work}, **plugins)
+
+
+async def serve(task):
+    await trio.sleep_forever()
+
+
+@pytest.mark.parametrize("stopping", [False, True])
+async def test_only_a_limit_that_counts_stopping_tasks_holds_for_processes(stopping):
+    running, counts = set(), []
+
+    async def work(task):
+        running.add(task.id)
+        counts.append(len(running))
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(3)
+            running.discard(task.id)
+
+    async with swarm_with(work, 3, filters=[licences(2, "old", "solver", stopping=stopping)]) as swarm:
+        cluster = await swarm.leader()
+        keys = {"image": "work", "constraints": ["node.role==worker"]}
+        old = await cluster.services.create("old", **keys)
+        solver = await cluster.services.create("solver", replicas=3, **keys)
+        await swarm.advance(10)
+        await old.scale(0)
+        await swarm.advance(10)
+        await (await cluster.nodes.get((await solver.running())[0].node_id)).drain()
+        await swarm.advance(30)
+        running.remove((task := (await solver.running())[0]).id)  # it dies with its machine
+        await swarm.crash((await cluster.nodes.get(task.node_id)).name)
+        await swarm.advance("2m")
+        assert len(running) == len(await solver.running()) == 2
+        assert (max(counts) == 2) == stopping
+
+
+@pytest.mark.parametrize(("seats", "moves"), [(2, 0), (3, 1)])
+async def test_a_rebalance_names_the_filter_that_blocks_it(seats, moves):
+    async with swarm_with(serve, 1, filters=[licences(seats, "solver")]) as swarm:
+        cluster = await swarm.leader()
+        async with (await cluster.nodes.get(cluster.node_id)).maintenance():
+            await (
+                await cluster.services.create("solver", image="work", replicas=2)
+            ).wait_converged()
+        result = await cluster.rebalance()
+        assert len(result.made) == len(result.moves) == moves
+        assert ("the filter licensed" in str(result)) == (not moves)
+
+
+class MostFreeCpus:
+    name = "most-free-cpus"
+
+    def score(self, node, group):
+        return -node.nano_cpus
+
+
+def test_a_rebalance_with_a_custom_strategy_settles_in_one_call():
+    world = World(lambda node, group: True, a=16, b=16, strategy=MostFreeCpus())
+    world.add("web", 1, 12, on="a" * 12)
+    assert len(rebalance(world.scheduler, world.tasks.values(), world.now)) == 6
+
+
+@pytest.mark.parametrize("is_same", [False, True])
+async def test_different_plugins_with_one_name_are_logged(is_same, caplog):
+    first = licences(1, "a")
+    with caplog.at_level(logging.WARNING):
+        async with swarm_with(serve, 0, filters=[first, first if is_same else licences(2, "b")]):
+            pass
+    assert ("plugins.same_name" in caplog.text and "filter:licensed" in caplog.text) != is_same
