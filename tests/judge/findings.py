@@ -127,8 +127,10 @@ class Judge:
         is_lost = any(task.origin is TaskOrigin.RESTARTED for task in winners)
         if winners and not is_lost and all(task.id in self._waiting_before for task in winners):
             self.report("budget", f"{show(victim)} was stopped for {name}, which had waited")
-        elif winners and world.all_fit(
-            winners, world.with_reserved(winners, only(world.layout(), stays))
+        elif winners and world.fits_without_victims(
+            winners,
+            world.with_reserved(winners, world.layout()),
+            lambda task: not is_placed(task) or stays(task),
         ):
             self.report("budget", f"{show(victim)} was stopped for {name}, which had a choice")
 

@@ -237,6 +237,9 @@ class World:
             stopped[name] += theirs.replicas if theirs.is_gang else 1
             return theirs.budget and stopped[name] > self.spare_budget(name)
 
+        return self.fits_without_victims(unit, layout, stays)
+
+    def fits_without_victims(self, unit, layout, stays):
         if not self.needs_licence(unit[0]):
             return self.all_fit(unit, only(layout, stays))
         # A task takes a licence only from a task on the node that it would use.

@@ -66,7 +66,8 @@ class Scheduler(ReleasedMembers):
 
     Pass ``may_defer=True`` if you call :meth:`schedule` at :attr:`due_at`. As in a swarm, a slot
     then backs off after repeated preemptions, and a call ends early if the successors of its
-    victims could make further preemptions needless.
+    victims could make further preemptions needless. By default, a call serves the whole queue, and
+    leaves a preemption to the next call only if a successor fits in that room and nowhere else.
     """
 
     def __init__(

@@ -104,6 +104,13 @@ def test_a_victim_whose_licence_the_gang_needs_is_not_spared():
     assert sorted(world.add("gang", 1, 2, gang=True, priority=5)) == ["low.1", "low.2"]
 
 
+def test_a_service_that_the_limit_does_not_concern_chooses_its_victims_together():
+    world = World(licences(9, "gang"), a=4, b=4, c=4)
+    world.add("gang", 1, 2, gang=True)
+    world.add("web", 2, on="c")
+    assert world.add("urgent", 4, 2, priority=5) == ["gang.1", "gang.2"]
+
+
 def test_a_job_behind_its_limit_reserves_no_free_room():
     world = World(licences(2, "solver"), a=4, b=4)
     world.add("solver", 2, 20, **JOB)

@@ -6,6 +6,9 @@ which keeps as many units as possible whole.
 
 A task may hold counted units without their names: an earlier release assigned it, or the node has
 too many units to name. It then reduces the number of free units, without holding a particular unit.
+
+Counted units are interchangeable, so a task keeps its numbers when its node offers fewer, as long
+as the count suffices. If a node goes from 4 GPUs to 2, its only task keeps running with unit "3".
 """
 
 from __future__ import annotations

@@ -94,7 +94,7 @@ class ClusterView:
                 for task in _counted_tasks(info, stopping):
                     by_name.setdefault(task.service_name, []).append(task)
         tasks = by_name.get(service_name, [])
-        self._work += len(tasks) // GLANCES_PER_UNIT
+        self._work += 1 + len(tasks) // GLANCES_PER_UNIT
         if not (self._is_copy or self._asker):
             return tasks.copy()
         own, asked = RESERVED + self._asker, self._asked if self._is_copy else None

@@ -204,9 +204,12 @@ class Backfill:
         """Return whether a task has room on a node now, and a limit across nodes admits it there
         after the end of a single task."""
         state = self._state
-        if not state.plugins.filter_reads.sees_cluster or group.policy.is_gang or task.reserved_on:
+        if not state.filters or group.policy.is_gang or task.reserved_on:
             return False
-        return group.shape.fits(info) and any(
+        read_before = state.cluster._work
+        is_refused = group.shape.fits(info) and not state.fit.has_room(info, group)
+        has_read_other_nodes = state.cluster._work > read_before
+        return (is_refused and has_read_other_nodes) and any(
             state.fit.has_room(without(info, partial(is_, ending)), group)
             for ending in filter(self.is_expected_to_end, info.tasks.values())
         )

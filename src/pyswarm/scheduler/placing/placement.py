@@ -8,7 +8,9 @@ gets a pool of its own.
 
 Affinities and the other strategies use a tree of scores. Plug-ins whose answers cannot be cached
 need a score for every node instead. A task with a ``volume_node`` goes to that node whatever its
-rank, if it passes the filters.
+rank, if it passes the filters. That also holds after scaling to zero, and in a job's next run. A
+task that is being replaced counts neither for preferences nor for ``spread``, so updates keep the
+spread where nodes have room for the new task.
 
 While any node is sick, tasks are first placed on the healthy nodes alone. The rest go to sick
 nodes, unless room on a healthy node is about to become free for them, or they can preempt there.

@@ -16,10 +16,24 @@ recent failures and affinities, the number of victims, their size, and the strat
 
 Sick nodes come last, and have victims only for a task that could run on no healthy node.
 
+A neighbour that the preempting task requires is spared until that task has its node.
+
 When all tasks have room, every victim whose room turned out not to be needed is spared.
 
 Throughout the search, custom filters see the swarm as it will be after the decision so far. If they
 do not accept the whole decision in the end, nothing is preempted or reserved.
+
+Rarely, a victim is still stopped needlessly:
+
+* Two tasks choose victims on two nodes, and then both start on one of them. The tasks of a service
+  choose one by one if a plug-in tells them apart, or reads the cluster for them.
+* A task of a higher priority has reserved one node, but starts on the victim's node because that
+  has room first.
+* Another slot frees its kept room just after the victim was chosen, and
+  :mod:`~pyswarm.scheduler.placing.sparing` cannot take the preemption back.
+* With custom filters or a limit of replicas, a job's later task reserves the room for which another
+  task has just preempted. With custom filters, so can any earlier task that waits on that node for
+  a job to end.
 """
 
 from __future__ import annotations

@@ -332,7 +332,7 @@ class Reserving:
         is_unique = group.policy.is_gang or group.has_limits or state.filters or task.node_id
         if not is_unique and self._follows_equal_job(group):
             return {}
-        if state.waiting.by_task and self._follows_sibling(group):
+        if group.service_id in state.waiting.split and self._follows_sibling(group):
             return {}
         if any(state.running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task

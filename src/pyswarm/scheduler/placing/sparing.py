@@ -2,7 +2,8 @@
 
 A task chooses its victims at its turn. A slot behind it in the queue may then free the room that it
 has kept, because its next task goes to another node. Nobody has seen the call's decisions yet, so a
-victim that now fits beside the waiting tasks keeps running.
+victim that now fits beside the waiting tasks keeps running. That does not apply if it belongs to a
+gang, if a sibling was placed meanwhile, or if any rule reads the tasks on a node.
 """
 
 from __future__ import annotations

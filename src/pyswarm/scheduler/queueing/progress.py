@@ -107,6 +107,7 @@ class Progress:
                 [key, group.shape.needs, list(group.tasks), _read(group, OF_GROUP)]
                 for key, group in state.waiting.groups.items()
             ],
+            "split": state.waiting.split,
             "due": list(agenda.due),
             "fresh": [group.key for group in agenda.fresh if agenda.due.get(group.key) is group],
             "pending": [
@@ -132,6 +133,7 @@ class Progress:
             _write(group, OF_GROUP, values)
             groups.append(group)
         state.waiting.restore_groups(groups)
+        state.waiting.split = fields.get("split", {})  # release 1.4 split all services or none
         agenda.due = {key: state.waiting.groups[key] for key in fields["due"]}
         agenda.fresh = [state.waiting.groups[key] for key in fields["fresh"]]
         for keys, values in fields["pending"]:

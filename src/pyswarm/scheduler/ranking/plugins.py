@@ -4,7 +4,8 @@ A plug-in gets proxies of the node and the group, which record the attributes th
 tells the scheduler how long an answer stays valid (:class:`Scope`), without a declaration that
 could be wrong. A filter on node labels is asked once per node, and a filter that reads the slot is
 asked for every task. The scope only ever widens, and a wider scope gives the same placements more
-slowly. A service for which the filters read only the node keeps its cached ranking in any scope.
+slowly. A service for which the filters read only the node keeps its cached ranking and its
+groups in any scope.
 
 A filter that raises or returns no answer rejects that node. If a strategy raises or returns no
 score, that node ranks last. Explanations call the plug-in again to report the error. The guards
@@ -17,6 +18,7 @@ import inspect
 import re
 from collections.abc import Callable, Hashable, Iterable, Sized
 from enum import IntEnum
+from functools import partial
 from numbers import Real
 from operator import attrgetter
 from typing import Any, cast
@@ -82,6 +84,8 @@ class Reads:
         self.sees_tasks: bool = False  # whether they have read a node's task objects
         self.sees_cluster: bool = False  # whether they may have read any task, node or service
         self.service_parts: dict[str, None] = {}
+        self.newly_split: dict[str, None] = {}
+        """The services with a group of several tasks that was read in ``Scope.TASK``."""
 
     def key(self, group: TaskGroup) -> Hashable:
         """Return a value that is equal for groups that agree in everything the plug-ins have
@@ -95,7 +99,9 @@ class Reads:
 
     def group(self, group: TaskGroup) -> TaskGroup:
         """Return ``group``, behind a proxy if reading it could still add to the record."""
-        return group if self.sees_cluster else cast("TaskGroup", _Proxy(group, self._read_group))
+        if self.sees_cluster and len(group.tasks) == 1:
+            return group
+        return cast("TaskGroup", _Proxy(group, partial(self._read_group, group)))
 
     def _read_node(self, name: str, value: object) -> object:
         if name not in _OF_NODE:
@@ -103,11 +109,14 @@ class Reads:
             self.sees_tasks |= name == "tasks"
         return value
 
-    def _read_group(self, name: str, value: object) -> object:
-        if name == "task" and self.scope is not Scope.TASK:
-            return _Proxy(value, lambda part, inner: self._read_group(f"task.{part}", inner))
+    def _read_group(self, group: TaskGroup, name: str, value: object) -> object:
+        is_known = self.scope is Scope.TASK and len(group.tasks) == 1
+        if name == "task" and not is_known:
+            return _Proxy(value, lambda part, inner: self._read_group(group, f"task.{part}", inner))
         if name not in _OF_SERVICE:
             self.scope = max(self.scope, Scope.LOAD if name in _OF_LOAD else Scope.TASK)
+            if name not in _OF_LOAD and len(group.tasks) > 1:
+                self.newly_split[group.key[0]] = None
             self.sees_cluster |= name == "cluster"
         elif name not in self.service_parts:
             self.service_parts[name] = None
@@ -181,7 +190,7 @@ class GuardedFilter:
         if is_copy or cluster._shown:
             cluster._asked, cluster._is_copy = node, is_copy
         try:
-            if reads.sees_cluster:  # saves two calls for each node
+            if reads.sees_cluster and len(group.tasks) == 1:  # saves two calls for each node
                 answer: object = self._plugin.check(node, group)
             else:
                 answer = self._plugin.check(reads.node(node), reads.group(group))
@@ -295,7 +304,8 @@ class Plugins:
     def has_read_more(self) -> bool:
         """Return whether a plug-in has read more than ``scope``. If so, placing must stop until
         the groups and caches are adapted."""
-        return self.are_custom and self._needed_scope() > self.scope
+        has_splits = bool(self.filter_reads.newly_split or self.strategy_reads.newly_split)
+        return self.are_custom and (has_splits or self._needed_scope() > self.scope)
 
     def widen_scope(self) -> bool:
         """Adopt what the plug-ins have read, and return whether ``scope`` has changed."""
@@ -303,6 +313,12 @@ class Plugins:
         self.watches_load = self.scope is not Scope.NODE
         self.watches_tasks = self.filter_reads.sees_tasks or self.filter_reads.sees_cluster
         return self.scope is not before
+
+    def take_splits(self) -> list[str]:
+        """Return the services whose groups must now be split into single tasks."""
+        service_ids = [*self.filter_reads.newly_split, *self.strategy_reads.newly_split]
+        self.filter_reads.newly_split, self.strategy_reads.newly_split = {}, {}
+        return service_ids
 
     def _needed_scope(self) -> Scope:
         return Scope.TASK if self.strategy_reads.scope is Scope.TASK else self.filter_reads.scope

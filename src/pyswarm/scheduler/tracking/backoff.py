@@ -1,7 +1,8 @@
 """The back-off of a slot that is preempted again and again, which keeps any loop from running hot.
 
 Only a victim that gained nothing from its start counts. One that has run for a while is in no hot
-loop, and a delay would only keep it from room that is free.
+loop, and a delay would only keep it from room that is free. From the fourth preemption in a row,
+the slot's next task waits for 1 s, and that delay doubles up to a minute.
 
 A victim records its preemption. In a swarm, its successor inherits that record, so every leader
 computes the same delay. Other orchestrators create successors without it, so for them the scheduler

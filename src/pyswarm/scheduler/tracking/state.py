@@ -147,6 +147,7 @@ class ClusterState:
         self.settings.remove(service_id)
         self._slots.pop(service_id, None)
         self._have_run.pop(service_id, None)
+        self.waiting.split.pop(service_id, None)
         if service_id in self.settings.policies:
             self.set_policy(service_id, NO_POLICY, ())
         self._on_service_removed(service_id)
@@ -719,10 +720,14 @@ class ClusterState:
 
     def follow_reads(self) -> bool:
         """Adapt to what the plug-ins have read; return whether the groups were formed again."""
+        split = self.plugins.take_splits()
+        self.waiting.split |= dict.fromkeys(split)
         if has_widened := self.plugins.widen_scope():
-            self.waiting.by_task = self.fit.reads_tasks
             self.waiting.regroup()
-        return has_widened
+        else:
+            for service_id in split:
+                self.waiting.regroup(service_id)
+        return has_widened or bool(split)
 
     def trim_shapes(self, kilobytes_max: int) -> bool:
         """Forget the shapes that no waiting task has, once enough have accumulated. Return whether

@@ -51,6 +51,8 @@ class WaitingTasks:
     preassigned_by_node: dict[str, dict[str, None]] = attrs.field(init=False, factory=dict)
     by_task: bool = attrs.field(init=False, default=False)
     """Whether every task is a group of its own."""
+    split: dict[str, None] = attrs.field(init=False, factory=dict)
+    """The services for which that is so, because a plug-in has told their tasks apart."""
 
     def add_outside_groups(self, task: Task) -> None:
         """Record a pending task that belongs to no group: it is preassigned, or is no longer
@@ -74,7 +76,8 @@ class WaitingTasks:
                 group.tasks[task.id] = task
                 return
             self._leave_group(task.id)
-        key = self.key_of(task) if self._settings.policies or self.by_task else group_key(task)
+        may_be_single = self._settings.policies or self.by_task or self.split
+        key = self.key_of(task) if may_be_single else group_key(task)
         may_back_off = (task.preemptions or self._backoff.recent) and self._settings.may_defer
         if may_back_off and self._backoff.latest(task).delay:
             key = key if self._settings.policy(task.service_id).is_gang else single_key(task)
@@ -107,7 +110,8 @@ class WaitingTasks:
     def key_of(self, task: Task) -> GroupKey:
         """Return the key of the group that a task belongs to."""
         policy = self._settings.policy(task.service_id)
-        is_single = self.by_task or policy.is_sticky or policy.max_replicas_per
+        is_split = self.by_task or task.service_id in self.split
+        is_single = is_split or policy.is_sticky or policy.max_replicas_per
         return single_key(task) if is_single else group_key(task)
 
     def groups_of(self, service_id: str) -> list[TaskGroup]:
