@@ -7,12 +7,12 @@ changed. The digest therefore hashes a canonical form.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgpack
 
+from pyswarm._base.checksum import checksum
 from pyswarm.model.objects import Task
 from pyswarm.model.wire import encode, encoder_of
 
@@ -51,7 +51,7 @@ class SlicedDigest:
     def _hash(self, form: Any) -> bytes:
         data = msgpack.packb(_canonical(form))
         self._cost += OBJECT_BYTES + len(data)
-        return hashlib.blake2b(data, digest_size=16).digest()
+        return checksum(data, 16)
 
 
 def _canonical(form: Any) -> Any:

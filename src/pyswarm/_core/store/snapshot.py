@@ -12,7 +12,6 @@ time of that version (``stamp``) and the number of objects of each kind. Every o
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator, Mapping
 from itertools import compress, filterfalse
 from operator import is_not
@@ -20,6 +19,7 @@ from typing import Any
 
 import msgpack
 
+from pyswarm._base.checksum import checksum
 from pyswarm._core.store.task_codec import TaskWriter
 from pyswarm.model.formats import FORMAT, stated
 from pyswarm.model.objects import KINDS, Service, Task
@@ -120,4 +120,4 @@ def _object_hash(kind: str, obj: Any, spec_digests: dict[int, bytes]) -> int:
 
 
 def _hash(body: Any) -> bytes:
-    return hashlib.blake2b(msgpack.packb(body), digest_size=16).digest()
+    return checksum(msgpack.packb(body), 16)
