@@ -4,7 +4,7 @@ from collections import Counter
 
 import attrs
 
-from judge.rules import is_placed, is_wanted, only
+from judge.rules import is_placed, is_wanted
 from pyswarm.model import TaskOrigin, TaskState
 
 FINDINGS = {

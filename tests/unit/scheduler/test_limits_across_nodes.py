@@ -253,7 +253,9 @@ async def test_only_a_limit_that_counts_stopping_tasks_holds_for_processes(stopp
                 await trio.sleep(3)
             running.discard(task.id)
 
-    async with swarm_with(work, 3, filters=[licences(2, "old", "solver", stopping=stopping)]) as swarm:
+    async with swarm_with(
+        work, 3, filters=[licences(2, "old", "solver", stopping=stopping)]
+    ) as swarm:
         cluster = await swarm.leader()
         keys = {"image": "work", "constraints": ["node.role==worker"]}
         old = await cluster.services.create("old", **keys)
