@@ -53,6 +53,7 @@ from pyswarm._io.ioutil.net.tls_server import TlsAcceptor
 from pyswarm._io.ioutil.observe import ObservingNode, limit_observer
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
+from pyswarm._io.ioutil.tracing import Untraced
 from pyswarm._runtime import callers
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
 from pyswarm.model import NodeState
@@ -305,7 +306,7 @@ def dashboard_block(
         async with served(lambda: cluster, where) as dashboard:
             yield dashboard
 
-    return limited_block(cluster._backend, "Dashboard", serving())
+    return limited_block(cluster._backend, "Dashboard", Untraced(serving()))
 
 
 @asynccontextmanager

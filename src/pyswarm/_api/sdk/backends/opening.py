@@ -19,6 +19,7 @@ from pyswarm._io.ioutil.host.paths import absolute_path, absolute_url
 from pyswarm._io.ioutil.loops import SHUTDOWN_S
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
+from pyswarm._io.ioutil.tracing import Untraced
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Clu
         else:
             block = sdk.running(plan.settings, *plan.first)
     own_thread = bool(arguments.get("own_thread"))
-    return Startable("Cluster", as_cluster(cls, block), own_thread=own_thread)
+    return Startable("Cluster", Untraced(as_cluster(cls, block)), own_thread=own_thread)
 
 
 def connect(

@@ -2,7 +2,7 @@
 
 Nothing is configured here. If the program has imported OpenTelemetry and has a recording span,
 each request becomes a child of that span. The turn that decided it and the tasks that it created
-are children of the request; the tasks' spans end later, when they run or have failed.
+are children of the request; the tasks' spans end later, when they run, have failed or are removed.
 """
 
 from __future__ import annotations
@@ -11,18 +11,20 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
+from time import time_ns
 from typing import Any
 
 import attrs
 import trio
 
 from pyswarm._base.version import __version__
+from pyswarm._core.orchestrator.task import is_updating
+from pyswarm._core.store import Commit
 from pyswarm._io.ioutil.calls import nothing
-from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.loops import Loop
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError
-from pyswarm.model import Service, Task, TaskState
+from pyswarm.model import Service, Task, TaskOrigin, TaskState
 from pyswarm.model.requests import RenewLock
 
 FOLLOW_TIMEOUT_S = 600.0  # the span of a task that has not started by then is ended anyway
@@ -45,6 +47,8 @@ async def request(
 
     tracer = trace.get_tracer("pyswarm", __version__)
     with tracer.start_as_current_span(f"swarm {type(body).__name__}") as span:
+        began = time_ns()
+        known_version = 0 if node.machine.manager is None else node.store.version
         try:
             value = await send()
         except Exception as error:
@@ -53,13 +57,14 @@ async def request(
         if object_id := getattr(value, "id", "") or _target_id(body):
             span.set_attribute("swarm.id", object_id)
         at = getattr(value, "updated_at", 0.0)
-        if at:
-            turn = tracer.start_span("turn and commit", start_time=_nanoseconds(at))
-            turn.set_attribute("swarm.version", value.version)
-            turn.end()
+        if not at or value.version <= known_version:  # the request has not changed the object
+            return value
+        turn = tracer.start_span("turn and commit", start_time=_span_time(at, began))
+        turn.set_attribute("swarm.version", value.version)
+        turn.end()
         if isinstance(value, Service):
             start_span = partial(tracer.start_span, context=trace.set_span_in_context(span))
-            loop.spawn(_follow_tasks, node, value, start_span, on_done=nothing)
+            loop.spawn(_TaskSpans(value, start_span, began).follow, node, on_done=nothing)
     return value
 
 
@@ -69,43 +74,74 @@ def _target_id(body: Any) -> str:
     return str(getattr(body, name) or "") if name == "id" or name.endswith("_id") else ""
 
 
-def _nanoseconds(seconds: float) -> int:
-    return min(int(seconds * 1e9), int(wall_time() * 1e9))
+def _span_time(seconds: float, began: int) -> int:
+    """Return a time of the leader's clock for a span, which lies between the call and now."""
+    return max(began, min(int(seconds * 1e9), time_ns()))
 
 
-async def _follow_tasks(
-    node: RunningNode, service: Service, start_span: Callable[..., Any]
-) -> None:
-    """Keep a span for each task that a request created, until all run or have ended."""
-    from opentelemetry.trace import StatusCode
+class _TaskSpans:
+    """The spans of the tasks that one request for a service creates, at once or in its update."""
 
-    spans: dict[str, Any] = {}
+    def __init__(self, service: Service, start_span: Callable[..., Any], began: int) -> None:
+        self._service, self._start_span, self._began = service, start_span, began
+        self._open: dict[str, Any] = {}
+        self._count = 0
+        self._is_updating = is_updating(service)
 
-    def update_span(task: Task, *, is_new: bool, at: float) -> None:
-        if is_new and len(spans) < TASKS_MAX:
-            name = f"task {service.spec.name}.{task.slot or task.node_id}"
-            spans[task.id] = start_span(name, start_time=_nanoseconds(task.created_at))
-            spans[task.id].set_attributes({"swarm.id": task.id, "swarm.service": service.spec.name})
-        span = spans.get(task.id)
-        if span is None:
-            return
+    async def follow(self, node: RunningNode) -> None:
+        """Keep a span for each task, until all run or have ended."""
+        try:
+            # An error means that the node stops, or that the history is gone.
+            with trio.move_on_after(FOLLOW_TIMEOUT_S), suppress(SwarmError):
+                watch: Any = node.watch(self._service.version - 1, ("service", "task"))
+                async with aclosing(watch) as commits:
+                    async for commit in commits:
+                        self._on_commit(commit)
+                        if not (self._open or self._is_updating):
+                            return
+        finally:
+            for span in self._open.values():
+                span.end()
+
+    def _on_commit(self, commit: Commit) -> None:
+        service = self._service
+        is_own, was_updating = commit.version == service.version, self._is_updating
+        for kind, old, new, _ in commit.changes:
+            if kind == "service" and (new or old).id == service.id:
+                if new is None or new.spec_written != service.spec_written:
+                    self._is_updating = was_updating = False  # a later request has taken over
+                elif is_own or was_updating:
+                    self._is_updating = is_updating(new)
+        for kind, old, new, _ in commit.changes:
+            if kind == "task" and (new or old).service_id == service.id:
+                if old is None and (is_own or (was_updating and new.origin is TaskOrigin.UPDATED)):
+                    self._begin(new)
+                if (new or old).id in self._open:
+                    self._advance(new or old, _span_time(commit.stamp, self._began), new is None)
+
+    def _begin(self, task: Task) -> None:
+        if self._count < TASKS_MAX:
+            self._count += 1
+            name = self._service.spec.name
+            self._open[task.id] = self._start_span(
+                f"task {name}.{task.slot or task.node_id}",
+                start_time=_span_time(task.created_at, self._began),
+                attributes={"swarm.id": task.id, "swarm.service": name},
+            )
+
+    def _advance(self, task: Task, at: int, is_deleted: bool) -> None:
+        from opentelemetry.trace import StatusCode
+
+        span = self._open[task.id]
+        at = max(at, getattr(span, "start_time", 0))
+        is_withdrawn = is_deleted or task.desired_state >= TaskState.SHUTDOWN
+        has_result = task.state >= TaskState.RUNNING
         span.set_attribute("swarm.node", task.node_id)
-        span.add_event(str(task.state), timestamp=_nanoseconds(at))
-        if task.state >= TaskState.RUNNING:
-            if task.err:
-                span.set_status(StatusCode.ERROR, task.err)
-                span.set_attribute("error.type", str(task.state))
-            spans.pop(task.id).end(_nanoseconds(at))
-
-    # An error means that the node stops, or that the history is gone.
-    with trio.move_on_after(FOLLOW_TIMEOUT_S), suppress(SwarmError):
-        watch: Any = node.watch(service.version - 1, ("task",))
-        async with aclosing(watch) as commits:
-            async for commit in commits:
-                for change in commit.changes:
-                    if change.new is not None and change.new.service_id == service.id:
-                        update_span(change.new, is_new=change.old is None, at=commit.stamp)
-                if commit.version >= service.version and not spans:
-                    break
-    for span in spans.values():
-        span.end()
+        span.add_event(
+            "removed" if is_withdrawn and not has_result else str(task.state), timestamp=at
+        )
+        if has_result and task.err:
+            span.set_status(StatusCode.ERROR, task.err)
+            span.set_attribute("error.type", str(task.state))
+        if has_result or is_withdrawn:
+            self._open.pop(task.id).end(at)
