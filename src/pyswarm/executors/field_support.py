@@ -196,7 +196,7 @@ def reject_unsupported(
     """
     for entry in container.env:
         if entry.startswith("="):
-            raise TaskRejected(f"invalid environment variable: {entry}")
+            raise TaskRejected("invalid environment variable: it has no name before the =")
     for name, support in table.items():
         if support is Support.REJECTED and is_requested(container, name):
             raise TaskRejected(f"{name} is not supported by this node's executor")

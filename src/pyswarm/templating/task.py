@@ -29,6 +29,11 @@ DRIVER = "golang"
 """The name of the only template driver."""
 PAYLOAD_FUNCTIONS = ("secret", "config", "env")
 
+_PLACEHOLDER = re.compile(
+    r"\{\{(?:[^{}]*\.(?:Service|Node|Task)\b[^{}]*| *\.[\w.]* *)\}\}"
+    r"|\{\{\.(?:Service|Node|Task)[\w.]*$"
+)
+"""An action that reads the task's context, or the unclosed beginning of one."""
 _MISSING_TARGET = re.compile(r"error calling \w+: (\w+ target .* not found)$")
 
 
@@ -124,8 +129,14 @@ def _env(entry: str, values: Struct) -> str:
     name, sign, value = entry.partition("=")
     if "{{" not in value:
         return entry
-    what = f"expanding env {go_quote(entry)}"
-    return f"{name}{sign}{_expand_string(value, values, 'expanding env failed', what)}"
+    try:
+        return f"{name}{sign}{expand(value, values)}"
+    except TemplateError as error:
+        # Everything but the placeholders may be a password, even if it contains braces.
+        literal = _PLACEHOLDER.sub("", value)
+        what = f"expanding env {go_quote(f'{name}=…' if literal else entry)}"
+        harmless = without_source(error) if "{{" in literal else error
+        raise harmless.within(f"expanding env failed: {what}") from None
 
 
 def _mount(mount: Mount, values: Struct) -> Mount:

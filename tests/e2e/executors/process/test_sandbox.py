@@ -282,7 +282,9 @@ async def test_invalid_mounts_are_rejected(mount: Mount, why: str) -> None:
 
 
 async def test_environment_variable_without_a_name_is_rejected() -> None:
-    with pytest.raises(TaskRejected, match=r"^invalid environment variable: =x$"):
+    with pytest.raises(
+        TaskRejected, match=r"^invalid environment variable: it has no name before the =$"
+    ):
         await run(sh("true", env=("A=1", "=x")))
 
 
