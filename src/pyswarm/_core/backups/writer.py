@@ -35,6 +35,7 @@ from pyswarm._core.backups.requests import (
     Get,
     SansIOCoroutine,
     create,
+    retry,
 )
 from pyswarm._core.backups.uploads import SnapshotUpload
 from pyswarm._core.node.base.inputs import NodeInput, Reinstate, Supersede
@@ -76,6 +77,7 @@ writer's record may have expired by then, so creating a record with its name wou
 LISTED_NAMES_MAX = 10_000  # for each LIST_EVERY_S; an unsorted store is listed less often
 
 PROBE_EVERY_S = 86_400.0
+PROBE_ATTEMPTS = 6  # their pauses add up to three seconds
 EXPIRE_EVERY_MIN_S, EXPIRE_EVERY_MAX_S = 1.0, 3600.0
 MAINTENANCE_RETRY_MAX_S = 60.0  # these attempts cost many requests
 
@@ -628,7 +630,9 @@ class Writer:
                 "the backup's store returns other contents than it was given",
                 hint="check for a cache or a proxy in between, or use another store",
             )
-        yield from check_conditional(attrs.evolve(request, limit_s=inf))
+        # GCS allows one write a second to a name, and a later probe would take a newer record.
+        repeated = attrs.evolve(request, limit_s=inf)
+        yield from retry(lambda: check_conditional(repeated), PROBE_ATTEMPTS)
         if not (yield from self._reader.newest_sequence(may_guess=True)):
             raise BackupUnavailable("the backup's store does not list the objects that it has")
         return PROBE_EVERY_S

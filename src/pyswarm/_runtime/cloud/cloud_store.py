@@ -45,6 +45,8 @@ _CLIENT_OPTIONS = re.compile(
     r"allow_(http|invalid_certificates)|(connect_|read_)?timeout|user_agent|randomize_addresses"
     r"|default_content_type|(http[12]|pool|proxy)_\w+"
 )
+_EXPLANATION = re.compile(r"<(?:Code|Message)>([^<]*?)(?:(?:\s|\\n)RequestId:[^<]*)?<")
+"""The error is there twice: as text, and in a debugging dump that escapes line breaks."""
 _STATUS = re.compile(r"status code: (\d{3}) ([\w ]*)")
 _REJECTED_LISTING = re.compile("object with invalid path|invalid list response")
 _PASSING_STATUSES = (408, 409, 425, 429, 499)
@@ -191,7 +193,7 @@ class CloudStore:
             text, is_refusal = METADATA_DISABLED, True
         if status := _STATUS.search(text):
             # The rest names the object and the duration, so it would differ in every attempt.
-            tags = re.findall(r"<(?:Code|Message)>([^<]*?)(?: RequestId:[^<]*)?<", str(error))
+            tags = _EXPLANATION.findall(str(error))
             details = (
                 dict.fromkeys(map(_plain_text, tags))
                 if tags

@@ -514,6 +514,12 @@ def test_the_probe_finds_a_store_from_which_no_restore_would_work(fault):
         there.run(leader.writer._probe())
 
 
+def test_the_probe_outwaits_a_limit_on_the_writes_to_one_name():
+    leader, there = backed_up()
+    there.once(Create, outage)
+    assert there.run(leader.writer._probe()) == 86_400
+
+
 @pytest.mark.parametrize("other", [NodeState.READY, NodeState.DOWN])
 @pytest.mark.parametrize("trouble", ["", "conflict", "missing", "no listing", "compacted"])
 def test_a_flush_writes_everything_and_the_last_manager_closes(other, trouble):

@@ -33,6 +33,7 @@ from pyswarm._core.backups import layout, requests
 from pyswarm._io.ioutil import internals
 from pyswarm._io.ioutil.host.paths import as_private_file
 from pyswarm._io.ioutil.net.tls_server import certificate_context
+from pyswarm._runtime.cloud import cloud_store
 from pyswarm._runtime.cloud.cloud_store import CloudStore
 from pyswarm._runtime.cloud.listing_proxy import renaming_foreign_keys
 from pyswarm.ca import Identity, RootCA, create_csr, create_key
@@ -528,3 +529,10 @@ async def test_a_download_may_take_long_while_it_moves(tmp_path, azure, monkeypa
     pyswarm.restore(azure.policy(), tmp_path / "second")
     async with Cluster.open(tmp_path / "second", executor=executor()) as cluster:
         assert await names(cluster) == ["large"]
+
+
+def test_an_explanation_of_several_lines_appears_once() -> None:
+    body = "<Code>ContainerNotFound</Code><Message>It is gone.\nRequestId:1\nTime:2</Message>"
+    assert cloud_store._EXPLANATION.findall(body + repr(body)) == [
+        *("ContainerNotFound", "It is gone.") * 2
+    ]
