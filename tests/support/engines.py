@@ -102,6 +102,8 @@ class EngineProcess:
             env |= self._configure_podman()
         elif PROFILE == "next":
             env["DOCKER_MIN_API_VERSION"] = "1.44"
+        elif not self.is_stock:  # Docker 29 accepts the older versions only on request
+            env["DOCKER_MIN_API_VERSION"] = "1.24"
         with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 self._command(),

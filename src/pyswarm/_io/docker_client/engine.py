@@ -110,6 +110,7 @@ class EngineClient:
         self._idle_connections: list[tuple[float, trio.abc.HalfCloseableStream]] = []
         self._oldest, self._newest = oldest, newest
         self._version = ""
+        self._announced_version = ""  # the newest that the engine knows, as its last answer said
         self._last_response_at = 0.0
         self.is_podman: bool = False
         self.podman_release: tuple[int, ...] = ()
@@ -128,7 +129,8 @@ class EngineClient:
         """The API version as numbers; like ``is_podman``, it is known after the first answer."""
 
     async def version(self) -> str:
-        """Return the API version that both sides know, as ``/v1.41``; it is requested once.
+        """Return the API version that both sides know, as ``/v1.41``. It is requested again when an
+        answer shows that the engine has another version.
 
         Raises ``Unavailable`` if the engine is too old, or if the peer is no engine.
         """
@@ -214,13 +216,17 @@ class EngineClient:
     ) -> AsyncIterator[HttpReply]:
         """Send a request and yield the answer, whose body is read as it arrives. ``body`` is a JSON
         value, or an archive as bytes, whole or in parts. Raises as :meth:`ask` does."""
-        target, data, request_headers = await self._request(path, query, body, headers)
         for may_retry in (method == "GET", False):
+            target, data, request_headers = await self._request(path, query, body, headers)
             async with self._open(method, target, data, request_headers) as reply:
                 try:
                     await _raise_for_status(reply)
                 except EngineRefusal as refusal:
-                    if may_retry and refusal.message.endswith(PROCESS_JUST_EXITED):
+                    # A write is left to its caller, since its body depends on the version.
+                    is_outdated = refusal.status == 400 and not target.startswith(
+                        await self.version()
+                    )
+                    if may_retry and (is_outdated or refusal.message.endswith(PROCESS_JUST_EXITED)):
                         continue
                     raise
                 yield reply
@@ -344,6 +350,10 @@ class EngineClient:
         peer = f"the engine at {self.address}"
         reply = await exchange(stream, method, target, request_headers, body, peer=peer)
         self._last_response_at = monotonic()
+        announced = reply.headers.get("api-version", self._announced_version)
+        if announced != self._announced_version:  # the engine was upgraded or downgraded
+            self._announced_version = announced
+            self.forget_version()
         return reply
 
 

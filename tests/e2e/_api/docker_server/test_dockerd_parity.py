@@ -208,6 +208,24 @@ def test_a_field_that_is_too_new_for_the_engine_is_refused(
             swarm.services.create("web", **SLEEP, mode="global-job")
 
 
+def test_the_first_write_after_a_downgrade_of_the_engine_succeeds(swarm: Cluster) -> None:
+    client = swarm._wrapped._backend.engine.client
+    client._version, client._announced_version, client.api = "/v1.99", "1.99", (1, 99)
+    swarm.networks.create("downgraded").remove()
+
+
+def test_an_unchanged_stack_with_a_subnet_has_no_warning(swarm: Cluster, tmp_path: Path) -> None:
+    def warnings(**config: str) -> tuple[str, ...]:
+        networks = {"default": {"ipam": {"config": [config]}}}
+        file = stack_file(tmp_path, {}, networks=networks)
+        return swarm.stacks.deploy("subnet", file, resolve_image="never").warnings
+
+    assert warnings(subnet="10.77.0.0/24") == warnings(subnet="10.77.0.0/24") == ()
+    changed = warnings(subnet="10.78.0.0/24")
+    assert len(changed) == len(set(changed)) > 0
+    swarm.stacks.get("subnet").remove()
+
+
 def test_a_global_service_without_nodes_is_warned_about(swarm: Cluster) -> None:
     web = swarm.services.create("web", **SLEEP, mode="global", constraints=["node.labels.a==b"])
     assert "runs nowhere" in web.warnings[-1]

@@ -51,6 +51,7 @@ KNOWN_AFTER_1_41 = {
     "/remove network local/body": "the engine's message lists the holder",
     "/info/body/FirewallBackend/*": "the daemon asks the engine in an earlier API version",
     "/info/body/*Commit/Expected": "the same",
+    "*/Status/IPAM/*": "overlay networks do not report their use of addresses, as API 1.52 does",
 }
 
 PLACEHOLDERS = {
@@ -299,7 +300,7 @@ def test_responses_match_dockerd_swarm_mode():
         real, behind = (stack.enter_context(engine("docker", has_network=True)) for _ in range(2))
         daemon = Daemon(behind)
         stack.callback(daemon.kill)
-        version = real.ask("GET", "/version")["ApiVersion"]
+        version = min(real.ask("GET", "/version")["ApiVersion"], "1.52")  # the daemon's newest
         with ThreadPoolExecutor(2) as threads:
             sides = [RecordingClient(one.address, version) for one in (real, daemon)]
             theirs, ours = threads.map(play, sides)

@@ -277,7 +277,8 @@ async def draft_deployment(
             warnings.append(f"{_located(stack, 'network', name, problem)}; {advice}")
         wanted = {name: _keep_replicas(view, stack, spec) for name, spec in services.items()}
         steps = deployment_steps(view, stack, wanted, chosen, prune=prune, ordered=ordered)
-        draft = StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
+        distinct = tuple(dict.fromkeys(warnings))  # a mirror may call this function repeatedly
+        draft = StackDraft(stack.name, steps, inverse_steps(view, steps), distinct)
         return draft.within_limit()
 
     return await _ask(backend, stack, decide)

@@ -10,6 +10,7 @@ import base64
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
+from ipaddress import ip_address
 from typing import Any
 
 import attrs
@@ -47,6 +48,7 @@ from pyswarm.model.limits import recorded_names
 from pyswarm.model.policies import TAINT_PREFIX
 from pyswarm.model.probes import has_probe
 from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels
+from pyswarm.model.validate import is_ip_address
 
 AUTH_HEADER = "X-Registry-Auth"
 
@@ -180,8 +182,12 @@ def is_same_service(wanted: ServiceSpec, current: ServiceSpec) -> bool:
     managers drop a mount's consistency. They never return credentials, so those always count."""
     documents = show_service_spec(wanted), show_service_spec(current)
     for document in documents:
-        for mount in document["TaskTemplate"].get("ContainerSpec", {}).get("Mounts", ()):
+        container = document["TaskTemplate"].get("ContainerSpec", {})
+        for mount in container.get("Mounts", ()):
             mount.pop("Consistency", None)
+        if servers := container.get("DNSConfig", {}).get("Nameservers"):  # Docker 29 respells them
+            addresses = [ip_address(one) if is_ip_address(one) else one for one in servers]
+            container["DNSConfig"] = {**container["DNSConfig"], "Nameservers": addresses}
     return documents[0] == documents[1] and not _auth_header(wanted)
 
 

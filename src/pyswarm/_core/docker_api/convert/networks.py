@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
@@ -106,8 +107,15 @@ def _as_written(allocated: IPAMConfig, spec: NetworkSpec) -> IPAMConfig:
     for given in spec.ipam.configs:
         with suppress(ValueError):  # a range need not name a subnet
             if ip_network(given.subnet, strict=False) == ip_network(allocated.subnet):
-                return replace(allocated, subnet=given.subnet, range=given.range or allocated.range)
-    return allocated
+                allocated = replace(allocated, range=given.range or allocated.range)
+                return _with_strict_prefixes(replace(allocated, subnet=given.subnet))
+    return _with_strict_prefixes(allocated)
+
+
+def _with_strict_prefixes(config: IPAMConfig) -> IPAMConfig:
+    """Drop the leading zeros of prefix lengths. The CLI of Docker 29 cannot parse them."""
+    subnet, range = (re.sub(r"/0+(?=\d)", "/", text) for text in (config.subnet, config.range))
+    return replace(config, subnet=subnet, range=range)
 
 
 def _options(network: Network) -> dict[str, str]:
@@ -143,9 +151,13 @@ def show_attached_network(network: Network) -> dict[str, Any]:
     if network.ipam:
         document["IPAMOptions"] = {
             "Driver": driver(spec.ipam.driver or IPAM_DRIVER, spec.ipam.options),
-            "Configs": [ATTACHMENT_RANGE.show(config) for config in network.ipam],
+            "Configs": _show_ranges(network.ipam),
         }
     return document
+
+
+def _show_ranges(configs: tuple[IPAMConfig, ...]) -> list[dict[str, Any]]:
+    return [ATTACHMENT_RANGE.show(_with_strict_prefixes(config)) for config in configs]
 
 
 def _show_requested_ipam(spec: NetworkSpec) -> dict[str, Any]:
@@ -156,5 +168,5 @@ def _show_requested_ipam(spec: NetworkSpec) -> dict[str, Any]:
         return {}
     return {
         "Driver": driver(spec.ipam.driver, spec.ipam.options),
-        **omitempty(Configs=[ATTACHMENT_RANGE.show(config) for config in spec.ipam.configs]),
+        **omitempty(Configs=_show_ranges(spec.ipam.configs)),
     }

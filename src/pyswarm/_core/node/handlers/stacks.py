@@ -35,7 +35,18 @@ from pyswarm._core.store import Reader
 from pyswarm.compose import Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import NotFound
-from pyswarm.model import Config, Network, Sealed, Secret, Service, ServiceSpec, TaskSpec
+from pyswarm.ipam.cidr import parse_address, parse_cidr
+from pyswarm.model import (
+    Config,
+    IPAMConfig,
+    Network,
+    NetworkSpec,
+    Sealed,
+    Secret,
+    Service,
+    ServiceSpec,
+    TaskSpec,
+)
 from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.format_gates import SHORT_NAMES_FORMAT
@@ -251,10 +262,31 @@ def unapplied_network_changes(view: Reader, stack: Stack) -> Iterator[tuple[str,
         if network is None:
             continue
         present = attrs.evolve(network.spec, labels=wanted.labels)
-        if not wanted.ipam.configs:
+        if wanted.ipam.configs:
+            present, wanted = _without_ipam_defaults(present), _without_ipam_defaults(wanted)
+        else:
             present = attrs.evolve(present, ipam=wanted.ipam)
         for difference in differences(present, wanted):
             yield name, difference
+
+
+def _without_ipam_defaults(spec: NetworkSpec) -> NetworkSpec:
+    """Return ``spec`` without the driver and the gateways that the Engine API fills in."""
+    configs = [
+        attrs.evolve(config, gateway="") if _has_default_gateway(config) else config
+        for config in spec.ipam.configs
+    ]
+    driver = "" if spec.ipam.driver == "default" else spec.ipam.driver
+    return attrs.evolve(spec, ipam=attrs.evolve(spec.ipam, driver=driver, configs=tuple(configs)))
+
+
+def _has_default_gateway(config: IPAMConfig) -> bool:
+    """Return whether the gateway is the first usable address of the subnet or of its range."""
+    try:
+        first, gateway = parse_cidr(config.subnet)[1] + 1, parse_address(config.gateway)[1]
+        return gateway == first or gateway == parse_cidr(config.range)[1]
+    except ValueError:  # it has no gateway, or no range
+        return False
 
 
 def _service_steps(

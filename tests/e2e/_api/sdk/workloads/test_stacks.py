@@ -454,6 +454,18 @@ async def test_a_network_that_exists_stays_as_it_is_with_a_warning(tmp_path: Pat
         assert "without attachable False → True" in warning
 
 
+@pytest.mark.parametrize(("gateway", "warns"), [("10.77.0.1", False), ("10.77.0.9", True)])
+async def test_only_a_default_gateway_may_be_left_out(tmp_path: Path, gateway, warns) -> None:
+    file = tmp_path / "stack.yml"
+    text = "services:\n  web: {image: sleeper}\nnetworks: {default: {ipam: %s}}\n"
+    async with one_node() as cluster:
+        config = f"{{subnet: 10.77.0.0/24, gateway: {gateway}}}"
+        file.write_text(text % f"{{driver: default, config: [{config}]}}")
+        await cluster.stacks.deploy("shop", file)
+        file.write_text(text % "{config: [{subnet: 10.77.0.0/24}]}")
+        assert bool((await cluster.stacks.diff("shop", file)).warnings) == warns
+
+
 @pytest.mark.long
 async def test_automatically_rolled_back_update_is_not_reapplied(tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"

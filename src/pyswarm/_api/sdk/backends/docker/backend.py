@@ -401,8 +401,14 @@ class DockerBackend(StoreBackend):
             await self.read(lambda store: check_not_rotated(store, kind, body.spec.name))
         if isinstance(body, RemoveService) and not self.is_pyswarm:
             await retry_on_conflict(lambda: self._stop_job(body.service_id))
-        call = self._api_call(body)
-        document = await self._send(call) or {}
+        call, api = self._api_call(body), self.engine.client.api
+        try:
+            document = await self._send(call) or {}
+        except InvalidArgument:
+            if self.engine.client.api == api:
+                raise
+            call = self._api_call(body)  # the engine was replaced, and has refused the old version
+            document = await self._send(call) or {}
         note_write()
         id = call.id or document.get("ID") or document.get("Id", "")
         part = SwarmPart(call.kind) if call.kind == "swarm" else SwarmPart(call.kind, "id", id)
