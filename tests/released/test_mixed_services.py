@@ -112,3 +112,34 @@ async def test_jobs_are_controlled_beside_nodes_of_format_10(release: Path, tmp_
         assert (await job.wait_converged(timeout=WAIT_S)).is_cancelled
         assert (await job.tasks())[-1].state is TaskState.SHUTDOWN
         await lives.end_all()
+
+
+@pytest.mark.parametrize("release", ["23f505582"], indirect=True)
+async def test_results_need_new_managers_and_a_new_worker(release: Path, tmp_path: Path) -> None:
+    job = {"image": "finisher", "mode": "replicated-job", "replicas": 4, "result_limit": "1k"}
+    async with trio.open_nursery() as nursery:
+        lives = Lives(nursery)
+        swarm = Upgrade(tmp_path, release, lives)
+        addr = await swarm.start("a")
+        token, worker = [await swarm.managers["a"].ask(f"token {r}") for r in ("manager", "worker")]
+        await swarm.start("c", addr, worker)
+        cluster = await lives.begin("b", Cluster.join([addr], token, **options("127.0.0.1:0", "b")))
+        await cluster.wait_ready(timeout=WAIT_S)
+        with pytest.raises(FailedPrecondition, match="result-limit is not known to all managers"):
+            await cluster.services.create("job", **job)
+
+        await swarm.stop("a")
+        await swarm.start("a", is_new=True)
+
+        async def is_upgraded() -> bool:
+            with suppress(FailedPrecondition, Unavailable):
+                return bool(await cluster.services.apply("job", **job))
+            return False
+
+        await until(is_upgraded)
+        created = await cluster.services.get("job")
+        await created.wait_converged(timeout=WAIT_S, check=True)
+        assert await created.results() == dict.fromkeys(range(4))
+        pinned = await cluster.services.create("pin", constraints=["node.hostname==c"], **job)
+        assert "1.5.0 or later, for result_limit" in str((await pinned.explain())[0])
+        await lives.end_all()
