@@ -8,6 +8,7 @@ has run one of the jobs is cut off until its session ends, in virtual time.
 
 from __future__ import annotations
 
+import gc
 import logging
 import statistics
 import tempfile
@@ -50,6 +51,7 @@ async def run_job(cluster: Cluster, replicas: int, has_results: bool, **options:
 
 
 async def cpu_time(call: Awaitable[object]) -> float:
+    gc.collect()  # a full collection would otherwise tend to hit the same one of the two jobs
     began = time.process_time()
     await call
     return time.process_time() - began
