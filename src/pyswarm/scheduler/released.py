@@ -60,7 +60,7 @@ def _attribute(path: str) -> Any:
     owner, _, name = path.rpartition(".")
     part_of, read, early = attrgetter(owner), attrgetter(path), f"_early {path}"
 
-    def get(self: ReleasedMembers) -> Any:
+    def get(self: object) -> object:
         try:
             return read(self)
         except AttributeError:
@@ -68,7 +68,7 @@ def _attribute(path: str) -> Any:
                 return vars(self)[early]
             raise
 
-    def put(self: ReleasedMembers, value: object) -> None:
+    def put(self: object, value: object) -> None:
         if hasattr(self, "_tracked"):
             setattr(part_of(self), name, value)
         else:  # a subclass uses the name before it calls the constructor, which sets it anew
