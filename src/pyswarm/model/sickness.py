@@ -1,6 +1,8 @@
 """Decides whether a node is *sick*: it answers, but will probably fail to start a task.
 
 Such a node has the fewest tasks, so it would attract all new work. The scheduler ranks it last.
+A task preempts on a healthy node before it uses a sick one, and on a sick node only if it could run
+on no healthy one. A job's task waits for other jobs to end, and an update's for its predecessor.
 """
 
 from __future__ import annotations

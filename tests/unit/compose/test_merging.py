@@ -64,7 +64,7 @@ DIFFERENCES = {
         "A later file's `env_file`": "several: file is overridden",
     },
 }
-"""The cases in which pyswarm differs on purpose, by the rows of the reference that say why."""
+"""The cases in which pyswarm differs on purpose, by the documented rows that say why."""
 
 NOT_DEPLOYABLE = {
     "compose": (),
@@ -129,10 +129,11 @@ def test_files_merge_as_in_the_tool_of_their_dialect(dialect, is_extended):
 @pytest.mark.parametrize(
     ("dialect", "row"), [(dialect, row) for dialect, rows in DIFFERENCES.items() for row in rows]
 )
-def test_each_listed_difference_exists_and_is_in_the_reference(dialect, row):
+def test_each_listed_difference_exists_and_is_documented(dialect, row):
     names = [name for name in all_cases() if re.match(DIFFERENCES[dialect][row], name)]
     assert any(differs(dialect, name) for name in names)
-    assert f"| {row} |" in (ROOT / "docs" / "reference" / "compose.md").read_text(encoding="utf-8")
+    pages = ROOT / "docs/reference/compose.md", ROOT / "src/pyswarm/compose/README.md"
+    assert any(f"| {row} |" in page.read_text(encoding="utf-8") for page in pages)
 
 
 def ask(tool, files, folder):

@@ -18,8 +18,8 @@ from pyswarm.storage.wal import SEGMENT_BYTES
 
 ROOT = Path(__file__).parents[3]
 TEXT = "".join(
-    (ROOT / name).read_text(encoding="utf-8")
-    for name in ("docs/reference/raft.md", "docs/reference/raft-drivers.md")
+    (ROOT / f"docs/reference/{name}.md").read_text(encoding="utf-8")
+    for name in ("raft", "raft-drivers", "storage")
 )
 PAGE = " ".join(TEXT.split())
 

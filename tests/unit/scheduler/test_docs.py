@@ -1,4 +1,4 @@
-"""The failure that docs/reference/testing.md shows is the one that is raised."""
+"""The failure that docs/reference/fleets.md shows is the one that is raised."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 from pyswarm.testing import placement
 
-PAGE = Path(__file__).parents[3] / "docs" / "reference" / "testing.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "fleets.md"
 
 
 def test_documented_failure_message_matches_the_real_one() -> None:
-    section = PAGE.read_text().partition("### Reading a failure")[2]
+    section = PAGE.read_text().partition("## Reading a failure")[2]
     shown = re.findall(r"```text\n(.*?)```", section, re.DOTALL)[0]
     racks = [
         node

@@ -1,5 +1,5 @@
 """Service discovery for the tasks of this host, through the variables that
-``docs/reference/networks.md`` lists. Each task has a hosts file (:mod:`.hosts_files`), and a DNS
+``docs/reference/dns.md`` lists. Each task has a hosts file (:mod:`.hosts_files`), and a DNS
 server at its own loopback address, at port 53 where the node may open it. A task with a mount
 namespace also finds them in ``/etc/hosts`` and ``/etc/resolv.conf``.
 

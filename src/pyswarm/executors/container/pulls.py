@@ -7,6 +7,9 @@ registry again, which is quick, since the layers exist.
 A pull can be given up when it makes no progress. Two kinds of silence are normal: an engine says
 little while it unpacks a layer, and nothing while a layer waits behind its other downloads. A
 mirror may also be silent until it has fetched a layer, so there is no limit by default.
+
+After a stalled download, a restarted task uses the local image if this run of the node has pulled
+that tag since the service last changed.
 """
 
 from __future__ import annotations
