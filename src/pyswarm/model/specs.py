@@ -195,22 +195,6 @@ def total_completions(job: ReplicatedJob) -> int:
     return job.max_concurrent if job.total_completions is None else job.total_completions
 
 
-NO_REPLICAS = ReplicatedJob(0, 0)
-"""A job that was created with ``replicas=0``. Its ``max_concurrent`` is 0 only because that setting
-defaults to the number of replicas."""
-
-SUSPENDED_WITHOUT_REPLICAS = ReplicatedJob(0, None)
-"""The same numbers, for a job whose user has asked for ``max_concurrent=0``."""
-
-
-def scaled_job(job: ReplicatedJob, completions: int | None) -> ReplicatedJob:
-    """Return the mode of a job after a change of only its number of replicas."""
-    scaled = ReplicatedJob(job.max_concurrent, completions)
-    if job == NO_REPLICAS:
-        return ReplicatedJob(total_completions(scaled), completions)
-    return SUSPENDED_WITHOUT_REPLICAS if scaled == NO_REPLICAS else scaled
-
-
 @attrs.frozen(weakref_slot=False, repr=False)
 class GlobalJob(Spec, Variant):
     """A job with one task on each node that fits."""

@@ -49,10 +49,11 @@ from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
+from pyswarm.model.build import with_options
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
 from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
-from pyswarm.model.specs import MODE_WORDS, ReplicatedJob, scaled_job
+from pyswarm.model.specs import MODE_WORDS, ReplicatedJob
 
 FILTERS = ("name", "id", "label", "mode", "runtime")
 NAME_ATTEMPTS = 5
@@ -240,7 +241,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     _check_networks(body, spec, current)
     match current.spec.mode, spec.mode:
         case ReplicatedJob(0) as job, ReplicatedJob(0, completions):  # `docker service scale`
-            spec = attrs.evolve(spec, mode=scaled_job(job, completions))
+            spec = with_options(attrs.evolve(spec, mode=job), {"replicas": completions})
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     warnings = yield ListWarnings(spec)

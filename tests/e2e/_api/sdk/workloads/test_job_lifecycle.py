@@ -17,6 +17,7 @@ from pyswarm import (
     NotFound,
     TaskState,
 )
+from pyswarm.model import ReplicatedJob
 from support.job_swarms import ON_WORKERS, job_swarm
 
 pytestmark = pytest.mark.computes
@@ -628,8 +629,9 @@ async def test_a_job_without_replicas_runs_when_it_is_scaled_up(rerun):
     [
         ({"replicas": 0, "max_concurrent": 0}, []),
         ({"replicas": 0}, [{"max_concurrent": 0}]),
+        ({"replicas": 0, "labels": {"pyswarm.suspended": "true"}}, []),  # as it is exported
         ({"replicas": 0}, [{"replicas": 2, "max_concurrent": 0}]),
-        ({"replicas": 2, "max_concurrent": 0}, [{"replicas": 0}, {"env": {"A": "b"}}]),
+        ({"replicas": 2, "max_concurrent": 0}, [{"replicas": 0}, {"labels": {"a": "b"}}]),
     ],
 )
 async def test_a_suspended_job_stays_so_when_it_is_scaled_up(options, changes):
@@ -639,3 +641,22 @@ async def test_a_suspended_job_stays_so_when_it_is_scaled_up(options, changes):
             await job.update(**change)
         assert isinstance(await job.scale(3).wait_converged(), Blocked)
         assert jobs.started() == []
+
+
+@pytest.mark.parametrize(
+    ("options", "changes", "count"),
+    [
+        ({"replicas": 0, "max_concurrent": 0}, [], 0),
+        ({"replicas": 2}, [{"max_concurrent": 0}, {"replicas": 0}], 0),
+        ({"mode": ReplicatedJob(2)}, [{"max_concurrent": 0}], 3),  # None follows max_concurrent
+    ],
+)
+async def test_resuming_a_job_keeps_its_number_of_replicas(options, changes, count):
+    async with job_swarm() as jobs:
+        job = await jobs.submit(**options)
+        for change in changes:
+            await job.update(**change)
+        assert job.spec.mode.total_completions == (None if count else 0)
+        await job.update(max_concurrent=3)
+        assert len((await job.wait_converged(check=True)).tasks) == count
+        assert job.spec.labels == {}
