@@ -18,7 +18,6 @@ import attrs
 import msgpack
 import trio
 
-from pyswarm._base.checksum import require_checksum
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
@@ -438,7 +437,6 @@ def open_disk(
     Blocking, so it may be called in a worker thread. Raises the errors of
     :meth:`FileDirectory.open` and :meth:`FileStorage.load`, after releasing the directory.
     """
-    require_checksum()
     directory: StateDirectory
     if state_dir is None:
         directory = MemoryDirectory().open()

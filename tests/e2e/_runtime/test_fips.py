@@ -1,12 +1,12 @@
 """Pythons whose FIPS mode restricts BLAKE2."""
 
 import hashlib
+import random
 
 import pytest
 
 from pyswarm._base.checksum import checksum
 from pyswarm.blocking import Cluster
-from pyswarm.errors import FailedPrecondition
 
 BLAKE2B = hashlib.blake2b
 
@@ -27,9 +27,20 @@ def test_checksums_stay_the_same_where_they_are_allowed(monkeypatch):
     assert checksum(b"row", 8) == BLAKE2B(b"row", digest_size=8).digest()
 
 
-def test_a_node_without_blake2_refuses_to_start_and_stores_nothing(tmp_path, monkeypatch):
+@pytest.mark.parametrize("length", [0, 3, 127, 128, 129, 256, 1000])
+def test_checksums_stay_the_same_without_blake2(length, monkeypatch):
     monkeypatch.setattr(hashlib, "blake2b", only_from_openssl)
-    for state_dir in (None, tmp_path / "state"):
-        with pytest.raises(FailedPrecondition, match="BLAKE2b"), Cluster.init(state_dir=state_dir):
-            pass
-    assert list(tmp_path.iterdir()) == []
+    data = random.Random(length).randbytes(length)
+    for size in (8, 12, 16):
+        assert checksum(data, size) == BLAKE2B(data, digest_size=size).digest()
+
+
+def test_a_node_without_blake2_opens_its_state_and_works(tmp_path, monkeypatch):
+    with Cluster.init(state_dir=tmp_path) as cluster:
+        cluster.services.create("web", command=["sleep", "1"], replicas=0)
+    monkeypatch.setattr(hashlib, "blake2b", only_from_openssl)
+    with Cluster.open(tmp_path) as cluster:
+        web = cluster.services.get("web")
+        web.update(env={"A": "b"})
+        web.rollback()
+        assert web.spec.task.container.env == ()
