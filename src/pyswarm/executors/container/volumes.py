@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import logging
 import os
 import posixpath
 import re
 import tarfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from pyswarm._core.agent import TaskRejected
@@ -18,8 +20,10 @@ from pyswarm._io.ioutil.thread import run_in_own_thread
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volumes import Volumes, warn_if_options_differ
 from pyswarm.model.engine import Volume
-from pyswarm.model.specs import ContainerSpec, Mount
+from pyswarm.model.specs import ContainerSpec, Mount, VolumeOptions
 from pyswarm.model.states import MountType
+
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 _GENERATED_NAME = re.compile("[0-9a-f]{64}")
 
@@ -72,12 +76,13 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
         if mount.type is not MountType.VOLUME or requested is None:
             continue
         if not mount.source:
-            names_storage = requested.driver_options or requested.driver not in ("", "local")
-            if client.is_podman and names_storage:
+            if client.is_podman and _names_storage(requested):
                 raise TaskRejected(
                     f"Podman ignores the driver and options of the unnamed volume at "
                     f"{mount.target}, and would use a local directory; give the volume a name"
                 )
+            if client.is_podman and requested.driver_options:
+                _warn_about_ignored_options(mount.target)
         elif requested.driver or requested.driver_options or requested.labels:
             body = {
                 "Name": mount.source,
@@ -92,6 +97,22 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
                     f"volume {mount.source} already exists with driver {created['Driver']}"
                 )
             warn_if_options_differ(volume_of(created), requested)
+
+
+def _names_storage(volume: VolumeOptions) -> bool:
+    """Return whether a volume's data is meant to outlast it, in a place that it names."""
+    options = volume.driver_options
+    has_device = bool(options.get("device")) and options.get("type") not in ("tmpfs", "ramfs")
+    return has_device or volume.driver not in ("", "local")
+
+
+@lru_cache(maxsize=1024)  # each task would repeat it
+def _warn_about_ignored_options(target: str) -> None:
+    logger.warning(
+        "Podman ignores the options of the unnamed volume at %s, and uses a local directory; give "
+        "the volume a name, or use a tmpfs mount",
+        target,
+    )
 
 
 async def make_volumes_writable(client: EngineClient, container: str, spec: ContainerSpec) -> None:

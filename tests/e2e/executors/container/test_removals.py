@@ -235,6 +235,14 @@ async def test_an_unnamed_volume_is_never_replaced_by_local_storage(daemon, tmp_
         await prepare_mounts(client, [mount])
 
 
+@pytest.mark.parametrize("options", [{"type": "tmpfs", "device": "tmpfs"}, {"o": "uid=1000"}])
+async def test_an_unnamed_volume_that_names_no_storage_only_warns(daemon, options, caplog):
+    client = EngineClient(EngineAddress(daemon.engine.address))
+    mount = Mount(f"/scratch-{len(options)}", volume=VolumeOptions(driver_options=options))
+    await prepare_mounts(client, [mount, mount])
+    assert caplog.text.count("Podman ignores") == (daemon.engine.name == "podman")
+
+
 async def test_a_network_without_labels_is_removed_only_by_its_creator():
     def create(name, **body):
         one.ask("POST", "/networks/create", None, {"Name": name, **body})
