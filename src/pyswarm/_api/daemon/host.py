@@ -87,7 +87,7 @@ from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
 from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors
-from pyswarm.storage.files import SystemFiles
+from pyswarm.storage.files import SystemFiles, node_files
 
 W = TypeVar("W", InitSwarm, JoinSwarm)
 
@@ -485,7 +485,7 @@ class Host:
 
     def _was_manager(self) -> bool:
         """Whether the node that cannot start was a manager: then its log still exists."""
-        return bool(SystemFiles().list(self.config.state_dir / "raft"))
+        return bool(node_files(SystemFiles(), self.config.state_dir / "raft"))
 
     def _checked_addresses(self, request: InitSwarm | JoinSwarm) -> SavedAddresses:
         """Return the requested addresses, checked. Raises ``InvalidArgument``.

@@ -242,6 +242,19 @@ async def test_damaged_disk_is_reported_and_the_host_can_leave(tmp_path: Path) -
         await one.init(INIT)
 
 
+async def test_a_foreign_entry_in_raft_does_not_make_a_worker_a_manager(
+    tmp_path: Path,
+) -> None:
+    network = MemoryNetwork()
+    async with hosted(tmp_path / "a", network) as one, hosted(tmp_path / "b", network) as other:
+        await one.init(INIT)
+        await other.join(join(one, await token_of(one)))
+    (tmp_path / "b" / "keys").unlink()
+    (tmp_path / "b" / "raft" / "lost+found").mkdir(parents=True)
+    async with hosted(tmp_path / "b") as other:
+        await other.leave(force=False)
+
+
 # -- several hosts
 
 
