@@ -23,6 +23,9 @@ _SNAPSHOT_METHODS = ("status", "metrics")
 """Synchronous methods that read several fields. They run in the member's thread, so that the fields
 do not change in between."""
 
+PREDECESSOR_POLLS, PREDECESSOR_POLL_S = 20, 0.01
+"""A member that has just been cancelled needs a few passes of its loop to release its log."""
+
 
 def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
     """Run a member while the block is open. The storage stays open: its owner closes it.
@@ -47,6 +50,10 @@ def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
 async def _running(node: RaftNode[R_co]) -> AsyncIterator[RaftNode[R_co]]:
     loop = trio_loop()
     is_hosted = isinstance(loop, BackgroundLoop)
+    for _ in range(PREDECESSOR_POLLS):
+        if node._usage.running is None:
+            break
+        await trio.sleep(PREDECESSOR_POLL_S)
     with node._claim(), _callable_from_outside(node, loop) if is_hosted else nullcontext():
         async with _driven(node):
             yield node

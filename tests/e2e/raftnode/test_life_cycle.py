@@ -10,12 +10,20 @@ from random import Random
 
 import pytest
 import trio
+import trio.testing
 
 from pyswarm.errors import ContractViolation, FailedPrecondition, SwarmError
 from pyswarm.raft import HardState, Role
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage import Batch, FileDirectory, Identity, MemoryDirectory, MemoryStorage
+from pyswarm.storage import (
+    Batch,
+    FileDirectory,
+    Identity,
+    MemoryDirectory,
+    MemoryStorage,
+    Recovered,
+)
 from pyswarm.storage.files import SystemFiles
 from pyswarm.storage.writer import SyncEstimate, until_done
 from pyswarm.testing import LocalSwarm
@@ -157,6 +165,38 @@ def test_a_second_writer_is_refused_and_nothing_is_lost(run, directory, misuse, 
         assert await add_one(member(directory.log(ME))) == 2
 
     run(main)
+
+
+def test_a_successor_waits_for_a_member_that_was_just_cancelled():
+    async def serve(node, task_status):
+        with trio.CancelScope() as scope:
+            async with run_raft(node):
+                task_status.started(scope)
+                await trio.sleep_forever()
+
+    async def main():
+        log = MemoryStorage()
+        async with trio.open_nursery() as nursery:
+            for total in range(1, 30):
+                scope = await nursery.start(serve, node := member(log))
+                assert await node.propose(b"1", timeout=60) == total
+                await trio.sleep(0.1)
+                scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def test_members_may_share_a_custom_storage_that_keeps_nothing():
+    class Nowhere:
+        def load(self):
+            return Recovered()
+
+        def submit(self, batch, done, **options):
+            trio.lowlevel.current_trio_token().run_sync_soon(done, None)
+
+    storage = Nowhere()
+    async with run_raft(member(storage)):
+        assert await add_one(member(storage, id=2, founders={2: "a"})) == 1
 
 
 async def test_a_look_at_the_log_does_not_disturb_its_running_member(directory):
