@@ -8,7 +8,7 @@ A task is *stuck* while a call for it hangs, or is repeated in vain although the
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from math import inf
 from typing import Protocol
 
@@ -143,8 +143,9 @@ class ExecutorGuard:
                 raise  # the stop is repeated, and has its grace period after the outage
             await self.terminate(task_id)
 
-    async def terminate(self, task_id: str) -> None:
-        with self._watch("terminate", HANG_S, task_id), self._limit(task_id):
+    async def terminate(self, task_id: str, *, is_reported: bool = True) -> None:
+        watch = self._watch("terminate", HANG_S, task_id) if is_reported else nullcontext()
+        with watch, self._limit(task_id):
             await self._executor.terminate(task_id)
 
     async def remove(self, task_id: str) -> None:

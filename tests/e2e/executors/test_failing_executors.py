@@ -136,6 +136,14 @@ async def test_an_unhealthy_task_ends_although_its_shutdown_never_works(error):
         assert (cloud.machines[first], cloud.running) == ("stopped", 1)
 
 
+async def test_a_node_stays_healthy_if_it_cannot_terminate_what_never_started(caplog):
+    cloud = Cloud(start=(TaskFailed, inf), terminate=(KeyError, inf))
+    async with running_on(cloud, restart_condition="none") as (cluster, _):
+        await trio.sleep(60)
+        assert [problem.code for problem in (await cluster.health()).problems] == ["service"]
+    assert cloud.calls["terminate"] > 1 and caplog.text.count("cannot be terminated") == 1
+
+
 async def test_a_wait_that_fails_during_a_stop_does_not_cut_the_grace_period():
     stopping = trio.Event()
 
