@@ -29,7 +29,7 @@ from pyswarm._core.orchestrator.conditions import (
     is_update_deferred,
 )
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
-from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
+from pyswarm._core.orchestrator.global_ import needs_task_on, occupants, wants_task_on
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.own_changes import OwnChange
@@ -76,9 +76,10 @@ from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.policy import MakeScheduler
 
 FAILURES_MAX = 3
-ATTEMPTS_AWAITED_MAX = 10  # with the back-off, more attempts take over a quarter of an hour
 """The number of tasks of one slot that must fail before a wait gives up on the service. By default,
 a slot's history keeps five tasks."""
+
+ATTEMPTS_AWAITED_MAX = 15  # with the back-off, more attempts take over a quarter of an hour
 
 MONITOR_S = 5.0
 """How long new tasks are monitored if their service sets no period; this is the docker CLI's
@@ -453,14 +454,22 @@ def _retrying_slots(view: Reader, service: Service) -> Iterable[list[Task]]:
     if policy is not None and is_limited and policy.max_attempts <= ATTEMPTS_AWAITED_MAX:
         return ()
     run = read_run_status(view, service)
-    if is_limited and (run.results or not all(map(_lacks_image, run.unfinished))):
+    if is_limited and (run.results or not _is_image_nowhere(view, service, run.unfinished)):
         return ()
     return [slot for slot in run.unfinished if any(map(is_live, slot))]
 
 
-def _lacks_image(slot: Iterable[Task]) -> bool:
-    """Return whether no task of a slot has got further than the search for its image."""
-    return all(task.state < TaskState.STARTING or task.err.startswith(NO_IMAGE) for task in slot)
+def _is_image_nowhere(view: Reader, job: Service, slots: Iterable[list[Task]]) -> bool:
+    """Return whether a job has looked for its image in vain, on each node that could run it or
+    for very long. An image that was built locally exists on only one node."""
+    tasks = [task for slot in slots for task in slot]
+    if any(t.state >= TaskState.STARTING and not t.err.startswith(NO_IMAGE) for t in tasks):
+        return False
+    if any(task.failed_before > ATTEMPTS_AWAITED_MAX for task in tasks):
+        return True
+    tried = {task.node_id for task in tasks if task.err.startswith(NO_IMAGE)}
+    tried.update(failure.node_id for task in tasks for failure in task.failures)
+    return all(node.id in tried or not needs_task_on(job, node) for node in view.nodes())
 
 
 def skipped_node_warnings(view: Reader, outcome: Outcome) -> tuple[str, ...]:
