@@ -111,7 +111,8 @@ def test_every_example_is_in_the_index() -> None:
 
 def test_every_example_is_run() -> None:
     """By a test that names it, and looks at what it prints."""
-    tests = "".join(path.read_text() for path in (ROOT / "tests" / "e2e").rglob("test_*.py"))
+    files = [*(ROOT / "tests" / "e2e").rglob("test_*.py"), ROOT / "tests/unit/raft/test_docs.py"]
+    tests = "".join(path.read_text() for path in files)
     assert [path.name for path in (ROOT / "examples").glob("*.py") if path.name not in tests] == []
 
 

@@ -44,7 +44,7 @@ def test_sliced_state_machine_example_restores_its_state() -> None:
 
 async def test_unix_socket_transport_example_runs_a_group() -> None:
     scope: dict[str, Any] = {}
-    exec(example("Counter") + example("UnixTransport"), scope)
+    exec(example("Counter") + (ROOT / "examples/unix_transport.py").read_text(), scope)
     async with AsyncExitStack() as stack:
         short = stack.enter_context(TemporaryDirectory())  # such an address has 107 bytes at most
         founders = {id: f"{short}/{id}.sock" for id in (1, 2, 3)}

@@ -23,7 +23,8 @@ LOOPBACK = "127.0.0.1"
 async def address(
     backend: StoreBackend, reference: object, port: int, protocol: str
 ) -> tuple[str, int]:
-    """Return the host and port at which a task serves its target ``port``."""
+    """Return the host and port at which a task serves its target ``port``: a port in host mode,
+    else the published port of a sole replica, else the address where a local task listens."""
     task: Task = await backend.find("task", str(getattr(reference, "id", reference)))
     if task.state is not TaskState.RUNNING:
         raise Unavailable(
