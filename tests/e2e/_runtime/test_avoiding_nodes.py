@@ -115,3 +115,26 @@ async def test_a_queue_ends_soon_however_many_nodes_lack_its_mount(bad_nodes):
     assert len(tasks) == PIECES and all(task.state > TaskState.RUNNING for task in tasks)
     assert not any(task.spec.placement.constraints for task in tasks)
     assert sum(bool(task.err) for task in tasks) <= (4 * bad_nodes if bad_nodes < 3 else PIECES)
+
+
+@pytest.mark.parametrize("loss", ["drain", "pause", "crash"])
+async def test_a_queue_returns_to_a_repaired_node_once_the_others_are_gone(loss):
+    broken = {BAD}
+
+    def executor(name):
+        class Executor(CallableExecutor):
+            async def prepare(self, task):
+                if name in broken:
+                    raise REASONS["mount"]()
+                await super().prepare(task)
+
+        return Executor({"work": work}, own_thread=False, cpus=2)
+
+    options = {"mode": "replicated-job", "reserve_cpu": 1}
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        queue = await swarm[BAD].services.create("job", image="work", replicas=PIECES, **options)
+        await trio.sleep(5)
+        broken.clear()
+        other = await swarm[BAD].nodes.get("node-2")
+        await (swarm.crash("node-2") if loss == "crash" else other.update(availability=loss))
+        await queue.wait_converged(check=True, timeout=120)

@@ -22,6 +22,7 @@ from collections.abc import Iterable, Sequence
 
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import DEFAULT_POLICY, may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction
@@ -40,9 +41,10 @@ from pyswarm.model.sickness import (
     observed_sickness,
     program_of_run,
 )
-from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState
+from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
 from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED
 from pyswarm.scheduler.matching.group import is_job
+from pyswarm.scheduler.matching.node import is_up
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
@@ -72,7 +74,9 @@ class FailedStarts:
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Process the tasks that have started or failed to, and the records that have expired."""
+        has_new_fit = False
         for kind, old, new, _ in changed:
+            has_new_fit = has_new_fit or (kind == "node" and may_change_fit(old, new))
             if kind == "task":
                 if old is not None and new is not None and old.state < RUNNING <= new.state:
                     self._on_outcome(tx, new)
@@ -81,6 +85,9 @@ class FailedStarts:
                     self._index(old.id, old.failed_starts, ())
                 elif _may_be_repaired(old, new) and (node := tx.node(new.id)):
                     self._write(tx, node, ())
+        if has_new_fit and len(self._expiries):
+            for node in [node for node in tx.nodes() if node.failed_starts]:
+                self._write(tx, node, node.failed_starts)  # a job may have lost its other nodes
         for node in filter(None, map(tx.node, self._expiries.pop_due(now))):
             kept = tuple([record for record in node.failed_starts if _end_of(record) > now])
             if observed_sickness(node) and not observed_sickness(replace(node, failed_starts=kept)):
@@ -180,6 +187,10 @@ class FailedStarts:
         return not failing and any(may_hold_node(t) and t.node_id != task.node_id for t in tasks)
 
     def _write(self, tx: Transaction, node: Node, records: Sequence[FailedStart]) -> None:
+        records = [
+            replace(one, starts_elsewhere=False) if _has_lost_proof(tx, node, one) else one
+            for one in records
+        ]
         self._index(node.id, node.failed_starts, records)
         if tuple(records) != node.failed_starts:
             tx.update(replace(node, failed_starts=tuple(records)), because("failed-starts"))
@@ -213,6 +224,20 @@ def _most_important(records: list[FailedStart], count: int = RECORDS_MAX) -> lis
     """Return the newest records, and prefer those that blame the node, or still may."""
     records.sort(key=lambda one: (one.starts_elsewhere, not one.program.startswith(NEEDS)))
     return records[-count:]
+
+
+def _has_lost_proof(view: Reader, node: Node, record: FailedStart) -> bool:
+    """Return whether a record keeps a job away from this node, although none of the nodes that
+    have run it takes its tasks any more."""
+    if not (record.starts_elsewhere and record.program.startswith(NEEDS)):
+        return False
+    for task in view.tasks_of_service(_source_of(record.program.removeprefix(NEEDS))):
+        is_elsewhere = task.node_id != node.id and (may_hold_node(task) or _has_started(task))
+        if is_elsewhere and (other := view.node(task.node_id)) is not None:
+            is_open = is_up(other) and other.spec.availability is Availability.ACTIVE
+            if is_open and meets_constraints(other, task.spec.placement.constraints):
+                return False
+    return True
 
 
 def _is_other_need(record: FailedStart, started: Task) -> bool:
