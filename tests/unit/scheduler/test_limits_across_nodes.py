@@ -156,7 +156,7 @@ def test_slots_that_keep_room_do_not_wait_for_each_other_under_a_lowered_limit()
     world = World(licences(1, "solver"), a=4, b=4)
     world.add("solver", 4, 2, on="ab")
     for id in ("solver.1", "solver.2"):
-        world.restart(id)
+        world.restart(id, origin=TaskOrigin.UPDATED)
         world.end(id)
     world.decide()
     assert sorted(task.node_id for task in world.tasks.values()) == ["", "a"]
@@ -174,6 +174,29 @@ def test_a_slot_keeps_rejected_room_only_for_a_rollback(accepted, origin, keeps)
     world.end("db.1")
     world.decide()
     assert (world.tasks["db.1+"].kept_room is not None) == keeps
+
+
+def test_a_global_task_keeps_no_room_on_a_node_that_the_filter_rejects():
+    world = World(lambda node, group: False, a=4)
+    world.add("agent", 4, on="a")
+    world.restart("agent.1")
+    world.end("agent.1")
+    world.put(replace(world.tasks["agent.1+"], id="next", node_id="a", slot=0))
+    world.end("agent.1+")
+    world.decide()
+    assert world.tasks["next"].kept_room is None
+
+
+def test_a_task_keeps_its_reservation_until_the_last_task_in_its_way_has_ended():
+    def alone(node, group):
+        return all(task.node_id != node.id for task in group.cluster.tasks_of("batch"))
+
+    world = World(alone, a=4)
+    world.add("batch", 1, 2, on="aa", **JOB)
+    world.add("solver", 1)
+    world.scheduler.remove_task("batch.1")
+    world.decide()
+    assert world.reserving == ["solver.1"]
 
 
 def test_a_slot_keeps_its_room_while_its_filter_waits_for_a_starting_task():

@@ -71,3 +71,12 @@ def test_a_rebalance_leaves_the_running_tasks_of_a_sick_node():
     scheduler.upsert_node(replace(ready_node("a"), failed_starts=failed))
     tasks = [add(scheduler, "web", on="a", slot=slot) for slot in (1, 2)]
     assert rebalance(scheduler, tasks, 1) == ()
+
+
+def test_a_free_slot_of_a_sticky_gang_leaves_the_other_slot_its_node():
+    scheduler = scheduler_with(a={"cpus": 4}, b={"cpus": 4})
+    spec = service_spec("db", image="work", reserve_cpu=4, replicas=2, sticky=True, gang=True)
+    scheduler.upsert_service(Service("db", spec, slot_nodes=("removed", "a")))
+    for slot in (1, 2):
+        scheduler.upsert_task(pending_task(spec, slot))
+    assert {one.new.slot: one.new.node_id for one in scheduler.schedule(1)} == {1: "b", 2: "a"}

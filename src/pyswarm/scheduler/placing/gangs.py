@@ -68,6 +68,8 @@ class Gangs:
     ) -> Steps[None]:
         state, size = self._state, self._state.settings.policy(service_id).gang_size
         groups = state.waiting.groups_of(service_id)  # the trial may have given up kept room
+        if state.settings.policy(service_id).is_sticky:  # slots that are bound to a node go first
+            groups.sort(key=lambda group: -len(group.shape.node_constraints))
         waiting = [task for group in groups for task in group.tasks.values()]
         will_fit = yield from self._reserving.set_room_aside(groups, decisions, NO_LIMIT)
         if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
