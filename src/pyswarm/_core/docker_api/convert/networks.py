@@ -156,7 +156,7 @@ def show_attached_network(network: Network) -> dict[str, Any]:
     return document
 
 
-def _show_ranges(configs: tuple[IPAMConfig, ...]) -> list[dict[str, Any]]:
+def _show_ranges(configs: tuple[IPAMConfig, ...]) -> list[dict[str, Any] | None]:
     return [ATTACHMENT_RANGE.show(_with_strict_prefixes(config)) for config in configs]
 
 
