@@ -1,4 +1,8 @@
-"""What priorities and waiting tasks cost the scheduler, as ratios of CPU time in one run."""
+"""What priorities and waiting tasks cost the scheduler, as ratios of CPU time in one run.
+
+The cases plan large services of which a fifth cannot fit, plan services that each need the room of
+two batch tasks, end a job's task on full nodes, and place a small task beside waiting ones.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,13 @@
 """A continuous backup in SeaweedFS: what a kill loses, and what writes, restores and idling cost.
 
 It needs the program ``weed`` (``seaweedfs`` on conda-forge), which it runs on the loopback
-interface. ``--parts`` selects the measurements.
+interface. ``--parts`` selects the measurements:
+
+- ``loss``: how far the backup is behind the last acknowledged write after all replicas have ended.
+- ``writes``: the rate of writes with and without a backup, on managers that take turns.
+- ``restore``, ``memory``: the time to restore a large state, and the peak memory to upload it.
+- ``history``: the longest time from a write to its upload, beside a week of records in a directory.
+- ``idle``: the requests that an idle swarm makes.
 """
 
 from __future__ import annotations

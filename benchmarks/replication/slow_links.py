@@ -10,6 +10,9 @@ workers   Workers with 3 MB of code share 20 Mbit/s, and the leader is killed.
 
 Each replica holds a lock with the default ttl, or in etcd a lease of the same length. --bandwidth,
 --latency and --size multiply the figures above.
+
+``tc tbf`` limits both directions of a link, with a queue of 100 ms, and a TUN device adds delays
+and losses. The bytes include all headers, and catching up includes the start of the process.
 """
 
 from __future__ import annotations
