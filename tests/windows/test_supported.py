@@ -38,7 +38,7 @@ def test_every_public_name_can_be_imported():
 
 def test_the_five_parts_print_what_the_manual_shows(tmp_path):
     pattern = r"```python\n(.*?)```\n\n```text\n(.*?)```"
-    _with_processes, *parts = re.findall(pattern, page("docs/how-to/parts.md"), re.S)
+    parts = re.findall(pattern, page("docs/how-to/parts.md"), re.S)
     parts = [part for part in parts if "FileDirectory" not in part[0]]  # it is refused on Windows
     assert len(parts) == 5
     for text, output in parts:

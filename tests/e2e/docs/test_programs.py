@@ -73,6 +73,6 @@ def test_plan_files_print_what_is_shown() -> None:
 def test_the_parts_print_what_is_shown(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "how-to" / "parts.md").read_text()
     shown = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", page, re.S)
-    assert len(shown) == 7
+    assert len(shown) == 6
     for text, output in shown:
         assert run(Program("docs/parts.md", text), tmp_path) == output

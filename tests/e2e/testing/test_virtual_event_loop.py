@@ -452,11 +452,21 @@ def test_the_failover_operator_never_has_two_primaries(example):
     assert "= 10 passed in " in output, output
 
 
+RACE = """\
+-    async with cluster.transaction() as tx:  # one commit, so that there are never two primaries
+-        tx.services.update(members[0], label_add={"primary": db.name}, env_add="PRIMARY=1")
+-        if primary is not None:
+-            tx.services.update(primary, label_rm="primary", env_rm="PRIMARY")
++    demote = [primary.update(label_rm="primary", env_rm="PRIMARY")] if primary else []
++    promote = members[0].update(label_add={"primary": db.name}, env_add="PRIMARY=1")
++    await asyncio.gather(*demote, promote)
+"""
+
+
 @pytest.mark.release
 def test_the_race_in_the_guide_is_caught_and_replayed(example):
     guide = (ROOT / "docs" / "how-to" / "test.md").read_text()
-    diff = re.search(r"```diff\n(.*?)```", guide, re.S)[1]
-    old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", diff)) for sign in "-+")
+    old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", RACE)) for sign in "-+")
     operator = example / "failover_operator.py"
     assert old in operator.read_text()
     operator.write_text(operator.read_text().replace(old, new))
