@@ -289,6 +289,11 @@ def test_a_loaded_scheduler_decides_exactly_as_the_original(first):
         )
 
 
+def test_a_loaded_scheduler_splits_no_other_groups_because_its_caches_are_empty():
+    changes = f"{CHANGES} submit pin resize resize start_first fail wait change_health"
+    ReplicatedHistory(29).play(f"{changes} change_health")
+
+
 def test_a_loaded_scheduler_agrees_after_a_task_without_reservations_was_placed():
     changes = f"{CHANGES} submit pin resize resize start_first fail wait change_health"
     ReplicatedHistory(1263945).play(changes, steps=12)

@@ -289,17 +289,20 @@ class Plugins:
 
     def lasting_answer(self, info: NodeInfo, group: TaskGroup) -> bool | None:
         """Return whether the filters accept a node, or None if they have read more than
-        ``Scope.NODE`` for this answer. What they have read for other services does not matter."""
+        ``Scope.NODE`` for this answer. What they have read for other services does not matter.
+
+        Such wider reads are not recorded. Only a cache miss asks this question, and a loaded
+        scheduler, whose caches are empty, must decide as the original does.
+        """
         reads = self.filter_reads
-        scope, sees_tasks, sees_cluster = reads.scope, reads.sees_tasks, reads.sees_cluster
+        before = reads.scope, reads.sees_tasks, reads.sees_cluster, reads.newly_split
         reads.scope, reads.sees_tasks, reads.sees_cluster = Scope.NODE, False, False
+        reads.newly_split = {}
         try:
             is_accepted = all(plugin.check(info, group) for plugin in self.filters)
             return is_accepted if reads.scope is Scope.NODE else None
         finally:
-            reads.scope = max(scope, reads.scope)
-            reads.sees_tasks |= sees_tasks
-            reads.sees_cluster |= sees_cluster
+            reads.scope, reads.sees_tasks, reads.sees_cluster, reads.newly_split = before
 
     def has_read_more(self) -> bool:
         """Return whether a plug-in has read more than ``scope``. If so, placing must stop until
