@@ -124,7 +124,8 @@ class Judge:
         def stays(task):
             return world.need(task).budget or not world.may_preempt(world.needs[name], task)
 
-        is_lost = any(task.origin is TaskOrigin.RESTARTED for task in winners)
+        restarts = (task for task in winners if task.origin is TaskOrigin.RESTARTED)
+        is_lost = any(not task.crash_counts_until for task in restarts)
         if winners and not is_lost and all(task.id in self._waiting_before for task in winners):
             self.report("budget", f"{show(victim)} was stopped for {name}, which had waited")
         elif winners and world.fits_without_victims(

@@ -52,11 +52,13 @@ def is_planned(task: Task) -> bool:
     That is so if the swarm stops its predecessor on purpose, as in an update or a drain. It is also
     so if only a later change, such as one of a node's labels, admits it: the task has found no room
     before, or is the first of a global service that is older than the task. The replacement of a
-    task that was lost or has failed is never planned work, however long it has waited.
+    task that was lost, and has not crashed, is never planned work, however long it has waited.
     """
     if task.replaces or task.takes_over or task.origin is TaskOrigin.UPDATED:
         return True
-    return task.origin is TaskOrigin.CREATED and bool(task.err or task.queued_at)
+    if task.origin is TaskOrigin.RESTARTED:
+        return bool(task.err and task.crash_counts_until)
+    return bool(task.err or task.queued_at)
 
 
 def queued_at(task: Task) -> float:
