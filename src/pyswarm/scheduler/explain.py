@@ -414,13 +414,24 @@ class Explainer:
         check_type("task", task, Task, "a Task")
         return finish(self._explain_in_steps(task))
 
+    def _view_of(self, group: TaskGroup, task: Task) -> Steps[GroupView]:
+        """Return the view of the group in which the task is served, and gets its reason. A
+        scheduler that was only loaded has not yet split the services that plug-ins tell apart."""
+        scheduler, plugins = self._scheduler, self._scheduler._plugins
+        key = group.key, group.shape, group.max_replicas, group.levels, bool(task.node_id)
+        view = self._views.setdefault(key, GroupView(scheduler, group))
+        if len(view.group.tasks) > 1:
+            yield from view.rejections()  # this records what the filters read
+            split = plugins.filter_reads.newly_split | plugins.strategy_reads.newly_split
+            is_apart = task.service_id in split
+        else:
+            is_apart = scheduler.reads_tasks and view.group.task.id != task.id
+        return GroupView(scheduler, scheduler.new_group(group.key, task)) if is_apart else view
+
     def _explain_in_steps(self, task: Task) -> Steps[Explanation]:
         scheduler = self._scheduler
         group = scheduler.group_of(task)
-        key = group.key, group.shape, group.max_replicas, group.levels
-        view = self._views.setdefault(key, GroupView(scheduler, group))
-        if scheduler.reads_tasks and view.group.task.id != task.id:
-            view = GroupView(scheduler, scheduler.new_group(group.key, task))
+        view = yield from self._view_of(group, task)
         info = scheduler.by_id.get(task.node_id)
         name = info.name if info is not None else task.node_id
         note = _preemption_note(scheduler, task)

@@ -9,7 +9,7 @@ import trio
 
 from pyswarm import service_spec
 from pyswarm.model import KeptRoom, TaskOrigin, TaskState, replace
-from pyswarm.scheduler import Scheduler, pending_task, plan, ready_node
+from pyswarm.scheduler import Explainer, Scheduler, pending_task, plan, ready_node
 from pyswarm.scheduler.rebalance import rebalance
 from pyswarm.testing import LocalSwarm, placement
 
@@ -328,3 +328,18 @@ async def test_different_plugins_with_one_name_are_logged(is_same, caplog):
         async with swarm_with(serve, 0, filters=[first, first if is_same else licences(2, "b")]):
             pass
     assert ("plugins.same_name" in caplog.text and "filter:licensed" in caplog.text) != is_same
+
+
+@pytest.mark.parametrize("limited", ["gang", "job"])
+def test_a_new_scheduler_explains_a_gang_as_its_stored_reasons_do(limited):
+    world = World(check := licences(5, limited), a=2)
+    world.add("job", 1, on="a", **JOB)
+    world.add("gang", 1, replicas=2, gang=True)
+    assert world.reserving == ["gang.1", "gang.2"]
+    loaded = Scheduler(filters=[check])
+    loaded.upsert_node(ready_node("a", cpus=2))
+    for task in world.tasks.values():
+        loaded.upsert_task(task)
+    explainer = Explainer(loaded)
+    for task in world.tasks.values():
+        assert ("resources" in explainer.explain(task).rejections) == ("insufficient" in task.err)
