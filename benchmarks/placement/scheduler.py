@@ -29,7 +29,7 @@ from pyswarm.model.resources import NANO, ResourceRequirements, Resources
 from pyswarm.model.specs import NetworkSpec, NodeSpec, Placement, Preference, TaskSpec
 from pyswarm.model.states import NodeState, TaskState
 from pyswarm.orchestrator.place import Placer
-from pyswarm.scheduler import BinPack, Explainer, Scheduler
+from pyswarm.scheduler import BinPack, Explainer, NodeInfo, Scheduler, TaskGroup
 from pyswarm.store import Store
 
 NOW = 1_000_000.0
@@ -358,6 +358,45 @@ def filter_row() -> Row:
     }
 
 
+def licence_rows() -> Iterator[Row]:
+    """Measure a custom filter that limits one of ten services across nodes."""
+
+    def has_licence(_: NodeInfo, group: TaskGroup) -> bool:
+        return group.service_name != "service0" or len(group.cluster.tasks_of("service0")) < 50
+
+    def seconds(nodes: int, *filters: Any) -> float:
+        scheduler = Scheduler(filters=filters)
+        waiting = [replace(task, service_name=task.service_id) for task in make_tasks(1_000, 10)]
+        added = [_node(number, False, 0, 0) for number in range(nodes)]
+        gc.collect()
+        start = process_time()
+        for node in added:
+            scheduler.upsert_node(node)
+        for task in waiting:
+            scheduler.upsert_task(task)
+        placed = sum(decision.placed for decision in scheduler.schedule(NOW))
+        assert placed == (950 if filters else 1_000)
+        return process_time() - start
+
+    workload, limited = "1000 tasks of 10 services, one limited to 50; no store", {}
+    for nodes in (100, 1_000):
+        limited[nodes] = min(seconds(nodes, has_licence) for _ in range(3))
+        yield {
+            "what": f"a limit of licences on {nodes} nodes, against no filter",
+            "value": round(limited[nodes] / min(seconds(nodes) for _ in range(3)), 1),
+            "unit": "×",
+            "workload": workload,
+            "full_collections": 0,
+        }
+    yield {
+        "what": "a limit of licences on 1000 nodes, against 100 nodes",
+        "value": round(limited[1_000] / limited[100], 1),
+        "unit": "×",
+        "workload": workload,
+        "full_collections": 0,
+    }
+
+
 def retry_row() -> Row:
     """Measure turns while 10,000 other tasks cannot be placed."""
     world = World(1_000, cpus=4)
@@ -437,6 +476,7 @@ def measure(
     yield write_row(100_000)
     for workload in (binpack_row, filter_row, retry_row, explain_row):
         yield workload()
+    yield from licence_rows()
     yield from memory_rows()
 
 
