@@ -24,10 +24,19 @@ _DIAGONALS = [(0, 5, 10, 15), (1, 6, 11, 12), (2, 7, 8, 13), (3, 4, 9, 14)]
 
 def checksum(data: bytes, size: int) -> bytes:
     """Return a digest of ``size`` bytes."""
+    return _native_digest(data, size) or _blake2b(data, size)
+
+
+def is_checksum_slow() -> bool:
+    """Return whether checksums are computed in Python."""
+    return _native_digest(b"", 16) is None
+
+
+def _native_digest(data: bytes, size: int) -> bytes | None:
     try:
         return hashlib.blake2b(data, digest_size=size, usedforsecurity=False).digest()
     except (AttributeError, TypeError, ValueError):
-        return _blake2b(data, size)
+        return None
 
 
 def _blake2b(data: bytes, size: int) -> bytes:

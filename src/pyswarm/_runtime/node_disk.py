@@ -7,6 +7,7 @@ crashes, so a node can be started again from it.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -18,6 +19,7 @@ import attrs
 import msgpack
 import trio
 
+from pyswarm._base.checksum import is_checksum_slow
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
@@ -437,6 +439,11 @@ def open_disk(
     Blocking, so it may be called in a worker thread. Raises the errors of
     :meth:`FileDirectory.open` and :meth:`FileStorage.load`, after releasing the directory.
     """
+    if is_checksum_slow():
+        logging.getLogger("pyswarm.node").warning(
+            "this Python refuses BLAKE2b, so checksums take milliseconds for each kilobyte, and "
+            "large objects can stall a manager; keep them small, or use a Python that allows it"
+        )
     directory: StateDirectory
     if state_dir is None:
         directory = MemoryDirectory().open()

@@ -35,7 +35,7 @@ def test_checksums_stay_the_same_without_blake2(length, monkeypatch):
         assert checksum(data, size) == BLAKE2B(data, digest_size=size).digest()
 
 
-def test_a_node_without_blake2_opens_its_state_and_works(tmp_path, monkeypatch):
+def test_a_node_without_blake2_opens_its_state_and_works(tmp_path, monkeypatch, caplog):
     with Cluster.init(state_dir=tmp_path) as cluster:
         cluster.services.create("web", command=["sleep", "1"], replicas=0)
     monkeypatch.setattr(hashlib, "blake2b", only_from_openssl)
@@ -44,3 +44,4 @@ def test_a_node_without_blake2_opens_its_state_and_works(tmp_path, monkeypatch):
         web.update(env={"A": "b"})
         web.rollback()
         assert web.spec.task.container.env == ()
+    assert caplog.text.count("refuses BLAKE2b") == 1
