@@ -144,7 +144,107 @@ def limit_observer(name: str, find_node: Callable[[], ObservingNode | None]) -> 
 @exported_by("pyswarm")
 class JsonFormatter(logging.Formatter):
     """Formats each record as one line with a JSON object, in which an event's fields keep their
-    names."""
+    names.
+
+    Each line has ``time``, ``level`` and ``logger``, and either ``event`` and ``node`` or a
+    ``message``. A traceback is in ``exception``. A field whose name is already taken gets an
+    underscore, as in ``time_`` and ``node_``. The events have the fields below, which are also in a
+    log record's ``fields``. An event omits those that do not apply.
+
+    * ``address.foreign``: ``addr``, ``hint``
+    * ``apply.raised``: ``error``, ``hint``, ``index``
+    * ``autoscale.contradicted``: ``service``, ``replicas``, ``wanted``, ``hint``
+    * ``autoscale.failed``: ``service``, ``error``, ``count``
+    * ``autoscale.scaled``: ``service``, ``before``, ``after``, ``reason``
+    * ``autoscale.waiting``: ``service``, ``reason``, ``unmeasured``, ``running``
+    * ``backup.empty``: ``location``
+    * ``backup.failing``, ``backup.gap``, ``backup.moved``, ``backup.not-flushed``,
+      ``backup.repairing``, ``backup.revived``, ``backup.setting-ignored``, ``backup.waiting``,
+      ``clock.wrong``, ``control.ended``, ``events.lost``, ``external-ca.unused``,
+      ``form.founding``, ``root.replaced``, ``volume.left-behind``: ``reason``
+    * ``backup.recovered``, ``control.failed``, ``daemon.stopped``, ``disk.recovered``,
+      ``node.recovering``: none
+    * ``backup.restored``: ``version``, ``time``
+    * ``backup.superseded``, ``executor.temporary-state``: ``reason``, ``hint``
+    * ``cache.stopped``, ``watch.waiting``: ``kind``, ``reason``
+    * ``callback.blocking``: ``singleton``, ``callback``, ``hint``
+    * ``callback.failed``: ``callback``, ``error``
+    * ``callback.overdue``: ``callback``, ``cancelled_s``
+    * ``callback.slow``: ``callback``, ``running_s``
+    * ``certificate.late``: ``error``, ``failures``
+    * ``certificate.problem``: ``code``, ``reason``
+    * ``client.connected``, ``session.found``: ``addr``
+    * ``command.lingering``: ``lock``, ``command``, ``pids``, ``reason``
+    * ``controller.discarded``: ``kind``, ``object``, ``created``, ``hint``
+    * ``controller.failed``: ``kind``, ``object``, ``error``, ``count``
+    * ``controller.outranked``: ``singleton``
+    * ``controller.shared``: ``kind``, ``object``, ``applied``, ``owner``, ``hint``
+    * ``controller.slow``: ``kind``, ``object``, ``running_s``
+    * ``controller.watch-failed``: ``watch``, ``error``
+    * ``daemon.ready``: ``state``, ``control``, ``engine``, ``web``
+    * ``daemon.signal-ignored``, ``daemon.stops``: ``signal``
+    * ``daemon.unnotified``, ``host.problem``, ``network.problem``: ``problem``
+    * ``describe.failed``, ``health.failed``, ``keys.failed``, ``member.failed``, ``node.failed``,
+      ``peer.disk-lost``, ``request.failed``, ``transport.failed``, ``turn.failed``: ``error``
+    * ``disk.failed``: ``error``, ``final``
+    * ``disk.repaired``, ``host.repaired``: ``what``
+    * ``fleet.small_memory``: ``name``, ``hint``
+    * ``form.foreign-peer``, ``form.waiting``: ``peers``, ``reason``
+    * ``form.joining``: ``peers``
+    * ``form.removed``, ``replica.rejoined``: ``replica``
+    * ``form.set-aside``: ``reason``, ``kept``
+    * ``ipam.failed``: ``driver``, ``network``, ``error``
+    * ``join.advertise-ignored``: ``addr``, ``why``
+    * ``leader.elected``: ``term``
+    * ``leader.resigned``: ``term``, ``reason``
+    * ``limit.reached``: ``limit``, ``maximum``, ``hint``
+    * ``lock.lost``: ``lock``, ``token``
+    * ``lock.outer-ended``: ``lock``, ``object``, ``outer``, ``hint``
+    * ``log.compacted``: ``index``, ``size_bytes``
+    * ``loop.late``: ``late_s``, ``hint``
+    * ``machine.incomplete``: ``hint``
+    * ``manager.extra-voter``: ``unreachable``
+    * ``manager.replaced``: ``old``, ``new``
+    * ``networks.failed``: ``error``, ``hint``
+    * ``networks.reach``: ``lost``, ``nodes``
+    * ``node.began``: ``node_id``, ``addr``
+    * ``node.ended``: ``reason``, ``error``
+    * ``object.edit-not-stored``: ``kind``, ``object``, ``hint``
+    * ``object.other-spelling``: ``kind``, ``object``, ``given``
+    * ``object.resumed``: ``kind``, ``id``, ``name``
+    * ``object.set-aside``: ``kind``, ``id``, ``name``, ``error``
+    * ``object.spec-shared``: ``kind``, ``hint``
+    * ``object.unread``: ``object``, ``reason``
+    * ``observer.failed``: ``method``, ``error``
+    * ``partitions.assigned``: ``singleton``, ``held``
+    * ``peer.refused``: ``addr``, ``node``, ``reason``, ``error``, ``hint``, ``address``
+    * ``plugin.failed``: ``plugin``, ``error``
+    * ``plugins.missing``, ``plugins.removed``, ``plugins.same_name``: ``plugins``
+    * ``port.taken``: ``port``, ``service``, ``error``, ``hint``
+    * ``problem.began``: ``code``, ``subject``, ``severity``, ``reason``, ``count``
+    * ``problem.ended``: ``code``, ``subject``, ``duration_s``, ``count``
+    * ``process.ended``: ``pid``, ``reason``
+    * ``process.failed``, ``shared.takeover-failed``: ``error``, ``retry_s``
+    * ``process.started``: ``pid``, ``restart``
+    * ``replica.refused``: ``replica``, ``addr``, ``reason``, ``hint``
+    * ``replica.removed``, ``voter.added``, ``voter.removed``: ``replica``, ``name``
+    * ``seat.left``, ``seat.taken``: ``member``
+    * ``session.missing``: ``seconds``, ``addrs``, ``reason``, ``hint``
+    * ``shared.serving``: ``pid``, ``takeover``
+    * ``singleton.failed``: ``singleton``, ``error``, ``retry_s``, ``partition``, ``count``
+    * ``singleton.simulated``: ``singleton``, ``command``
+    * ``singleton.standby``, ``singleton.stopped``: ``singleton``, ``reason``
+    * ``singleton.started``: ``singleton``, ``token``
+    * ``snapshot.failed``: ``index``, ``error``
+    * ``state.differs``: ``version``
+    * ``state.fetched``: ``index``, ``peer``
+    * ``state.missing``: ``index``, ``needs``
+    * ``state.not-fetched``, ``tls.failed``: ``peer``, ``error``
+    * ``state.not-sent``: ``error``, ``peer``
+    * ``state.withheld``: ``hint``, ``peer``
+    * ``task.command``: ``task``, ``program``, ``caller``
+    * ``watch.resynchronized``: ``kind``
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the line."""
