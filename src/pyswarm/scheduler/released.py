@@ -270,13 +270,14 @@ class ReleasedMembers:
             self._computed_settings += (name,) if name in _SETTINGS else ()
 
     def _own_properties(self) -> list[str]:
-        """Return the released attributes that a subclass has replaced by properties."""
+        """Return the released attributes that a subclass has replaced by properties, and the
+        settings that it has replaced by anything."""
         return [
             name
             for name, released in vars(ReleasedMembers).items()
             if isinstance(released, property)
             and (own := getattr(type(self), name)) is not released
-            and isinstance(own, property)
+            and (isinstance(own, property) or name in _SETTINGS)
         ]
 
     @contextmanager

@@ -247,11 +247,11 @@ class Scheduler(ReleasedMembers):
         check_type("now", now, float | int, "a number of seconds")
         check_type("limit", limit, float | int, "a number")
         if not self._computed_settings:
-            return self._schedule(now, limit, version)
+            return self._run_steps(now, limit, version)
         with self._with_computed_settings():
-            return self._schedule(now, limit, version)
+            return self._run_steps(now, limit, version)
 
-    def _schedule(self, now: float, limit: int, version: int | None) -> list[Decision]:
+    def _run_steps(self, now: float, limit: int, version: int | None) -> list[Decision]:
         decisions: list[Decision] = []
         steps, decisions = self._paused or (self._decide(now, limit, version, decisions), decisions)
         self._paused, cluster = None, self._tracked.cluster

@@ -100,3 +100,24 @@ def test_a_property_that_overrides_may_evict_counts():
 def test_a_scheduler_can_be_pickled_within_one_release():
     submit(scheduler := with_node(Scheduler()), "web")
     assert evicted(submit(pickle.loads(pickle.dumps(scheduler)), "urgent", priority=5)) == ["web"]
+
+
+def test_a_subclass_can_have_its_own_schedule_helper():
+    class Wrapping(Scheduler):
+        def schedule(self, now):
+            return self._schedule(now)
+
+        def _schedule(self, now):
+            return super().schedule(now)
+
+    assert submit(with_node(Wrapping()), "web")[0].node_id == "a"
+
+
+def test_may_evict_can_be_set_and_loaded_if_a_subclass_declares_it():
+    class Declaring(Scheduler):
+        may_evict = True
+
+    submit(scheduler := with_node(Declaring()), "web")
+    scheduler.may_evict = False
+    for one in (Declaring.load(scheduler.dump()), scheduler):
+        assert evicted(submit(one, "urgent", priority=5)) == []
