@@ -343,3 +343,20 @@ def test_a_new_scheduler_explains_a_gang_as_its_stored_reasons_do(limited):
     explainer = Explainer(loaded)
     for task in world.tasks.values():
         assert ("resources" in explainer.explain(task).rejections) == ("insufficient" in task.err)
+
+
+@pytest.mark.parametrize("change", ["task", "node"])
+def test_a_change_does_not_judge_every_full_node_for_every_waiting_service(change):
+    def work_beside(nodes):
+        world = World(lambda node, _: len(node.tasks) < 9, **{f"n{n}": 1 for n in range(nodes)})
+        for number in range(20):
+            world.add(f"large{number}", 2)
+        before = world.scheduler._tracked.work
+        if change == "task":
+            world.add("small", 1)
+        else:
+            world.scheduler.upsert_node(ready_node("n0", cpus=1))
+            world.decide()
+        return world.scheduler._tracked.work - before
+
+    assert work_beside(110) - work_beside(10) < 10 * 100  # far below 20 services for each node

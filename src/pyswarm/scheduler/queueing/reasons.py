@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import nullcontext
 
 from pyswarm.model.replace import replace
@@ -114,38 +115,43 @@ class Reasons:
             for info in filter(None, map(state.by_id.get, node_ids))
         }
 
-    def _hidden_refusals(self, plugin: Filter, group: TaskGroup) -> Steps[int]:
+    def _hidden_refusals(self, plugin: Filter, group: TaskGroup, is_full: bool) -> Steps[int]:
         """Return the number of nodes that a custom filter rejects, if it alone would keep a group
         waiting. The counts by first filter miss that if the nodes are also full, or if the filter
-        accepts only a part of a gang."""
+        accepts only a part of a gang. ``is_full`` says that no node has room for the group."""
         state = self._state
         if not (group.policy.is_gang and state.fit.filters_read_tasks):
-            return (yield from self._try_in_turn(plugin, [(group, group.task)]))
+            return (yield from self._try_in_turn(plugin, [(group, group.task)], is_full))
         key = (plugin, group.service_id)
         if (count := self._gang_refusals.get(key)) is None:
             groups = state.waiting.groups_of(group.service_id)
             members = [(one, task) for one in groups for task in one.in_order().values()]
-            count = yield from self._try_in_turn(plugin, members)
+            count = yield from self._try_in_turn(plugin, members, is_full=False)
             self._gang_refusals[key] = count
         return count
 
-    def _try_in_turn(self, plugin: Filter, waiting: Waiting) -> Steps[int]:
+    def _try_in_turn(self, plugin: Filter, waiting: Waiting, is_full: bool) -> Steps[int]:
         """Put each task on the first node that a filter accepts. If no node has room, assume that
         all have. Return how many nodes the first task without a node has tried, or else 0."""
         state, trials = self._state, dict[int, NodeInfo]()
         for group, _ in waiting:
             trials |= self.without_own_room(group)
         counts = dict(state.counts_of(first_group(waiting).service_id))
+        without_room = {first_group(waiting).shape: None} if is_full else {}
 
         def future(info: NodeInfo) -> NodeInfo:
             return trials.get(info.index, info)
 
         with state.cluster._assuming(future) if len(waiting) > 1 else nullcontext():
             for group, task in waiting:
-                nodes = list(filter(group.shape.admits, map(future, state.by_id.values())))
-                nodes = list(filter(group.shape.fits, nodes)) or nodes
-                yield len(state.by_id) // SORTED_PER_UNIT
-                for info in nodes:
+                shape, tried = group.shape, 0
+                nodes: Iterable[NodeInfo] = filter(shape.admits, map(future, state.by_id.values()))
+                if shape not in without_room:
+                    admitted = list(nodes)
+                    if not (nodes := list(filter(shape.fits, admitted))):
+                        nodes, without_room[shape] = admitted, None
+                    yield len(state.by_id) // SORTED_PER_UNIT
+                for tried, info in enumerate(nodes, 1):  # noqa: B007
                     yield FILTER_WORK
                     actual, group.counts = group.counts, counts
                     is_accepted = plugin.check(info, group)
@@ -153,7 +159,7 @@ class Reasons:
                     if is_accepted:
                         break
                 else:
-                    return len(nodes)
+                    return tried
                 trial = trials[info.index] = without(info, lambda holder: False)
                 units = reservation_for(task, trial).assigned_generic
                 trial.add(replace(task, node_id=info.id, state=ASSIGNED, assigned_generic=units))
@@ -167,25 +173,29 @@ class Reasons:
         if self._agenda.is_postponed(group):
             return MESSAGE_BACKOFF
         own = self.without_own_room(group)
+        totals = list(verdicts.counts)
+        for index, info in own.items():
+            totals[verdicts.by_node[index]] -= 1
+            totals[first_rejection(info, group.shape)] += 1
+        is_full = not totals[PASSES]  # then no custom filter is the first to reject a node
         if state.filters or group.policy.max_replicas_per:
             group.counts = state.counts_of(group.service_id)
             state.note_full_labels(group)
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self._plugins.filters), 0)
-            for info in state.by_id.values():
+            if is_full:
+                counts |= zip(FILTERS[:REPLICAS], totals, strict=False)
+            for info in () if is_full else state.by_id.values():
                 rejected = state.fit.rejected_by(own.get(info.index, info), group)
                 if rejected is not None:
                     counts[rejected] += 1
                 yield FILTER_WORK
             for plugin in self._plugins.filters:
-                counts[plugin] = counts[plugin] or (yield from self._hidden_refusals(plugin, group))
+                if not counts[plugin]:
+                    counts[plugin] = yield from self._hidden_refusals(plugin, group, is_full)
             numbers = list(counts.items())
             labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
             numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])
         else:
-            totals = list(verdicts.counts)
-            for index, info in own.items():
-                totals[verdicts.by_node[index]] -= 1
-                totals[first_rejection(info, group.shape)] += 1
             numbers = list(zip(FILTERS, totals, strict=False))
             if group.max_replicas and totals[PASSES] and not group.policy.is_gang:
                 numbers[REPLICAS] = (FILTERS[REPLICAS], totals[PASSES])
