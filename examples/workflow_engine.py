@@ -39,7 +39,9 @@ async def run_step(task: TaskContext) -> Any:
     """Run on a worker. The swarm stores the return value together with the task's completion."""
     function, config = task.args
     arguments = json.loads(task.configs[config])[task.slot]
-    return await pkgutil.resolve_name(function)(*arguments)
+    result = await pkgutil.resolve_name(function)(*arguments)
+    json.dumps(result)  # fail this step if the next one could not get its result
+    return result
 
 
 async def start(cluster: Cluster, name: str, step: Step, inputs: list[Any]) -> ServiceHandle:

@@ -31,6 +31,7 @@ LEADS = {
     "run --rm": "The job is always removed. Write `pyswarm run [--image IMAGE] COMMAND`.",
     "scale": "Use `pyswarm service scale SERVICE=N`.",
     "service create --gpus": _RESERVE_GPUS,
+    "service create --retries": "Use --restart-max-attempts N, where 0 means no limit.",
     "service delete": "Use `pyswarm service rm SERVICE`.",
     "service restart": _RESTART,
     "service start": "`pyswarm service scale SERVICE=N` starts tasks.",

@@ -30,10 +30,14 @@ DRIVER = "golang"
 PAYLOAD_FUNCTIONS = ("secret", "config", "env")
 
 _PLACEHOLDER = re.compile(
-    r"\{\{(?:[^{}]*\.(?:Service|Node|Task)\b[^{}]*| *\.[\w.]* *)\}\}"
-    r"|\{\{\.(?:Service|Node|Task)[\w.]*$"
+    r"""
+    \{\{ (?=[^{}]*\.[A-Z]) (?: [^{}"`] | "[^"]{0,2}" )* \}\}  # its strings are only separators
+    | \{\{ \.(?:Service|Node|Task) [\w.]* $                   # it is not closed
+    """,
+    re.VERBOSE,
 )
-"""An action that reads the task's context, or the unclosed beginning of one."""
+"""An action that reads the task's context, and so can be quoted in an error."""
+
 _MISSING_TARGET = re.compile(r"error calling \w+: (\w+ target .* not found)$")
 
 

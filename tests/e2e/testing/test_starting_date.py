@@ -1,6 +1,6 @@
 """A swarm in virtual time can start at a chosen date."""
 
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -27,7 +27,11 @@ async def test_schedules_follow_the_starting_date(year):
 
 @pytest.mark.parametrize(
     ("start", "message"),
-    [(datetime(2027, 1, 1), "time zone"), (datetime(1969, 1, 1, tzinfo=UTC), "1980 to 2200")],
+    [
+        (datetime(2027, 1, 1), "time zone"),
+        (date(2027, 1, 1), "time of day"),
+        (datetime(1969, 1, 1, tzinfo=UTC), "1980 to 2200"),
+    ],
 )
 def test_an_unusable_date_is_refused(start, message):
     with pytest.raises(InvalidArgument, match=message):

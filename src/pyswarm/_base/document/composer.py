@@ -102,8 +102,9 @@ class Composer:
         if tag in self.tags:
             node.tag = tag
         elif tag not in (*STRING_TAGS, *IMPLICIT_TAGS):
-            shown = tag.replace(STANDARD, "!!")
-            raise self._error(node, f"tag {shown!r} is not known", "a string with '!' needs quotes")
+            # Any other tag may be a password that lacks its quotes.
+            shown = f"tag {tag.replace(STANDARD, '!!')!r}" if STANDARD in tag else "this tag"
+            raise self._error(node, f"{shown} is not known", "a string with '!' needs quotes")
 
     def _scalar(self, event: Any) -> None:
         node = self._with_position(ScalarNode(event.value), event)
@@ -119,7 +120,8 @@ class Composer:
         if event.anchor not in self._anchors:
             node = self._with_position(ScalarNode(), event)
             hint = "a string that begins with '*' needs quotes"
-            raise self._error(node, f"alias *{event.anchor} has no anchor above it", hint)
+            # The name is not shown, since it may be a password that lacks its quotes.
+            raise self._error(node, "this alias has no anchor above it", hint)
         node, size = self._anchors[event.anchor]
         self._values += size - 1
         self._aliased += size

@@ -147,7 +147,16 @@ async def test_background_work_does_not_join_the_trace_of_its_start(traced) -> N
 
 
 @pytest.mark.parametrize(
-    "value", ["hunter2{{", "{{hunter2}}", "a{{.hunter2", "hunter2 {{.Node.Nope}}", "{{.X}}hunter2"]
+    "value",
+    [
+        "hunter2{{",
+        "{{hunter2}}",
+        "a{{.hunter2",
+        "hunter2 {{.Node.Nope}}",
+        "{{.X}}hunter2",
+        "a{{.hunter2}}",
+        '{{printf "%s%s" "hunter2" .Node.Nope}}',
+    ],
 )
 async def test_neither_an_error_nor_its_span_quotes_a_variable(traced, value) -> None:
     span, spans = traced

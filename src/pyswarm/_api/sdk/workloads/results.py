@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_origin
 
 from pyswarm._api.sdk import core
 from pyswarm._base.steps import Steps, batches
@@ -16,6 +16,8 @@ from pyswarm.runner.packing import unpack
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader
+
+_CONTAINERS = (list, tuple, set, frozenset)
 
 
 def read_results(seen: Service, view: Reader) -> Steps[list[tuple[int, bytes]]]:
@@ -51,10 +53,13 @@ def read_results(seen: Service, view: Reader) -> Steps[list[tuple[int, bytes]]]:
 
 def decode_results(name: str, packed: Iterable[tuple[int, bytes]], cls: Any) -> dict[int, Any]:
     """Return the results of the job ``name`` as the type ``cls``. Raises ``InvalidArgument``."""
-    results = {}
+    results, origin = {}, get_origin(cls) or cls
     for index, data in packed:
         try:
-            results[index] = core.values.decode_result_as(cls, unpack(data))
+            result = core.values.decode_result_as(cls, unpack(data))
+            # The codec restores the container that the function has returned.
+            is_other_container = origin in _CONTAINERS and not isinstance(result, origin)
+            results[index] = origin(result) if is_other_container else result
         except (ConversionError, RecursionError, *MALFORMED) as error:  # a task can write anything
             raise InvalidArgument(
                 f"the result of index {index} of job {name} cannot be read: {error}",

@@ -99,6 +99,20 @@ async def test_results_are_converted_to_the_callers_class():
             await job.results(int)
 
 
+async def test_a_collection_gets_the_class_that_the_caller_names():
+    async def work(task):
+        return (1, 2)
+
+    async with swarm_of(work) as (_, cluster):
+        job = await completed(cluster)
+        assert (await job.results(list[int]), await job.results(set[int])) == (
+            {0: [1, 2]},
+            {0: {1, 2}},
+        )
+        with pytest.raises(InvalidArgument, match="class or a type hint"):
+            await job.results(5)
+
+
 def contains_itself() -> list:
     items: list = []
     items.append(items)

@@ -124,7 +124,7 @@ class _TaskSpans:
             self._count += 1
             name = self._service.spec.name
             self._open[task.id] = self._start_span(
-                f"task {name}.{task.slot or task.node_id}",
+                f"task {name}.{task.slot if task.has_slot_number else task.node_id}",
                 start_time=_span_time(task.created_at, self._began),
                 attributes={"swarm.id": task.id, "swarm.service": name},
             )
