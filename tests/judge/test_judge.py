@@ -157,3 +157,8 @@ def test_an_explanation_counts_every_gpu_that_a_gang_has_reserved(web_gpus):
     )
     machines = Machine("node-2", 8, 8, 2 + web_gpus, "a"), Machine("node-3", 8, 8, 2)
     check("swarm", History(machines, steps))
+
+
+@pytest.mark.parametrize("seed", [834107, 834211])
+def test_an_explanation_changes_no_later_decision(seed):
+    check("standalone", history_of("standalone", seed, "licences"))

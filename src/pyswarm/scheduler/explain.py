@@ -405,6 +405,8 @@ class Explainer:
         scheduler.reservations.update_nodes()
         self._scheduler = scheduler
         self._views: dict[Hashable, GroupView] = {}
+        records = scheduler._plugins.filter_reads, scheduler._plugins.strategy_reads
+        self._reads = [(reads, reads.copy()) for reads in records]
 
     def explain(self, task: Task) -> Explanation:
         """Explain where ``task`` runs, or why it is pending, from the scheduler's current state.
@@ -412,7 +414,16 @@ class Explainer:
         The ranking may therefore differ from the ranking at the time of the decision.
         """
         check_type("task", task, Task, "a Task")
-        return finish(self._explain_in_steps(task))
+        # What plug-ins read for an explanation must not change how the scheduler groups tasks.
+        self._exchange_reads()
+        try:
+            return finish(self._explain_in_steps(task))
+        finally:
+            self._exchange_reads()
+
+    def _exchange_reads(self) -> None:
+        for reads, own in self._reads:
+            reads.exchange(own)
 
     def _view_of(self, group: TaskGroup, task: Task) -> Steps[GroupView]:
         """Return the view of the group in which the task is served, and gets its reason. A

@@ -17,6 +17,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Hashable, Iterable, Sized
+from copy import copy
 from enum import IntEnum
 from functools import partial
 from numbers import Real
@@ -86,6 +87,16 @@ class Reads:
         self.service_parts: dict[str, None] = {}
         self.newly_split: dict[str, None] = {}
         """The services with a group of several tasks that was read in ``Scope.TASK``."""
+
+    def copy(self) -> Reads:
+        """Return an independent record with the same contents."""
+        other = copy(self)
+        other.service_parts, other.newly_split = dict(self.service_parts), dict(self.newly_split)
+        return other
+
+    def exchange(self, other: Reads) -> None:
+        """Swap the contents of two records."""
+        self.__dict__, other.__dict__ = other.__dict__, self.__dict__
 
     def key(self, group: TaskGroup) -> Hashable:
         """Return a value that is equal for groups that agree in everything the plug-ins have
