@@ -244,6 +244,7 @@ class World:
             return self.all_fit(unit, only(layout, stays))
         # A task takes a licence only from a task on the node that it would use.
         emptied = only(layout, stays)
+        unit = [getattr(task, "value", task) for task in unit]  # a swarm has handles
         return any(
             self.all_fit([attrs.evolve(task, node_id=id) for task in unit], layout | {id: tasks})
             for id, tasks in emptied.items()
