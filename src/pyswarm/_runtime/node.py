@@ -22,9 +22,11 @@ Calls and their retries are in :mod:`~.node_calls`, and messages to and from pee
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import trio
@@ -84,15 +86,17 @@ from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.node_messages import NodeMessages
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
-from pyswarm.errors import Compacted, TemporaryFailure
+from pyswarm.errors import Compacted, TemporaryFailure, exception_text
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
-from pyswarm.executors.guard import HANG_S, is_custom
+from pyswarm.executors.guard import GIVE_UP_S, HANG_S, is_custom
 from pyswarm.model import Sealed
 from pyswarm.model.limits import LIMIT_REACHED
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
 from pyswarm.storage.protocol import SyncTimes
+
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 TAKE_UP_PAUSES_S = (1.0, 2.0, 4.0, 8.0)
 """The pauses before a custom executor's ``take_up`` is repeated. They end, because the caller waits
@@ -458,6 +462,8 @@ class RunningNode:
                     self.began.set()
                     task_status.started()
                     await self.driver.run()
+                    if is_custom(executor) and self._ends_cleanly():
+                        await bridge._terminate_unstopped()
                     if self.halted is not None and self.halted.reason in GONE_REASONS:
                         await self._clean_up_after_leaving(bridge)
                     if self.passes_executor_on and self.machine.disk_refusal:
@@ -471,31 +477,53 @@ class RunningNode:
     async def _hand_over_tasks(self, executor: Any, *, is_lasting: bool) -> None:
         """If the executor's tasks can outlive their node, tell the executor which tasks belong to
         this node."""
-        if isinstance(executor, OutlivesNodes):
-            tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
-            for pause in TAKE_UP_PAUSES_S if is_custom(executor) else ():
-                with suppress(TemporaryFailure):
-                    await executor.take_up(self.machine.node_id, tasks, is_lasting=is_lasting)
+        if not isinstance(executor, OutlivesNodes):
+            return
+        tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
+        take_up = partial(executor.take_up, self.machine.node_id, tasks, is_lasting=is_lasting)
+        if not is_custom(executor):
+            await take_up()
+            return
+        call = f"{type(executor).__name__}.take_up()"
+
+        async def report_hang() -> None:
+            await trio.sleep(HANG_S)
+            logger.warning("%s has not returned after %g s; the node waits for it", call, HANG_S)
+
+        async with run_alongside(report_hang):
+            for pause in TAKE_UP_PAUSES_S:
+                try:
+                    await take_up()
                     return
+                except (TemporaryFailure, OSError) as error:
+                    logger.warning("%s failed and is repeated: %s", call, exception_text(error))
                 await trio.sleep(pause)
-            await executor.take_up(self.machine.node_id, tasks, is_lasting=is_lasting)
+            await take_up()
 
     async def _clean_up_after_leaving(self, bridge: ExecutorBridge) -> None:
         """Have the tasks removed, since no later run of this node will do so."""
         executor = bridge.executor
+        if not is_custom(executor):  # without `take_up`, it removes them in `aclose`
+            await self._hand_over_tasks(executor, is_lasting=False)
+            return
         # `leave()` has returned, so the block may be ending. It waits for a limited time.
-        scope = trio.CancelScope(shield=is_custom(executor))
+        scope, are_removed = trio.move_on_after(GIVE_UP_S, shield=True), False
 
         async def end_shield() -> None:
-            await trio.sleep(HANG_S)
+            await trio.sleep(HANG_S + 1)  # after the report of the hang
             scope.shield = False
 
-        if isinstance(executor, OutlivesNodes):
-            with scope:
-                async with run_alongside(end_shield):
-                    await self._hand_over_tasks(executor, is_lasting=False)
-        elif is_custom(executor):  # the others remove them in `aclose`
-            await bridge._remove_all(task_id for task_id, _ in self.machine.agent.tasks())
+        try:
+            if isinstance(executor, OutlivesNodes):
+                with scope:
+                    async with run_alongside(end_shield):
+                        await self._hand_over_tasks(executor, is_lasting=False)
+                        are_removed = True
+        except Exception:
+            logger.exception("executor: take_up() failed, so the tasks are removed one by one")
+        finally:
+            if not are_removed:
+                await bridge._remove_all(task_id for task_id, _ in self.machine.agent.tasks())
 
     def end(self) -> None:
         """Cancel :meth:`run` at once, without stopping tasks cleanly."""

@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from pyswarm._base.exports import exported_by
-from pyswarm._core.agent.abilities import DeclaresFields
+from pyswarm._core.agent.abilities import DeclaresFields, ReachesTasks
 from pyswarm._core.agent.health import Prober, healthcheck_of
 from pyswarm.errors import TaskRejected
 from pyswarm.executors.blame import explained_by_spec
@@ -214,12 +214,19 @@ def ignores_health_check(executor: object, container: ContainerSpec) -> bool:
     return support == Support.IGNORED.value and not isinstance(executor, Prober | None)
 
 
+def fails_ready_check(executor: object, container: ContainerSpec) -> bool:
+    """Return whether a TCP or HTTP probe needs ``reach``, which the executor lacks."""
+    return is_probe(container.healthcheck) and not isinstance(executor, ReachesTasks | None)
+
+
 def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
     """Yield a warning for each way in which ``executor`` will not run the service as specified."""
     container = spec.task.container
     prefix, who = f"service {spec.name}:", f"this node's {type(executor).__name__}"
     if container is not None and ignores_health_check(executor, container):
         yield f"{prefix} {who} has no probe(), so it ignores the health check"
+    if container is not None and fails_ready_check(executor, container):
+        yield f"{prefix} {who} has no reach(), so its tasks cannot pass the `ready` check"
     if container is None or not isinstance(executor, DeclaresFields):
         return
     if is_probe(container.healthcheck):  # the node runs it, and the executor never sees it

@@ -87,6 +87,7 @@ class ExecutorGuard:
         self.faults: Faults | None = None
         self.task_faults: Faults | None = None
         self.names: dict[str, str] = {}  # by task id, until the task is removed
+        self.unstopped: set[str] = set()  # the tasks whose last stop has not succeeded
         self._pids: dict[str, int] = {}
         self._timeouts: dict[str, int] = {}  # by task id; see ``GIVE_UP_S``
 
@@ -128,7 +129,8 @@ class ExecutorGuard:
                 await send(task_id)
 
     async def shutdown(self, task_id: str) -> None:
-        with self._watch("shutdown", inf, task_id):  # the bridge limits its time
+        # The bridge limits its time.
+        with self._track_stop(task_id), self._watch("shutdown", inf, task_id):
             await self._executor.shutdown(task_id)
 
     async def stop(self, task_id: str, limit_s: float) -> None:
@@ -145,7 +147,8 @@ class ExecutorGuard:
 
     async def terminate(self, task_id: str, *, is_reported: bool = True) -> None:
         watch = self._watch("terminate", HANG_S, task_id) if is_reported else nullcontext()
-        with watch, self._limit(task_id):
+        tracking = self._track_stop(task_id) if is_reported else nullcontext()
+        with tracking, watch, self._limit(task_id):
             await self._executor.terminate(task_id)
 
     async def remove(self, task_id: str) -> None:
@@ -153,6 +156,17 @@ class ExecutorGuard:
             await self._executor.remove(task_id)
         for table in (self.names, self._pids, self._timeouts):
             table.pop(task_id, None)
+        self.unstopped.discard(task_id)
+
+    @contextmanager
+    def _track_stop(self, task_id: str) -> Iterator[None]:
+        self.unstopped.add(task_id)
+        try:
+            yield
+        except TaskGone:
+            self.unstopped.discard(task_id)
+            raise
+        self.unstopped.discard(task_id)
 
     @contextmanager
     def _limit(self, task_id: str) -> Iterator[None]:

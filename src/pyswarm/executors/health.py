@@ -18,7 +18,7 @@ from functools import partial
 import attrs
 import trio
 
-from pyswarm._core.agent.abilities import HasImageChecks
+from pyswarm._core.agent.abilities import HasImageChecks, ReachesTasks
 from pyswarm._core.agent.executor import Executor, Exited, Started
 from pyswarm._core.agent.health import (
     UNHEALTHY_CODE,
@@ -70,6 +70,7 @@ class HealthWatch:
         # isinstance() is slow for protocols, so it is called once and not for each task.
         self._can_probe = isinstance(executor, Prober)
         self._has_warned = False
+        self._must_warn_about_reach = not isinstance(executor, ReachesTasks)
         self._images = executor if isinstance(executor, HasImageChecks) else None
 
     def of(self, task_id: str) -> Health | None:
@@ -124,6 +125,10 @@ class HealthWatch:
     def _check_of(self, task: Task) -> Healthcheck | None:
         container = task.spec.container
         if container is not None and is_probe(container.healthcheck):
+            if self._must_warn_about_reach:
+                self._must_warn_about_reach = False
+                message = "%s has no reach(), so a task with `ready` such as %s never becomes ready"
+                logger.warning(message, type(self._executor).__name__, task.name)
             return container.healthcheck
         if container is None:
             return None

@@ -199,17 +199,63 @@ async def test_a_node_that_leaves_removes_its_tasks_or_names_them(caplog, error,
     assert bool(cloud.machines) == ("were not removed" in caplog.text) == is_left
 
 
-async def test_take_up_is_repeated_after_a_temporary_failure_also_when_the_node_leaves():
-    class Lasting(Cloud):
-        async def take_up(self, node_id, tasks, *, is_lasting):
-            await self._call("take_up")
-            self.machines = {id: self.machines[id] for id in tasks}
+@pytest.mark.parametrize("leaves", [True, False], ids=["leave", "close"])
+@pytest.mark.parametrize("failed_terminations", [0, 1])
+async def test_a_node_that_ends_terminates_a_task_whose_shutdown_fails(leaves, failed_terminations):
+    class Strict(Cloud):
+        async def remove(self, task_id):
+            if not self.running:
+                await super().remove(task_id)
 
-    async with running_on(cloud := Lasting(take_up=(TemporaryFailure, 2))) as (cluster, service):
+    cloud = Strict(shutdown=(OSError, inf), terminate=(OSError, failed_terminations))
+    async with running_on(cloud) as (cluster, service):
+        await service.wait_converged()
+        if leaves:
+            await cluster.leave(force=True)
+    assert list(cloud.machines.values()) == ([] if leaves else ["stopped"])
+
+
+class LastingCloud(Cloud):
+    async def take_up(self, node_id, tasks, *, is_lasting):
+        await self._call("take_up")
+        self.machines = {id: self.machines[id] for id in tasks}
+
+
+@pytest.mark.parametrize("error", [TemporaryFailure, OSError])
+async def test_take_up_is_repeated_after_a_temporary_failure_also_when_the_node_leaves(error):
+    async with running_on(cloud := LastingCloud(take_up=(error, 2))) as (cluster, service):
         await service.wait_converged()
         cloud.calls.clear()
         await cluster.leave(force=True)
-    assert (cloud.calls["take_up"], cloud.machines) == (3, {})
+    assert (cloud.calls["take_up"], cloud.calls["remove"], cloud.machines) == (3, 0, {})
+
+
+@pytest.mark.parametrize("stays_open", [True, False])
+@pytest.mark.parametrize("error", [OSError, RuntimeError, HANG], ids=name_of)
+async def test_a_node_that_leaves_removes_its_tasks_if_take_up_fails(caplog, error, stays_open):
+    async with running_on(cloud := LastingCloud()) as (cluster, service):
+        await service.wait_converged()
+        cloud.failures["take_up"] = (error, inf)
+        await cluster.leave(force=True)
+        if stays_open:
+            await trio.sleep(330)
+            assert not cloud.machines
+    assert not cloud.machines and "take_up()" in caplog.text
+
+
+async def test_a_start_that_waits_for_take_up_says_so(caplog):
+    class Slow(LastingCloud):
+        async def take_up(self, node_id, tasks, *, is_lasting):
+            await trio.sleep(25)
+
+    async with running_on(Slow()):
+        assert "Slow.take_up() has not returned" in caplog.text
+
+
+async def test_a_start_raises_the_error_of_a_take_up_that_never_works():
+    with pytest.raises(OSError, match="answered 500"):
+        async with running_on(LastingCloud(take_up=(OSError, inf))):
+            pass
 
 
 class SelfCheckingCloud(Cloud):
@@ -222,3 +268,16 @@ async def test_only_a_health_check_that_cannot_run_gets_a_warning(caplog, kind):
         assert ("has no probe()" in str(service.warnings)) == (kind is Cloud)
         await service.wait_converged()
     assert ("ignores health checks" in caplog.text) == (kind is Cloud)
+
+
+class ReachableCloud(Cloud):
+    async def reach(self, task_id, port, protocol):
+        return None
+
+
+@pytest.mark.parametrize("kind", [Cloud, CheckedCloud, ReachableCloud])
+async def test_only_a_ready_check_that_cannot_run_gets_a_warning(caplog, kind):
+    async with running_on(kind(), ready="tcp:80") as (_, service):
+        assert ("has no reach()" in str(service.warnings)) == (kind is not ReachableCloud)
+        await trio.sleep(5)
+    assert caplog.text.count("never becomes ready") == (kind is not ReachableCloud)
