@@ -216,6 +216,8 @@ def test_an_edited_value_keeps_its_type_if_that_still_fits(cluster, run):
         ("value", NINE, "2027-03-22T10:00:00+01:00", NINE.replace(hour=10)),
         ("value", NINE, "2027-03-22T10:00:00", datetime(2027, 3, 22, 10)),
         ("value", NINE, [text], [text]),
+        ("value", b"ab", "hello", "hello"),
+        ("value", [b"ab", b"cd"], ["hello", "VPX"], ["hello", b"ab"]),
         ("value", {"a": NINE}, {"b": text}, {"b": NINE}),
         ("value", {"a": NINE, "b": text}, {"b": text}, {"b": text}),
         ("value", [day, str(day)], ["now", str(day)], ["now", str(day)]),
