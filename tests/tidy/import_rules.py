@@ -154,6 +154,8 @@ STDLIB_EXCEPTIONS = {
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",
     ("secretstore", "logging"): "Sealer(None) is usually a mistake, but has always been accepted",
+    ("ipam", "logging"): "a closed mark is usually a mistake, but has always been accepted",
+    ("ipam", "numbers.Real"): "whether a mark is a number",
     ("node", "inspect"): "whether an admission function is a coroutine function",
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",

@@ -5,8 +5,9 @@ import math
 import pytest
 from cryptography import x509
 
-from pyswarm import ca, ipam
-from pyswarm.errors import InvalidArgument
+from pyswarm import ca, ipam, storage
+from pyswarm.errors import ContractViolation, InvalidArgument
+from pyswarm.model import Role
 from pyswarm.secretstore import Sealer, SecretStore
 
 NOW = 1e9
@@ -33,6 +34,58 @@ def test_a_rollback_keeps_what_an_allocator_began_with(kind, is_loaded):
     journal.rollback(mark)
     assert allocator.dump() == reference.dump()
     assert allocate(allocator) == allocate(reference)
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_a_closed_mark_cannot_undo_part_of_a_later_checkpoint(is_committed):
+    ids = ipam.VxlanIds(journal=(journal := ipam.Journal()))
+    outer = journal.checkpoint()
+    ids.allocate()
+    inner = journal.checkpoint()
+    journal.commit() if is_committed else journal.rollback(outer)
+    journal.checkpoint()
+    ids.allocate(), ids.allocate()
+    before = ids.dump()
+    with pytest.raises(ContractViolation, match="no such checkpoint"):
+        journal.rollback(inner)
+    assert ids.dump() == before
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_a_mark_can_be_reused_where_a_checkpoint_is_open(caplog, is_committed):
+    ids = ipam.VxlanIds(journal=(journal := ipam.Journal()))
+    mark, before = journal.checkpoint(), ids.dump()
+    for _ in range(3):
+        if is_committed:
+            journal.commit()
+            journal.checkpoint()
+        ids.allocate()
+        journal.rollback(mark)
+        assert ids.dump() == before
+    assert caplog.text.count("closed checkpoint") == is_committed
+
+
+@pytest.mark.parametrize("mark", [None, "0"])
+def test_a_mark_must_be_a_number(mark):
+    journal = ipam.Journal()
+    journal.checkpoint()
+    with pytest.raises(InvalidArgument, match="mark must be"):
+        journal.rollback(mark)
+
+
+@pytest.mark.parametrize("now", [NOW * 1000, -NOW, math.inf, math.nan])
+def test_a_root_refuses_a_time_that_no_certificate_can_have(now):
+    root, csr = ca.RootCA.create(NOW), ca.create_csr(ca.create_key())
+    identity = ca.Identity("node", Role.WORKER, "swarm")
+    for call in ca.RootCA.create, root.rotate, lambda now: root.sign(csr, identity, now):
+        with pytest.raises(InvalidArgument, match="now must be"):
+            call(now)
+
+
+def test_an_error_tells_apart_classes_with_the_same_name():
+    csr = ca.create_csr(ca.create_key())
+    with pytest.raises(InvalidArgument, match=r"pyswarm\.ca\.Identity, not pyswarm\.storage\."):
+        ca.RootCA.create(NOW).sign(csr, storage.Identity("group", "1"), NOW)
 
 
 def test_a_sealer_warns_about_a_missing_key(caplog):

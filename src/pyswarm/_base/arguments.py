@@ -20,7 +20,10 @@ def check_type(name: str, value: object, accepted: type | UnionType, expected: s
     """Raise ``InvalidArgument`` unless the argument ``name`` is an instance of ``accepted``, which
     the message describes as ``expected``."""
     if not isinstance(value, accepted):
-        raise InvalidArgument(f"{name} must be {expected}, not {type(value).__name__}")
+        found = type(value).__name__
+        if found in expected.rpartition(".")[2].split():  # another class has the same name
+            found = f"{type(value).__module__}.{found}"
+        raise InvalidArgument(f"{name} must be {expected}, not {found}")
 
 
 def require(condition: object, rule: str) -> None:

@@ -63,6 +63,7 @@ from .verification import verify_chain
 
 ROOT_EXPIRY_S = 630_720_000.0  # 20 years of 365 days
 SERIAL_BYTES = 20  # the maximum in RFC 5280; the top bit stays clear
+FIRST_DATE = -631_152_000  # the start of the year 1950, the first date in X.509
 LAST_DATE = 253_402_300_799  # the end of the year 9999, the last date in X.509
 SHORT_BACKDATE = 0.1
 """A certificate for less than an hour is backdated by this fraction of its lifetime. With a whole
@@ -116,6 +117,16 @@ def _alternative_name(host: str) -> x509.GeneralName:
     )
 
 
+def _check_now(now: float, valid_s: float = 0.0) -> None:
+    """Check that a certificate which is valid for ``valid_s`` can be issued at ``now``."""
+    check_type("now", now, float | int, "a number of seconds")
+    if not FIRST_DATE + BACKDATE_S <= now <= LAST_DATE - valid_s:
+        raise InvalidArgument(
+            f"now must be a time between the years 1950 and 9999, not {now!r}",
+            hint="pass seconds since 1970, as time.time() returns them, and not milliseconds",
+        )
+
+
 def check_ca_certificate(certificate: x509.Certificate) -> None:
     """Check that a certificate can be a swarm's root, except for its dates.
 
@@ -147,12 +158,12 @@ class RootCA:
     @classmethod
     def create(cls, now: float, *, entropy: Entropy = system_entropy) -> RootCA:
         """Create a root: ECDSA P-256, CN ``swarm-ca``, valid for 20 years from ``now``."""
-        check_type("now", now, float | int, "a number of seconds")
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CA_NAME)])
         return cls._create(name, now, entropy)
 
     @classmethod
     def _create(cls, name: x509.Name, now: float, entropy: Entropy) -> RootCA:
+        _check_now(now, ROOT_EXPIRY_S)
         key = load_key(create_key(entropy))
         begin = (now - BACKDATE_S) // 60 * 60
         public = key.public_key()
@@ -243,10 +254,10 @@ class RootCA:
             InvalidCertificate: the request is malformed or not signed with its key.
             FailedPrecondition: this root has no key.
         """
-        check_type("identity", identity, Identity, "an Identity")
+        check_type("identity", identity, Identity, "a pyswarm.ca.Identity")
         check_type("node_id", identity.node_id, str, "a string")
         check_type("swarm_id", identity.swarm_id, str, "a string")
-        check_type("now", now, float | int, "a number of seconds")
+        _check_now(now)
         expiry_s = as_seconds(expiry_s)
         check_type("expiry_s", expiry_s, float | int, "a number of seconds")
         key = self._key()

@@ -7,7 +7,7 @@ import pytest
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, blocking
 from pyswarm._api.sdk.data.object_files import parse_objects
 from pyswarm.raftnode import MemoryTransport, RaftNode
-from pyswarm.storage import MemoryStorage
+from pyswarm.storage import FileDirectory, MemoryStorage
 
 
 @pytest.mark.parametrize("value", [2377, ("127.0.0.1", 2377)])
@@ -41,6 +41,12 @@ def test_a_raft_member_says_under_asyncio_that_it_is_not_running(call):
 def test_a_path_is_not_the_storage_of_a_raft_member():
     with pytest.raises(InvalidArgument, match="must be a LogStorage, not the path 'data'"):
         member("data")
+
+
+def test_a_directory_is_not_the_storage_of_a_raft_member(tmp_path):
+    message = "must be a LogStorage, not FileDirectory"
+    with FileDirectory.open(tmp_path) as directory, pytest.raises(InvalidArgument, match=message):
+        member(directory)
 
 
 @pytest.mark.parametrize("cls", [Cluster, blocking.Cluster])
