@@ -327,6 +327,9 @@ async def test_an_empty_replica_says_that_it_waits_for_a_superseded_peer(tmp_pat
             nursery.start_soon(partial(group.refusal, 1, timeout=None, **options))
             await until(lambda: "their backup has continued without them" in caplog.text)
             nursery.cancel_scope.cancel()
+        assert isinstance(
+            await group.refusal(1, timeout=1, **options), pyswarm.errors.PeerUnreachable
+        )
 
 
 async def has_read_the_backup(cluster: Cluster) -> bool:
