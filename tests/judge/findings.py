@@ -1,10 +1,11 @@
 """Compares what a scheduler has done with the rules."""
 
 from collections import Counter
+from functools import partial
 
 import attrs
 
-from judge.rules import is_placed, is_wanted
+from judge.rules import is_placed, is_wanted, only
 from pyswarm.model import TaskOrigin, TaskState
 
 FINDINGS = {
@@ -155,9 +156,18 @@ class Judge:
         world = self.world
         layout = {id: [] for id in world.machines}
         for task in (task for task in world.waiting() if task.reserved_on in layout):
-            if world.exceeds_limit(task, task.reserved_on, layout):
+            beside = only(layout, partial(self._are_reserved_together, task))
+            if world.exceeds_limit(task, task.reserved_on, beside):
                 self.report("hoards", f"{show(task)} has a reservation")
             layout[task.reserved_on].append(task)
+
+    def _are_reserved_together(self, first, second):
+        """A reservation that waits for a service to end holds back no service that has run, so
+        both may reserve the same licence."""
+        return first.service_id == second.service_id or not any(
+            task.service_name in self._have_run and self.world.awaits_licence_of_service(owner)
+            for task, owner in ((first, second), (second, first))
+        )
 
     def _check_waiting(self, unit, is_late):
         world, text = self.world, f"{show(unit[0])} waits"

@@ -184,6 +184,19 @@ class World:
 
     def awaits_service(self, owner):
         """Return whether a reservation needs the resources of a service that it cannot preempt."""
+        refusal = self.refusal(owner, owner.reserved_on, self._lasting_layout(owner))
+        return refusal in ("CPUs", "memory", "GPUs", "ports")
+
+    def awaits_licence_of_service(self, owner):
+        """Return whether the reservations of a service need a licence that another service holds
+        and that they cannot preempt."""
+        own = (task for task in self.tasks.values() if task.service_id == owner.service_id)
+        wanted = sum(bool(is_placed(task) or task.reserved_on) for task in filter(is_wanted, own))
+        held = len(self._licensed(self._lasting_layout(owner)))
+        return self.needs_licence(owner) and held > 0 and held + wanted > LICENCES
+
+    def _lasting_layout(self, owner):
+        """Return the tasks of the other services that a waiting task cannot preempt."""
         need = self.need(owner)
 
         def stays(task):
@@ -194,8 +207,7 @@ class World:
                 and self.need(task).priority >= need.priority
             )
 
-        refusal = self.refusal(owner, owner.reserved_on, only(self.layout(), stays))
-        return refusal in ("CPUs", "memory", "GPUs", "ports")
+        return only(self.layout(), stays)
 
     def inherits_everything(self, owner):
         """Return whether a node's only reservation waits for a GPU, and every task with a GPU there

@@ -162,3 +162,31 @@ def test_an_explanation_counts_every_gpu_that_a_gang_has_reserved(web_gpus):
 @pytest.mark.parametrize("seed", [834107, 834211])
 def test_an_explanation_changes_no_later_decision(seed):
     check("standalone", history_of("standalone", seed, "licences"))
+
+
+@pytest.mark.parametrize(
+    ("change", "running", "reserving"),
+    [
+        (("rest",), 2, ["gang", "gang", "gang", "web"]),
+        (("end_jobs", 0, 1), 3, ["gang", "gang", "gang"]),
+        (("advance", 600), 2, ["web"]),
+    ],
+)
+def test_a_service_that_has_run_reserves_a_licence_beside_a_tentative_reservation(
+    change, running, reserving
+):
+    steps = (
+        ("create", "gang", Need(is_gang=True, team="y")),
+        ("create", "old", Need(team="y")),
+        ("change", "gang", {"replicas": 3}),
+        ("create", "web", Need(replicas=3, team="y")),
+        ("remove", "old"),
+        ("create", "job", Need(mode="replicated-job", priority=2, team="y")),
+        ("rest",),
+        change,
+        ("rest",),
+    )
+    machines = Machine("node-2", 4, 4, 0, "b"), Machine("node-3", 4, 4, 0, "b")
+    judge = run("swarm", History(machines, steps, filter="licences"))
+    assert (judge.found, len(judge.world.active("web"))) == ({}, running)
+    assert sorted(t.service_name for t in judge.world.waiting() if t.reserved_on) == reserving
