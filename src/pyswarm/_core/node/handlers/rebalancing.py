@@ -6,7 +6,7 @@ the computation are skipped.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from pyswarm._base.machine import Reason
 from pyswarm._base.steps import Steps, compute, finish, select
@@ -15,7 +15,7 @@ from pyswarm._core.node.handlers.lookup import find
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.place import load_scheduler_in_steps
 from pyswarm._core.orchestrator.slot import forget_moves
-from pyswarm._core.orchestrator.task import is_replicated
+from pyswarm._core.orchestrator.task import Outdated, is_replicated
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, NodeState, Service, Task, TaskState, replace
@@ -56,7 +56,7 @@ def plan_moves_in_steps(
     placed = [task for task in view.tasks() if task.state is not TaskState.PENDING]
     yield from load_scheduler_in_steps(scheduler := make_scheduler(), view, placed)
     at_rest = yield from select(lambda service: not is_updating(service), chosen)
-    tasks = (task for service in at_rest for task in view.tasks_of_service(service.id))
+    tasks = (task for service in at_rest for task in _with_current_placement(view, service))
     movable = yield from select(lambda task: _can_move(view, task), tasks)
     limit = min(max_moves or MOVES_MAX, MOVES_MAX)
     return (yield from rebalance_in_steps(scheduler, movable, now, limit, blocked))
@@ -77,6 +77,17 @@ def _replicated_services(view: Reader, names: Sequence[str]) -> list[Service]:
                 f"service {service.spec.name} is not replicated: its tasks cannot move"
             )
     return named or list(filter(is_replicated, view.services()))
+
+
+def _with_current_placement(view: Reader, service: Service) -> Iterator[Task]:
+    """Yield a service's tasks with the placement that their successors would have. An update of
+    only the placement keeps the tasks whose nodes still fit, and they carry the old spec."""
+    outdated = Outdated(service)
+    for task in view.tasks_of_service(service.id):
+        if outdated.distance(task) == Outdated.PLACEMENT:
+            yield replace(task, spec=service.spec.task, spec_version=service.spec_version)
+        else:
+            yield task
 
 
 def _can_move(view: Reader, task: Task) -> bool:

@@ -52,6 +52,23 @@ async def test_tasks_are_rebalanced_only_on_request() -> None:
         assert await cluster.check() == []
 
 
+@pytest.mark.parametrize(
+    ("constraints", "expected"), [([], [1, 1, 1]), (["node.role==worker"], [1, 2])]
+)
+async def test_a_rebalance_follows_constraints_that_replaced_no_task(constraints, expected) -> None:
+    async with LocalSwarm(1, 2, virtual_time=True, executor=lambda name: executor()) as swarm:
+        cluster = swarm.managers[0]
+        pinned = [f"node.id=={swarm.workers[0].node.id}"]
+        web = await cluster.services.create("web", image="sleeper", replicas=3, constraints=pinned)
+        await web.wait_converged()
+        await web.update(constraints=constraints)
+        await swarm.advance("1m")
+        assert await counts(cluster) == [3]
+        assert not (await cluster.rebalance()).failure
+        assert await counts(cluster) == expected
+        assert not (await cluster.rebalance()).moves
+
+
 async def test_invalid_rebalance_requests_are_rejected() -> None:
     async with one_node() as cluster:
         await cluster.services.create("all", image="sleeper", mode="global")
