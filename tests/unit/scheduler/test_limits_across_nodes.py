@@ -104,6 +104,48 @@ def test_a_victim_whose_licence_the_gang_needs_is_not_spared():
     assert sorted(world.add("gang", 1, 2, gang=True, priority=5)) == ["low.1", "low.2"]
 
 
+@pytest.mark.parametrize(("seats", "victims"), [(3, 3), (4, 2)])
+def test_a_gang_takes_the_licences_that_one_node_holds_for_members_on_other_nodes(seats, victims):
+    world = World(licences(seats, "low", "gang", stopping=True), a=4, b=4, c=4)
+    world.add("low", 0, 3, on="bbb")
+    world.add("web", 1, on="b")
+    stopped = world.add("gang", 3, 3, gang=True, priority=5)
+    assert [id.partition(".")[0] for id in stopped] == ["low"] * victims
+    for id in stopped:
+        world.end(id)
+        assert world.decide() == []
+    assert sorted(world.tasks[f"gang.{slot}"].node_id for slot in (1, 2, 3)) == ["a", "b", "c"]
+
+
+def test_a_gang_that_the_limit_refuses_even_without_lower_priorities_stops_none():
+    world = World(licences(3, "low", "gang"), a=4, b=4, c=4, d=4)
+    world.add("low", 0, 3, on="bbb")
+    assert world.add("gang", 3, 4, gang=True, priority=5) == world.reserving == []
+    assert "filter licensed" in world.tasks["gang.1"].err
+
+
+def test_a_gang_of_planned_work_takes_no_licences_beyond_a_budget():
+    world = World(licences(3, "low", "gang"), a=4, b=4, c=4)
+    world.add("low", 0, 3, on="bbb", max_unavailable=2)
+    world.add("gang", 3, 3, gang=True, priority=5, constraints=["node.labels.rack==new"])
+    for name in "abc":
+        world.scheduler.upsert_node(ready_node(name, cpus=4, labels={"rack": "new"}))
+    assert world.decide() == world.reserving == []
+    assert "max_unavailable of low" in world.tasks["gang.1"].err
+
+
+@pytest.mark.parametrize("nodes", ["aaa", "abc"])
+def test_later_jobs_do_not_overtake_a_gang_that_needs_only_licences(nodes):
+    world = World(licences(3, "first", "gang", "later"), a=4, b=4, c=4)
+    world.add("first", 0, 3, on=nodes, **JOB)
+    world.add("gang", 0, 3, gang=True)
+    world.add("later", 0, 3, **JOB)
+    for slot in (1, 2, 3):
+        world.end(f"first.{slot}")
+        world.decide()
+    assert {task.service_name for task in world.tasks.values() if task.node_id} == {"gang"}
+
+
 def test_a_service_that_the_limit_does_not_concern_chooses_its_victims_together():
     world = World(licences(9, "gang"), a=4, b=4, c=4)
     world.add("gang", 1, 2, gang=True)
@@ -293,6 +335,47 @@ async def test_only_a_limit_that_counts_stopping_tasks_holds_for_processes(stopp
         await swarm.advance("2m")
         assert len(running) == len(await solver.running()) == 2
         assert (max(counts) == 2) == stopping
+
+
+@pytest.mark.parametrize(("change", "cpus"), [("update", 0), ("drain", 0), ("drain", 0.1)])
+async def test_a_member_that_planned_work_stops_leaves_its_licence_to_its_successor(change, cpus):
+    async with swarm_with(serve, filters=[licences(3, "old", "gang", stopping=True)]) as swarm:
+        cluster = await swarm.leader()
+        old = await cluster.services.create("old", image="work", constraints=["node.labels.x==1"])
+        await swarm.advance(5)
+        gang = await cluster.services.create(
+            "gang", image="work", replicas=3, gang=True, max_unavailable=1, reserve_cpu=cpus
+        )
+        await gang.wait_converged()
+        before = {task.id for task in await gang.running()}
+        await (await cluster.nodes.get("node-1")).update(labels={"x": "1"})
+        if change == "update":
+            await gang.update(force=True)
+        else:
+            await (await cluster.nodes.get("node-2")).update(availability="drain")
+        await swarm.advance("2m")
+        after = {task.id for task in await gang.running()}
+        assert (len(after), len(await old.running())) == (3, 0)
+        assert len(after - before) == (3 if change == "update" else 1)
+
+
+@pytest.mark.parametrize(
+    ("priority", "rack_of_b", "taker"), [(0, "b", "gang.1+"), (5, "b", "old.1"), (0, "c", "old.1")]
+)
+def test_a_members_successor_loses_its_licence_only_to_a_higher_priority_or_with_its_room(
+    priority, rack_of_b, taker
+):
+    world = World(licences(2, "old", "gang"), a=4, b=4)
+    world.add("old", 0, priority=priority, constraints=["node.labels.rack==new"])
+    keys = {"gang": True, "max_unavailable": 1, "constraints": ["node.labels.rack==b"]}
+    world.add("gang", 0, 2, on="bb", **keys)
+    world.restart("gang.1", origin=TaskOrigin.UPDATED, replaces="gang.1", reserved_on="b")
+    world.put(replace(world.tasks["gang.1+"], kept_room=None))
+    world.end("gang.1")
+    for name, rack in (("a", "new"), ("b", rack_of_b)):
+        world.scheduler.upsert_node(ready_node(name, cpus=4, labels={"rack": rack}))
+    world.decide()
+    assert [id for id in ("gang.1+", "old.1") if world.tasks[id].node_id] == [taker]
 
 
 @pytest.mark.parametrize(("seats", "moves"), [(2, 0), (3, 1)])

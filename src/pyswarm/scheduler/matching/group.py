@@ -45,6 +45,11 @@ def succeeds_stopped_task(task: Task) -> bool:
     return bool(task.replaces) and task.origin is TaskOrigin.UPDATED
 
 
+def is_planned_successor(task: Task) -> bool:
+    """Return whether an update or a move stops another task once this one has room."""
+    return bool(task.replaces) and (bool(task.takes_over) or task.origin is TaskOrigin.UPDATED)
+
+
 def is_planned(task: Task) -> bool:
     """Return whether placing the task is a consequence of planned work, so that it preempts others
     only within their budgets.

@@ -258,7 +258,8 @@ class Backfill:
         if is_job(task):
             if isinstance(holder, Reservation) and not self._can_return(holder):
                 return False
-            return not (is_own and policy.is_gang) and holds_room(holder)
+            may_hold_back = holds_room(holder) or is_limited_gang(state, self._service_id)
+            return not (is_own and policy.is_gang) and may_hold_back
         return is_rival and queued_at(task) > since and holds_room(holder)
 
     def _can_return(self, kept: Reservation) -> bool:
@@ -273,6 +274,12 @@ class Backfill:
         if self._state.plugins.refusing_filter(others, group) is not None:
             return False
         return group.shape.admits(info) and group.shape.neighbours_fit(others)
+
+
+def is_limited_gang(state: ClusterState, service_id: str) -> bool:
+    """Return whether a service is a gang that a limit across nodes may keep waiting. Even tasks
+    that reserve no resources can then be in its way."""
+    return state.plugins.filter_reads.sees_cluster and state.settings.policy(service_id).is_gang
 
 
 def next_lapse(state: ClusterState) -> float:

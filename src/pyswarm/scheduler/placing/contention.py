@@ -56,6 +56,17 @@ class Contention:
     ) -> Steps[None]:
         """Serve the tasks of a group that are ahead of ``rival``, the next group's turn in the
         queue."""
+        if not self._plugins.filter_reads.sees_cluster:
+            return self._serve_group(group, rival, decisions, limit)
+        return self._behind_handovers(group, self._serve_group(group, rival, decisions, limit))
+
+    def _behind_handovers(self, group: TaskGroup, turn: Steps[None]) -> Steps[None]:
+        with self._reserving.behind_handovers(group):
+            yield from turn
+
+    def _serve_group(
+        self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
+    ) -> Steps[None]:
         if group.policy.is_gang:
             yield from self._gangs.serve(group.service_id, decisions)
             return
@@ -134,7 +145,9 @@ class Contention:
         if task.node_id in state.by_id:  # otherwise the node is not known yet
             group = state.group_of(task)
             with self._reserving.overtaking([group], decisions):
-                yield from self._confirm(group, decisions, limit)
+                turn = self._confirm(group, decisions, limit)
+                has_limit = self._plugins.filter_reads.sees_cluster
+                yield from self._behind_handovers(group, turn) if has_limit else turn
 
     def _confirm(self, group: TaskGroup, decisions: list[Decision], limit: int) -> Steps[None]:
         state, task, start = self._state, group.task, len(decisions)

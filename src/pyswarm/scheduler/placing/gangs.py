@@ -13,7 +13,7 @@ from pyswarm.model.objects import Task
 from pyswarm.model.policies import Policy
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler.base.steps import Steps
-from pyswarm.scheduler.matching.group import TaskGroup
+from pyswarm.scheduler.matching.group import TaskGroup, is_planned_successor
 from pyswarm.scheduler.matching.node import without
 from pyswarm.scheduler.matching.reservation import Holder, is_set_aside
 from pyswarm.scheduler.matching.shape import is_stricter
@@ -178,8 +178,4 @@ def _is_within_budget(policy: Policy, members: Sequence[Task], waiting: Sequence
         or not policy.gang_size - len(slots) <= policy.budget[0] < policy.gang_size
     ):
         return False
-    return all(
-        task.replaces and (task.takes_over or task.origin is TaskOrigin.UPDATED)
-        for task in waiting
-        if task.slot not in slots
-    )
+    return all(is_planned_successor(task) for task in waiting if task.slot not in slots)

@@ -205,6 +205,11 @@ class Preemption:
             for gang in gangs:
                 self._stop(gang)
             yield from self._fill(waiting)
+        has_cleared_nodes = self._clear_nodes_for_gang(waiting)
+        if has_cleared_nodes:
+            yield from self._fill(waiting)
+            if len(self.reservations) < len(waiting):
+                self._abandon()
         if len(self.reservations) > 1:
             for victim in sorted(self.victims, key=_sparing_order):
                 yield from self._spare_if_possible(victim, waiting)
@@ -212,7 +217,41 @@ class Preemption:
                     search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
                 )
         if not (yield from self._is_accepted(waiting)):
-            self.reservations, self._taken, self.victims, self._stopped = {}, {}, [], {}
+            self._abandon()
+        elif has_cleared_nodes:
+            self._await_budgets(waiting)
+
+    def _abandon(self) -> None:
+        self.reservations, self._taken, self.victims, self._stopped = {}, {}, [], {}
+
+    def _clear_nodes_for_gang(self, waiting: Waiting) -> bool:
+        """If only some members of a gang have found room, make victims of all lower priorities on
+        their nodes, and return whether that adds any. Under a limit across nodes, those tasks may
+        hold what the other members need elsewhere. Backfill also expects them to end."""
+        state, group = self._state, first_group(waiting)
+        is_incomplete = group.policy.is_gang and len(self.reservations) < len(waiting)
+        if not (is_incomplete and state.plugins.filter_reads.sees_cluster):
+            return False
+        spared = state.fit.spared_nodes(group)
+        nodes = (state.node_at(index) for index in self._taken if index not in spared)
+        tasks = (task for info in nodes for task in holders(info) if not self._is_gone(task))
+        victims = map(self._victim, filter(self._may_preempt, tasks))
+        unique = {victim.tasks[0].id: victim for victim in victims}.values()
+        for victim in self._with_protection(sorted(unique, key=_sparing_order, reverse=True)):
+            self._stop(victim)
+        return bool(unique)
+
+    def _await_budgets(self, waiting: Waiting) -> None:
+        """Give up a gang's search if the victims that were not spared exceed a budget that the
+        gang must respect."""
+        victims, self.victims = self.victims, []
+        self.victims = list(self._with_protection(victims))
+        protected = [victim for victim in self.victims if victim.priority > self._priority]
+        must_wait = self._gives_way or any(is_planned(task) for _, task in waiting)
+        if protected and must_wait and self._respects_budgets:
+            name = task_of(protected[0].tasks[0]).service_name
+            self.held_back = {task.id: name for _, task in waiting}
+            self._abandon()
 
     def _is_accepted(self, waiting: Waiting) -> Steps[bool]:
         return self._state.fit.filters_accept_all(waiting, self.reservations, self._future_node)

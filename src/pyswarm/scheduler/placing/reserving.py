@@ -15,12 +15,12 @@ from typing import NamedTuple
 
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import Steps
-from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job
+from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned_successor
 from pyswarm.scheduler.matching.node import without
 from pyswarm.scheduler.matching.reservation import KEPT, Reservation, is_queued
 from pyswarm.scheduler.matching.shape import Needs, Shape
 from pyswarm.scheduler.placing.answers import SharedAnswers, search_work
-from pyswarm.scheduler.placing.backfill import NEVER, Backfill
+from pyswarm.scheduler.placing.backfill import NEVER, Backfill, is_limited_gang
 from pyswarm.scheduler.placing.kept_rooms import fits_kept_room
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.placing.preemption import Preemption, Waiting, first_group
@@ -104,6 +104,29 @@ class Reserving:
         if lifted and any(decision.placed for decision in decisions[start:]):
             self._agenda.renew_reservations()
             self._agenda.restart_pass()
+
+    @contextmanager
+    def behind_handovers(self, group: TaskGroup) -> Iterator[None]:
+        """Restore, for the turn of an earlier group, the lifted reservations for which planned work
+        has stopped members of other gangs. Under a limit across nodes, the group would otherwise
+        take what such a member has freed, and that gang would stay incomplete."""
+        state, reservations = self._state, self._state.reservations
+
+        def is_handover(task: Task) -> bool:
+            policy = state.settings.policy(task.service_id)
+            is_rival = policy.is_gang and policy.priority == group.policy.priority
+            is_other = is_rival and task.service_id != group.service_id
+            return is_other and is_planned_successor(task) and not state.running_predecessor(task)
+
+        restored = [
+            one
+            for id, one in reservations.lifted.items()
+            if is_handover(reservations.owners[id]) and one.node_id in state.by_id
+        ]
+        for reservation in restored:
+            reservations.reserve(reservation)
+        yield
+        reservations.lift(one.owner.id for one in restored)
 
     def set_room_aside(
         self, groups: Sequence[TaskGroup], decisions: list[Decision], limit: int
@@ -282,7 +305,8 @@ class Reserving:
         if any(other.shape != group.shape for other in groups):
             return True  # the search may find an arrangement of a gang that fits at once
         may_end = state.jobs or state.reservations.kept or state.latest_arrival > group.age
-        return group.shape.dynamic and bool(may_end or self.may_preempt(group))
+        may_wait = group.shape.dynamic or is_limited_gang(state, group.service_id)
+        return may_wait and bool(may_end or self.may_preempt(group))
 
     def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
         """Return the tasks that need more room than is set aside for them, including at most
@@ -398,7 +422,16 @@ class Reserving:
                 elif task.id in reservations.reserved:
                     reservations.cancel(task.id)
                 if task.reserved_on != node_id:
+                    if task.reserved_on and is_planned_successor(task):
+                        self._wake_behind_handover(task)
                     self._rewrites.rewrite(task, decisions, reserved_on=node_id)
+
+    def _wake_behind_handover(self, task: Task) -> None:
+        """Serve the earlier groups again, which :meth:`behind_handovers` may have kept from the
+        room that this task gives up."""
+        if is_limited_gang(self._state, task.service_id):
+            self._agenda.renew_reservations()
+            self._agenda.repeat_pass()
 
     def note_owner(self, task: Task) -> None:
         """Keep ``last_reserved`` at or behind a task that has a reservation."""

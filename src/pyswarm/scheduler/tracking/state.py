@@ -79,7 +79,8 @@ class ClusterState:
         """The number of active tasks, by service id and node index."""
         self.trees: dict[str, list[Tree]] = {}
         self.stopping: dict[str, None] = {}  # the placed tasks that are being shut down
-        self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
+        self.jobs: dict[str, None] = {}
+        """The tasks of jobs that hold resources or host ports, or that a filter may count."""
         self.latest_arrival: float = -inf
         """The latest time at which any slot that has held room was first queued, not counting
         jobs."""
@@ -587,6 +588,8 @@ class ClusterState:
                 self.latest_arrival = arrival
             if task.assigned_generic:
                 self.cluster.demand.count(task, 1)
+        elif self.filters and is_job(task):
+            self.jobs[task.id] = None
         if self.shapes.on_neighbours:
             self._touch_neighbours(info)
         if task.desired_state <= COMPLETE:
