@@ -43,6 +43,8 @@ def _values(cls: Any) -> st.SearchStrategy[Any]:
     given_fields, optional = {}, {}
     hints = attrs.resolve_types(cls)
     for field in attrs.fields(hints):
+        if "stored_only" in field.metadata:  # only the store's own encoding has it
+            continue
         strategy = _contents(field.type)
         if field.default is attrs.NOTHING:
             given_fields[field.name] = strategy

@@ -63,6 +63,7 @@ def open_snapshots(root):
 
 @pytest.mark.long
 async def test_a_follower_and_a_restarted_manager_keep_their_snapshots_in_files(tmp_path):
+    of_other_tests = {id(item): item for item in gc.get_objects() if type(item) is Entry}
     network = MemoryNetwork()
     async with Cluster.init(**options(tmp_path / "a", network)) as first:
         await fill(first)
@@ -87,7 +88,8 @@ async def test_a_follower_and_a_restarted_manager_keep_their_snapshots_in_files(
         assert len(open_snapshots(tmp_path)) == 1
         first_kept = manager_of(first).replica.entries()[0].index
         large = [item for item in gc.get_objects() if type(item) is Entry and len(item.data) > KIB]
-        assert [entry.index for entry in large if entry.index < first_kept] == []
+        own = [entry for entry in large if id(entry) not in of_other_tests]
+        assert [entry.index for entry in own if entry.index < first_kept] == []
 
 
 @pytest.mark.long
