@@ -34,6 +34,8 @@ Rarely, a victim is still stopped needlessly:
 * With custom filters or a limit of replicas, a job's later task reserves the room for which another
   task has just preempted. With custom filters, so can any earlier task that waits on that node for
   a job to end.
+* Under a limit across nodes, an earlier task that could not preempt the victim itself takes the
+  licence that the victim has freed.
 """
 
 from __future__ import annotations
