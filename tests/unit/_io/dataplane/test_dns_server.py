@@ -325,6 +325,18 @@ def framed(name: str) -> bytes:
     return len(data).to_bytes(2, "big") + data
 
 
+@pytest.mark.parametrize("way", ["udp", "tcp"])
+async def test_a_forwarder_works_without_a_server(way: str) -> None:
+    upstream = FakeForwarder(elsewhere)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(upstream.run)
+        await trio.testing.wait_all_tasks_blocked()
+        alone = Forwarder(lambda: ResolvConf(((HOST, upstream.port),)))
+        answer = await alone.ask(bytes(DNSRecord.question("a.example").pack()), by_tcp=way == "tcp")
+        nursery.cancel_scope.cancel()
+    assert DNSRecord.parse(answer).rr and upstream.asked == [(way, "a.example.")]
+
+
 class Upstream(Forwarder):
     """Answers after ``delay``, except for names below ``silent.example``."""
 
@@ -333,7 +345,7 @@ class Upstream(Forwarder):
     def __init__(self, delay: float = 0.0) -> None:
         self.delay, self.pending, self.most_pending = delay, 0, 0
 
-    async def ask(self, question: bytes, udp: object, **options: bool) -> bytes:
+    async def ask(self, question: bytes, **options: object) -> bytes:
         self.pending += 1
         self.most_pending = max(self.most_pending, self.pending)
         try:

@@ -65,10 +65,17 @@ class Forwarder:
         return self._conf().use_tcp
 
     async def ask(
-        self, question: bytes, udp: UpstreamSockets | None, *, is_internal: bool = False
+        self,
+        question: bytes,
+        *,
+        by_tcp: bool = False,
+        is_internal: bool = False,
+        sockets: UpstreamSockets | None = None,
     ) -> bytes:
-        """Return the answer, or SERVFAIL if none arrives in time. Without ``udp``, the question is
-        sent over TCP. With ``is_internal``, only servers on the task's own networks are asked."""
+        """Return the answer, or SERVFAIL if none arrives in time. With ``is_internal``, only
+        servers on the task's own networks are asked. ``sockets`` are those that the question may
+        share with others of its client."""
+        udp = None if by_tcp or self.uses_tcp else sockets or UpstreamSockets()
         openers = self._inside if is_internal else (*self._inside, self._open_socket)
         conf = self._conf()
         first = next(self._rotation) % len(conf.servers) if conf.rotate else 0

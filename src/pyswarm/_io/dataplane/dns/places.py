@@ -18,6 +18,9 @@ import trio
 from pyswarm._io.ioutil.host import open_files
 from pyswarm.model.limits import Limit, Observe
 
+FORWARDED = Limit(
+    "DNS queries that a node forwards at once", 1024, "check that the upstream DNS servers answer"
+)
 TURN_S = 2.5  # longer than a slow answer, and half of a resolver's usual timeout
 SHARES = 16  # a client's own share is one of so many parts of the limit
 

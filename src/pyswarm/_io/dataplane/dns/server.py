@@ -25,14 +25,11 @@ from pyswarm._io.dataplane.dns import messages
 from pyswarm._io.dataplane.dns.datagrams import UpstreamSockets
 from pyswarm._io.dataplane.dns.forwarder import Forwarder, read_message
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuestion
-from pyswarm._io.dataplane.dns.places import Places, Pool
+from pyswarm._io.dataplane.dns.places import FORWARDED, Places, Pool
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
 from pyswarm.model.limits import Limit, Observe
 
-FORWARDED = Limit(
-    "DNS queries that a node forwards at once", 1024, "check that the upstream DNS servers answer"
-)
 OPEN_QUERIES = Limit(
     "unanswered DNS queries of a task", 2048, "check that the upstream DNS servers answer"
 )
@@ -197,9 +194,9 @@ class NameServer:
                     with state.forwarded.claim() as place:
                         await place.granted.wait()
                         scope.deadline = inf
-                        reply = await ask(None)
+                        reply = await ask(by_tcp=True)
                 else:
-                    reply = await ask(state.sockets)
+                    reply = await ask(sockets=state.sockets)
         finally:
             state.open_queries.pop(scope, None)
         if reply[3] & 15:
