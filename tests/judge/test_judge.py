@@ -190,3 +190,18 @@ def test_a_service_that_has_run_reserves_a_licence_beside_a_tentative_reservatio
     judge = run("swarm", History(machines, steps, filter="licences"))
     assert (judge.found, len(judge.world.active("web"))) == ({}, running)
     assert sorted(t.service_name for t in judge.world.waiting() if t.reserved_on) == reserving
+
+
+def test_a_tentative_reservation_holds_no_licence_against_a_service_that_has_run():
+    steps = (
+        ("create", "old", Need(replicas=2, team="y")),
+        ("rest",),
+        ("create", "gang", Need(replicas=2, is_gang=True, team="y")),
+        ("create", "web", Need(cpus=2, replicas=2, team="y")),
+        ("rest",),
+        ("change", "old", {"replicas": 1}),
+        ("rest",),
+    )
+    machines = Machine("node-2", 3, 8, 0, "a"), Machine("node-3", 3, 8, 0, "a")
+    judge = run("standalone", History(machines, steps, filter="licences"))
+    assert (judge.found, len(judge.world.active("web"))) == ({}, 2)

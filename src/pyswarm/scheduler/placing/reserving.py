@@ -88,6 +88,8 @@ class Reserving:
         }
 
         def is_obstacle(reservation: Reservation) -> bool:
+            if self._plugins.filter_reads.sees_cluster:
+                return True  # on any node, it may count for a limit across nodes
             if first.task.node_id not in ("", reservation.node_id):
                 return False
             info = state.by_id[reservation.node_id]
