@@ -194,6 +194,34 @@ def test_a_restarting_slot_keeps_its_licence(is_stopping):
     assert "solver.2" not in world.reserving
 
 
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_a_filter_is_never_asked_from_within_itself_about_a_job_that_keeps_room(is_stopping):
+    depths, asking = set(), []
+
+    def licensed(node, group):
+        if group.service_name != "batch":
+            return True
+        asking.append(node)
+        depths.add(len(asking))
+        used = sum(len(one.tasks) for one in group.cluster.nodes)
+        asking.pop()
+        return used < 20
+
+    world = World(licensed, a=4, b=4)
+    world.add("batch", 1, 2, on="ab", **JOB)
+    world.add("other", 3, on="a", **JOB)
+    world.add("last", 3, on="b", **JOB)
+    world.add("solver", 2 if is_stopping else 4, 2)
+    if is_stopping:
+        world.put(replace(world.tasks["other.1"], desired_state=TaskState.SHUTDOWN))
+    for id in ("batch.1", "batch.2"):
+        world.restart(id)
+        world.end(id)
+    world.put(replace(world.tasks["solver.1"], reserved_on=""))
+    world.decide()
+    assert (depths, world.reserving) == ({1}, ["solver.1", "solver.2"])
+
+
 def test_slots_that_keep_room_do_not_wait_for_each_other_under_a_lowered_limit():
     world = World(licences(1, "solver"), a=4, b=4)
     world.add("solver", 4, 2, on="ab")

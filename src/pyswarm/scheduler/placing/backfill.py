@@ -80,6 +80,7 @@ class Backfill:
     _counts: dict[int, int] = attrs.Factory(dict)
     _spared: Collection[int] = ()  # the nodes on which the tasks preempt nothing
     _may_have_reservations: bool = False  # whether the service may have reservations in force
+    _is_refused: dict[str, bool] = attrs.Factory(dict)  # by custom filters, for each kept room
 
     def __attrs_post_init__(self) -> None:
         self._since = max(self._since, self._state.now - SHORT_LIVED_S)
@@ -228,6 +229,9 @@ class Backfill:
         return trial
 
     def _add(self, info: NodeInfo, reservation: Reservation) -> None:
+        if self._state.filters and info.index not in self._taken:
+            # `_after_decision` runs inside a filter, so it must find `_is_refused` filled in.
+            self._future_node(info, NEVER)
         self._taken.setdefault(info.index, []).append(reservation)
         self._counts[info.index] = self._counts.get(info.index, 0) + 1
         self._state.cluster._forget()
@@ -271,7 +275,10 @@ class Backfill:
         if group is None:
             return True
         others = without(info, lambda other: other.id == kept.id or is_queued(other))
-        if self._state.plugins.refusing_filter(others, group) is not None:
+        if self._state.filters and kept.id not in self._is_refused:
+            refusing = self._state.plugins.refusing_filter(others, group)
+            self._is_refused[kept.id] = refusing is not None
+        if self._is_refused.get(kept.id):
             return False
         return group.shape.admits(info) and group.shape.neighbours_fit(others)
 
