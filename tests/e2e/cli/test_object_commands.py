@@ -1,6 +1,7 @@
 """``pyswarm object``, on the socket of an application's node."""
 
 import json
+from base64 import b85encode
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -216,8 +217,8 @@ def test_an_edited_value_keeps_its_type_if_that_still_fits(cluster, run):
         ("value", NINE, "2027-03-22T10:00:00+01:00", NINE.replace(hour=10)),
         ("value", NINE, "2027-03-22T10:00:00", datetime(2027, 3, 22, 10)),
         ("value", NINE, [text], [text]),
-        ("value", b"ab", "hello", "hello"),
-        ("value", [b"ab", b"cd"], ["hello", "VPX"], ["hello", b"ab"]),
+        ("value", b"ab", "two words", "two words"),
+        ("value", [b"ab", b"cd"], ["two words", "VPX"], ["two words", b"ab"]),
         ("value", {"a": NINE}, {"b": text}, {"b": NINE}),
         ("value", {"a": NINE, "b": text}, {"b": text}, {"b": text}),
         ("value", [day, str(day)], ["now", str(day)], ["now", str(day)]),
@@ -231,6 +232,21 @@ def test_an_edited_value_keeps_its_type_if_that_still_fits(cluster, run):
     ]:
         spec, _ = edited(cluster, run, Report(**{name: before}), **{name: written})
         assert repr(getattr(spec, name)) == repr(after)
+
+
+@pytest.mark.parametrize("kind", [bytes, bytearray])
+def test_edited_bytes_stay_bytes_with_a_warning_that_says_how_to_store_text(cluster, run, kind):
+    key = kind(b"\0\xffnew key")
+    spec, output = edited(cluster, run, Report(kind(b"old")), value=b85encode(key).decode())
+    assert repr(spec.value) == repr(key)
+    assert "spec.value is read as bytes in Base85" in output
+    assert "Base85" not in edited(cluster, run, Report(key), due="later")[1]
+
+    printed = json.loads(run("get", "Report", "weekly"))
+    printed["spec"]["value"] = "hello"
+    del printed["types"]["fields"]["value"]["type"]
+    assert "Base85" not in run("apply", "-f", "-", input=json.dumps(printed))
+    assert cluster.objects(Report).get("weekly").spec.value == "hello"
 
 
 def test_an_edit_keeps_the_json_that_yaml_would_change(cluster, run):

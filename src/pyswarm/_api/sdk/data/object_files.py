@@ -294,7 +294,7 @@ def _plan(
 
 
 def _payload(document: ObjectDocument, stored: Resource | None) -> tuple[bytes, list[str]]:
-    """Return the spec with its type tags, and warnings about tags that may have been lost."""
+    """Return the spec with its type tags, and warnings about edits that are ambiguous."""
     current = stored.spec.payload if stored else b""
     stored_types = types_of(current)
     types = stored_types if document.types is None else document.types
@@ -305,8 +305,4 @@ def _payload(document: ObjectDocument, stored: Resource | None) -> tuple[bytes, 
         payload = serialize_tagged(with_types(document.spec, types, unclear))
     except ConversionError as problem:
         raise InvalidArgument(f"the spec of {document} cannot be stored: {problem}") from None
-    return payload, [
-        f"{document}: the changed items of {path} are stored as plain JSON, without details such "
-        "as a time zone; to keep those, edit items and add or remove others in separate steps"
-        for path in unclear
-    ]
+    return payload, [f"{document}: {warning}" for warning in unclear]
