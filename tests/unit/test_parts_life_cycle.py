@@ -6,7 +6,7 @@ import pytest
 from cryptography import x509
 
 from pyswarm import ca, ipam, storage
-from pyswarm.errors import ContractViolation, InvalidArgument
+from pyswarm.errors import InvalidArgument
 from pyswarm.model import Role
 from pyswarm.secretstore import Sealer, SecretStore
 
@@ -37,7 +37,7 @@ def test_a_rollback_keeps_what_an_allocator_began_with(kind, is_loaded):
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
-def test_a_closed_mark_cannot_undo_part_of_a_later_checkpoint(is_committed):
+def test_a_closed_mark_inside_a_later_checkpoint_gets_a_warning(caplog, is_committed):
     ids = ipam.VxlanIds(journal=(journal := ipam.Journal()))
     outer = journal.checkpoint()
     ids.allocate()
@@ -45,10 +45,8 @@ def test_a_closed_mark_cannot_undo_part_of_a_later_checkpoint(is_committed):
     journal.commit() if is_committed else journal.rollback(outer)
     journal.checkpoint()
     ids.allocate(), ids.allocate()
-    before = ids.dump()
-    with pytest.raises(ContractViolation, match="no such checkpoint"):
-        journal.rollback(inner)
-    assert ids.dump() == before
+    journal.rollback(inner)
+    assert type(inner) is int and caplog.text.count("closed checkpoint") == 1
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
@@ -62,7 +60,7 @@ def test_a_mark_can_be_reused_where_a_checkpoint_is_open(caplog, is_committed):
         ids.allocate()
         journal.rollback(mark)
         assert ids.dump() == before
-    assert caplog.text.count("closed checkpoint") == is_committed
+    assert not caplog.text
 
 
 @pytest.mark.parametrize("mark", [None, "0"])
