@@ -273,3 +273,11 @@ async def test_a_task_of_another_user_adds_only_the_permission_to_pass():
             _, output = await run(sh("pwd", user=str(NOBODY)), executor=executor)
         assert output == [f"{root}/tasks/t1/work"]
         assert stat.S_IMODE(os.stat(root).st_mode) == 0o701
+
+
+@pytest.mark.parametrize("inner", ["", "logs"])
+async def test_a_half_created_task_directory_with_a_programs_own_id_is_removed(tmp_path, inner):
+    (task := tmp_path / "tasks" / "t1").joinpath(inner).mkdir(parents=True)
+    task.chmod(0o711)
+    async with ProcessExecutor(tmp_path):
+        assert not task.exists()
