@@ -17,7 +17,6 @@ import trio
 
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, is_answer_to
 from pyswarm._io.dataplane.dns.places import FORWARDED, Pool
-from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
 
 Connect = Callable[[], Awaitable[socket.socket]]
@@ -29,7 +28,7 @@ class UpstreamSockets:
     """One client's sockets, which count against the node's pool, if one is given."""
 
     def __init__(self, pool: Pool | None = None) -> None:
-        self._pool = pool or Pool(FORWARDED, nothing)
+        self._pool = pool or Pool(FORWARDED, lambda *_: None)
         self._by_server: dict[Hashable, list[_Socket]] = {}
 
     async def ask(self, server: Hashable, connect: Connect, question: bytes) -> bytes:
