@@ -38,7 +38,7 @@ from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import Files
 from pyswarm.storage.protocol import Done
 
-logger = logging.getLogger("pyswarm.storage")
+logger: logging.Logger = logging.getLogger("pyswarm.storage")
 
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024
 """A member pauses the encoding of its snapshot while this much waits for the disk."""
