@@ -211,7 +211,9 @@ def test_a_field_that_is_too_new_for_the_engine_is_refused(
 def test_the_first_write_after_a_downgrade_of_the_engine_succeeds(swarm: Cluster) -> None:
     client = swarm._wrapped._backend.engine.client
     client._version, client._announced_version, client.api = "/v1.99", "1.99", (1, 99)
-    swarm.networks.create("downgraded").remove()
+    network = swarm.networks.create("downgraded")
+    assert network.name == "downgraded" and client.api < (1, 99)
+    network.remove()
 
 
 def test_an_unchanged_stack_with_a_subnet_has_no_warning(swarm: Cluster, tmp_path: Path) -> None:
