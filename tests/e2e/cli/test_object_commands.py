@@ -249,6 +249,13 @@ def test_edited_bytes_stay_bytes_with_a_warning_that_says_how_to_store_text(clus
     assert cluster.objects(Report).get("weekly").spec.value == "hello"
 
 
+def test_an_edit_that_drops_a_type_for_its_spelling_gets_a_warning(cluster, run):
+    spec, output = edited(cluster, run, Report(NINE), value="2027-03-22")
+    assert spec.value == "2027-03-22" and "spec.value is stored as plain JSON" in output
+    for value in ("later", "2027-03-22T10:00:00"):
+        assert "plain JSON" not in edited(cluster, run, Report(NINE), value=value)[1]
+
+
 def test_an_edit_keeps_the_json_that_yaml_would_change(cluster, run):
     value = {"k" * 2000: [inf, float("nan"), 10**70, "a\x85b\u2028", "NaN"], "at": NINE}
     spec, _ = edited(cluster, run, Report(value), due="later")
