@@ -88,7 +88,7 @@ from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
 from pyswarm.errors import Compacted, TemporaryFailure, exception_text
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
-from pyswarm.executors.guard import GIVE_UP_S, HANG_S, is_custom
+from pyswarm.executors.guard import HANG_S, is_custom
 from pyswarm.model import Sealed
 from pyswarm.model.limits import LIMIT_REACHED
 from pyswarm.raft import RaftConfig, Snapshot
@@ -485,6 +485,8 @@ class RunningNode:
             await take_up()
             return
         call = f"{type(executor).__name__}.take_up()"
+        # The caller of a start gets an `OSError` at once, but nobody could repeat a leave.
+        repeated = (TemporaryFailure, OSError) if self.began.is_set() else (TemporaryFailure,)
 
         async def report_hang() -> None:
             await trio.sleep(HANG_S)
@@ -495,7 +497,7 @@ class RunningNode:
                 try:
                     await take_up()
                     return
-                except (TemporaryFailure, OSError) as error:
+                except repeated as error:
                     logger.warning("%s failed and is repeated: %s", call, exception_text(error))
                 await trio.sleep(pause)
             await take_up()
@@ -507,7 +509,7 @@ class RunningNode:
             await self._hand_over_tasks(executor, is_lasting=False)
             return
         # `leave()` has returned, so the block may be ending. It waits for a limited time.
-        scope, are_removed = trio.move_on_after(GIVE_UP_S, shield=True), False
+        scope, are_removed = trio.CancelScope(shield=True), False
 
         async def end_shield() -> None:
             await trio.sleep(HANG_S + 1)  # after the report of the hang

@@ -144,6 +144,15 @@ async def test_a_node_stays_healthy_if_it_cannot_terminate_what_never_started(ca
     assert cloud.calls["terminate"] > 1 and caplog.text.count("cannot be terminated") == 1
 
 
+@pytest.mark.parametrize("error", [TaskFailed, TaskGone])
+async def test_a_node_stays_healthy_if_it_cannot_terminate_what_wait_has_given_up(caplog, error):
+    cloud = Cloud(wait=(error, 1), terminate=(KeyError, inf))
+    async with running_on(cloud) as (cluster, _):
+        await trio.sleep(200)
+        assert not (await cluster.health()).problems
+    assert cloud.calls["terminate"] > 1 and caplog.text.count("cannot be terminated") == 1
+
+
 async def test_a_wait_that_fails_during_a_stop_does_not_cut_the_grace_period():
     stopping = trio.Event()
 
@@ -223,8 +232,10 @@ class LastingCloud(Cloud):
 
 @pytest.mark.parametrize("error", [TemporaryFailure, OSError])
 async def test_take_up_is_repeated_after_a_temporary_failure_also_when_the_node_leaves(error):
-    async with running_on(cloud := LastingCloud(take_up=(error, 2))) as (cluster, service):
+    cloud = LastingCloud(take_up=(TemporaryFailure, 2))
+    async with running_on(cloud) as (cluster, service):
         await service.wait_converged()
+        cloud.failures["take_up"] = (error, 2)
         cloud.calls.clear()
         await cluster.leave(force=True)
     assert (cloud.calls["take_up"], cloud.calls["remove"], cloud.machines) == (3, 0, {})
@@ -239,8 +250,21 @@ async def test_a_node_that_leaves_removes_its_tasks_if_take_up_fails(caplog, err
         await cluster.leave(force=True)
         if stays_open:
             await trio.sleep(330)
-            assert not cloud.machines
+            assert bool(cloud.machines) == (error is HANG)
     assert not cloud.machines and "take_up()" in caplog.text
+
+
+async def test_a_slow_take_up_gets_to_its_end_while_the_block_of_a_node_that_left_is_open():
+    class Slow(LastingCloud):
+        async def take_up(self, node_id, tasks, *, is_lasting):
+            await trio.sleep(400 * len(self.machines))
+            await super().take_up(node_id, tasks, is_lasting=is_lasting)
+
+    async with running_on(cloud := Slow()) as (cluster, service):
+        await service.wait_converged()
+        await cluster.leave(force=True)
+        await trio.sleep(410)
+    assert (cloud.calls["take_up"], cloud.calls["remove"], cloud.machines) == (2, 0, {})
 
 
 async def test_a_start_that_waits_for_take_up_says_so(caplog):
@@ -252,10 +276,13 @@ async def test_a_start_that_waits_for_take_up_says_so(caplog):
         assert "Slow.take_up() has not returned" in caplog.text
 
 
-async def test_a_start_raises_the_error_of_a_take_up_that_never_works():
-    with pytest.raises(OSError, match="answered 500"):
-        async with running_on(LastingCloud(take_up=(OSError, inf))):
+@pytest.mark.parametrize(("error", "attempts"), [(TemporaryFailure, 5), (OSError, 1)])
+async def test_a_start_raises_the_error_of_a_take_up_that_never_works(error, attempts):
+    cloud = LastingCloud(take_up=(error, inf))
+    with pytest.raises(error, match="answered 500"):
+        async with running_on(cloud):
             pass
+    assert cloud.calls["take_up"] == attempts
 
 
 class SelfCheckingCloud(Cloud):
