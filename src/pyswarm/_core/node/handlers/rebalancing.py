@@ -81,10 +81,12 @@ def _replicated_services(view: Reader, names: Sequence[str]) -> list[Service]:
 
 def _with_current_placement(view: Reader, service: Service) -> Iterator[Task]:
     """Yield a service's tasks with the placement that their successors would have. An update of
-    only the placement keeps the tasks whose nodes still fit, and they carry the old spec."""
-    outdated = Outdated(service)
+    only the placement keeps the tasks whose nodes still fit, and they carry the old spec. While
+    an update is paused, a rebalance must not carry it out."""
+    outdated, status = Outdated(service), service.update_status
+    is_paused = status is not None and status.state.is_paused
     for task in view.tasks_of_service(service.id):
-        if outdated.distance(task) == Outdated.PLACEMENT:
+        if not is_paused and outdated.distance(task) == Outdated.PLACEMENT:
             yield replace(task, spec=service.spec.task, spec_version=service.spec_version)
         else:
             yield task

@@ -69,6 +69,18 @@ async def test_a_rebalance_follows_constraints_that_replaced_no_task(constraints
         assert not (await cluster.rebalance()).moves
 
 
+async def test_a_rebalance_does_not_apply_a_placement_that_awaits_approval() -> None:
+    async with LocalSwarm(1, 2, virtual_time=True, executor=lambda name: executor()) as swarm:
+        cluster = swarm.managers[0]
+        web = await cluster.services.create("web", image="sleeper", replicas=6, pause_after=1)
+        await web.wait_converged()
+        await web.update(constraints=["node.role==manager"])
+        await swarm.advance("1m")
+        assert await counts(cluster) == [1, 2, 3]
+        await cluster.rebalance()
+        assert max(await counts(cluster)) <= 3
+
+
 async def test_invalid_rebalance_requests_are_rejected() -> None:
     async with one_node() as cluster:
         await cluster.services.create("all", image="sleeper", mode="global")
