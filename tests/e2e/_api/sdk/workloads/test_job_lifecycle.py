@@ -660,3 +660,12 @@ async def test_resuming_a_job_keeps_its_number_of_replicas(options, changes, cou
         await job.update(max_concurrent=3)
         assert len((await job.wait_converged(check=True)).tasks) == count
         assert job.spec.labels == {}
+
+
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+async def test_other_services_keep_a_label_named_like_that_of_a_suspension(mode):
+    labels = {"pyswarm.suspended": "by Ann"}
+    async with job_swarm() as jobs:
+        service = await jobs.submit(mode=mode, replicas=2, labels=labels)
+        await service.scale(0)
+        assert service.spec.labels == labels
