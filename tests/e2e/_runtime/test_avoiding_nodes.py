@@ -138,3 +138,29 @@ async def test_a_queue_returns_to_a_repaired_node_once_the_others_are_gone(loss)
         other = await swarm[BAD].nodes.get("node-2")
         await (swarm.crash("node-2") if loss == "crash" else other.update(availability=loss))
         await queue.wait_converged(check=True, timeout=120)
+
+
+@pytest.mark.parametrize(("obstacle", "seconds"), [("gang", 60), ("taint", 60), ("service", 400)])
+async def test_a_job_is_not_blocked_by_avoiding_the_only_node_with_room(obstacle, seconds):
+    broken = {BAD}
+
+    def executor(name):
+        class Executor(CallableExecutor):
+            async def prepare(self, task):
+                if name in broken:
+                    raise REASONS["mount"]()
+                await super().prepare(task)
+
+        return Executor({"work": work}, own_thread=False, cpus=2)
+
+    size = {"gang": True, "replicas": 4} if obstacle == "gang" else {"replicas": 12}
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        create = partial(swarm[BAD].services.create, image="work")
+        queue = await create("job", mode="replicated-job", reserve_cpu=1, **size)
+        await trio.sleep(2)
+        broken.clear()
+        if obstacle == "taint":
+            await (await swarm[BAD].nodes.get("node-2")).taint("reserved")
+        elif obstacle == "service":
+            await create("web", reserve_cpu=2, priority=5, constraints=["node.role==worker"])
+        await queue.wait_converged(check=True, timeout=seconds)

@@ -31,6 +31,7 @@ from pyswarm.model.format_gates import NEEDS_OF_JOBS_FORMAT, SICKNESS_FORMAT, SP
 from pyswarm.model.label_settings import may_retry
 from pyswarm.model.limits import KEEP_OUTPUT, truncated
 from pyswarm.model.objects import FailedStart, Node, Task
+from pyswarm.model.policies import NO_POLICY, policy_of, untolerated
 from pyswarm.model.replace import replace
 from pyswarm.model.sickness import (
     NEEDS,
@@ -228,13 +229,18 @@ def _most_important(records: list[FailedStart], count: int = RECORDS_MAX) -> lis
 
 def _has_lost_proof(view: Reader, node: Node, record: FailedStart) -> bool:
     """Return whether a record keeps a job away from this node, although none of the nodes that
-    have run it takes its tasks any more."""
+    have run it takes its tasks any more. A gang avoids no node, since it may need them all."""
     if not (record.starts_elsewhere and record.program.startswith(NEEDS)):
         return False
-    for task in view.tasks_of_service(_source_of(record.program.removeprefix(NEEDS))):
+    job_id = _source_of(record.program.removeprefix(NEEDS))
+    policy = policy_of(job.spec) if (job := view.service(job_id)) else NO_POLICY
+    if policy.is_gang:
+        return True
+    for task in view.tasks_of_service(job_id):
         is_elsewhere = task.node_id != node.id and (may_hold_node(task) or _has_started(task))
         if is_elsewhere and (other := view.node(task.node_id)) is not None:
             is_open = is_up(other) and other.spec.availability is Availability.ACTIVE
+            is_open = is_open and not untolerated(other.spec.labels, policy.tolerations)
             if is_open and meets_constraints(other, task.spec.placement.constraints):
                 return False
     return True

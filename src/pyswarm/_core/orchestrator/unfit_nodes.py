@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from pyswarm._core.store import Reader
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.sickness import NEEDS, SERVICES_MIN
@@ -43,6 +44,12 @@ class UnfitNodes:
         constraints = tuple(dict.fromkeys((*placement.constraints, *added)))
         spec = replace(task.spec, placement=replace(placement, constraints=constraints))
         return replace(task, spec=spec)
+
+
+def avoids_a_node(view: Reader, task: Task) -> bool:
+    """Return whether a waiting task is kept off a node. That ends by itself within minutes."""
+    key = task.service_id, task.spec_version
+    return task.is_in_replicated_job and any(key in _rejected_specs(node) for node in view.nodes())
 
 
 def _rejected_specs(node: Node | None) -> list[SpecKey]:

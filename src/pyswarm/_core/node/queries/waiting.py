@@ -26,6 +26,7 @@ from pyswarm._core.orchestrator.task import (
     is_unplaced,
     may_hold_node,
 )
+from pyswarm._core.orchestrator.unfit_nodes import avoids_a_node
 from pyswarm._core.store import Reader
 from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
 from pyswarm.model.policies import policy_of
@@ -73,7 +74,7 @@ class Obstacles:
             return ()  # the resources that it still holds may hide the real reason
         samples = {(task.state, task.spec_version, task.node_id): task for task in tasks}
         for task in samples.values():
-            if (yield from self._may_be_placed(task)):
+            if avoids_a_node(view, task) or (yield from self._may_be_placed(task)):
                 return ()
         by_reason: dict[str, Task] = {}
         for task in tasks:
