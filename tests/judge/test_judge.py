@@ -205,3 +205,31 @@ def test_a_tentative_reservation_holds_no_licence_against_a_service_that_has_run
     machines = Machine("node-2", 3, 8, 0, "a"), Machine("node-3", 3, 8, 0, "a")
     judge = run("standalone", History(machines, steps, filter="licences"))
     assert (judge.found, len(judge.world.active("web"))) == ({}, 2)
+
+
+def test_a_slot_gives_up_kept_room_that_a_new_label_puts_beyond_its_limit():
+    steps = (
+        ("create", "web", Need(cpus=4, replicas=2, priority=2, per_zone=1)),
+        ("rest",),
+        ("join", Machine("node-4", 4, 8, 0, "c")),
+        ("create", "filler", Need(cpus=4)),
+        ("rest",),
+        ("change_node", "node-3", {"zone": "a"}),
+        ("fail", 1),
+        ("rest",),
+    )
+    machines = Machine("node-2", 4, 8, 0, "a"), Machine("node-3", 4, 8, 0, "b")
+    judge = run("swarm", History(machines, steps))
+    assert (judge.found, len(judge.world.active("web"))) == ({}, 2)
+
+
+def test_a_new_scheduler_keeps_reservations_while_it_learns_what_a_filter_reads():
+    steps = (
+        ("create", "db", Need()),
+        ("create", "licensed", Need(gigabytes=2, team="y")),
+        ("create", "job", Need(replicas=2, mode="replicated-job", gigabytes=3, priority=2)),
+        ("create", "web", Need(gigabytes=1, avoids="db")),
+        ("rest",),
+    )
+    machines = Machine("node-3", 8, 4, 2, "b"), Machine("node-5", 4, 4, 2, "b")
+    check("swarm", History(machines, steps, "least-fragmentation", "licences"))

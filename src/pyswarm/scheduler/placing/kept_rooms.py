@@ -85,10 +85,11 @@ class KeptRooms:
         """Return whether a slot keeps its room. The slot loses the room if it must move to another
         node, or a custom filter rejects its node. If no node admits its new spec, it keeps the room
         for the rollback."""
-        state, shape = self._state, group.shape
+        state, shape, full = self._state, group.shape, self._lastingly_full(group)
 
         def is_admitted(info: NodeInfo) -> bool:
-            return shape.class_fit(info) == FITS and shape.named(info)
+            is_full = any(info.labels.get(label, "") == value for label, value in full)
+            return not is_full and shape.class_fit(info) == FITS and shape.named(info)
 
         info = state.by_id.get(state.reservations.kept[task.id].node_id)
         if info is None or is_invalid_node(info.node):
@@ -103,6 +104,14 @@ class KeptRooms:
                 return False
             yield COPY_WORK + len(other.tasks)
         return True
+
+    def _lastingly_full(self, group: TaskGroup) -> Collection[tuple[str, str]]:
+        """Return the label values that other slots fill even after their stopping tasks end."""
+        if not group.policy.max_replicas_per:
+            return ()
+        state, id = self._state, group.service_id
+        kept = (one for one in state.reservations.of_service(id) if not is_queued(one))
+        return state.full_labels(group, (*state.active_tasks_of(id), *kept))
 
     def _filters_accept(self, info: NodeInfo, group: TaskGroup, task: Task) -> bool:
         """Return whether the custom filters accept a node once the slot's earlier task is gone. A

@@ -186,7 +186,8 @@ class Reserving:
             group.counts = state.counts_of(group.service_id)
             if group.tasks:
                 state.note_full_labels(group)
-        self.record(groups, found, decisions)
+        if found or not self._plugins.has_read_more():  # otherwise the search is repeated
+            self.record(groups, found, decisions)
         if has_rest_of_job and len(decisions) < limit:
             # Three tasks of a job have preempted, and the fourth must wait for one of them to end.
             # It reserves at once, or a later task would preempt for that room, and then lose it.

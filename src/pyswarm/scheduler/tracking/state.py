@@ -255,12 +255,19 @@ class ClusterState:
         successor may start beside its predecessor. A slot counts wherever it has a task, even one
         that is stopping, and wherever room is set aside for it.
         """
-        if not (limits := group.policy.max_replicas_per):
-            return
-        reservations = self.reservations.of_service(group.service_id)
+        if group.policy.max_replicas_per:
+            reservations = self.reservations.of_service(group.service_id)
+            counted = (*self.tasks_of(group.service_id), *reservations, *planned)
+            group.full = self.full_labels(group, counted)
+
+    def full_labels(
+        self, group: TaskGroup, counted: Iterable[Holder]
+    ) -> tuple[tuple[str, str], ...]:
+        """Return the labels and values at which these holders leave the group's slot no place."""
+        limits = group.policy.max_replicas_per
         slots: dict[tuple[str, str], dict[tuple[int, int | None], None]] = {}
         own = group.task.slot, group.task.job_iteration
-        for holder in (*self.tasks_of(group.service_id), *reservations, *planned):
+        for holder in counted:
             task = task_of(holder)
             node, slot = self.by_id[holder.node_id].node, (task.slot, task.job_iteration)
             is_lost = node.state is NodeState.DOWN and (
@@ -270,7 +277,7 @@ class ClusterState:
                 for label, _ in limits:
                     slots.setdefault((label, node.spec.labels.get(label, "")), {})[slot] = None
         most = dict(limits)
-        group.full = tuple(sorted(key for key in slots if len(slots[key]) >= most[key[0]]))
+        return tuple(sorted(key for key in slots if len(slots[key]) >= most[key[0]]))
 
     def replaced_by(self, tasks: Collection[Task]) -> tuple[int, ...]:
         """Return the node index of each active task of a service that has a successor, either on a
