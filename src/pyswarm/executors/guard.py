@@ -17,7 +17,14 @@ import trio
 from pyswarm._base.backoff import backoff
 from pyswarm._core.agent import Executor, Exited, Started, TaskContext
 from pyswarm._core.agent.abilities import ReportsOutages
-from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
+from pyswarm.errors import (
+    NotFound,
+    SwarmError,
+    TaskFailed,
+    TaskGone,
+    TaskRejected,
+    TemporaryFailure,
+)
 from pyswarm.model.faults import EXECUTOR_PLUGIN
 from pyswarm.model.objects import Task
 from pyswarm.model.stored_texts import HUNG_MARK, START_HUNG
@@ -90,6 +97,7 @@ class ExecutorGuard:
         self.unstopped: set[str] = set()  # the tasks whose last stop has not succeeded
         self._pids: dict[str, int] = {}
         self._timeouts: dict[str, int] = {}  # by task id; see ``GIVE_UP_S``
+        self._not_found: set[str] = set()  # the tasks whose `remove` has raised `NotFound`
 
     async def prepare(self, task: TaskContext) -> None:
         may_pull = self.is_custom or self._reports_outages  # an image can have any size
@@ -153,7 +161,14 @@ class ExecutorGuard:
 
     async def remove(self, task_id: str) -> None:
         with suppress(TaskGone), self._watch("remove", HANG_S, task_id), self._limit(task_id):
-            await self._executor.remove(task_id)
+            try:
+                await self._executor.remove(task_id)
+            except NotFound:
+                # An executor may mean `TaskGone`, but a cloud may also not list a new machine yet.
+                if task_id not in self._not_found:
+                    self._not_found.add(task_id)
+                    raise
+        self._not_found.discard(task_id)
         for table in (self.names, self._pids, self._timeouts):
             table.pop(task_id, None)
         self.unstopped.discard(task_id)

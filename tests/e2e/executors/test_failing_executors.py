@@ -187,6 +187,14 @@ async def test_a_removal_that_keeps_failing_backs_off_and_is_reported():
         assert not cloud.machines and not (await cluster.health()).problems
 
 
+async def test_a_removal_that_twice_finds_no_task_is_done():
+    async with running_on(cloud := Cloud(remove=(NotFound, inf))) as (cluster, service):
+        await service.wait_converged()
+        await service.remove()
+        await trio.sleep(120)
+        assert (cloud.calls["remove"], list((await cluster.health()).problems)) == (2, [])
+
+
 async def test_a_removal_that_is_only_slow_gets_to_its_end():
     class Slow(Cloud):
         async def remove(self, task_id):
