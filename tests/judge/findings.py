@@ -220,7 +220,8 @@ class Judge:
         if world.needs[winner].priority <= need.priority:
             self.report("victim", f"{show(victim)} is not below {winner}")
         elif not world.active(winner):
-            kind = "victim-diverted" if self._is_diverted(victim, winner) else "victim"
+            is_diverted = self._is_diverted(victim, winner) or self._lost_licence(victim, winner)
+            kind = "victim-diverted" if is_diverted else "victim"
             self.report(kind, f"{show(victim)} was stopped for {winner}, which does not run")
         elif winner not in self.resized and not need.gpus:  # it may have changed GPUs
             before = Counter(t.node_id for t in self._active_before if t.service_name == name)
@@ -240,6 +241,18 @@ class Judge:
         )
         has_rival = any(world.need(task).priority >= priority for task in rivals)
         return bool(world.filter) and has_job and has_rival
+
+    def _lost_licence(self, victim, winner):
+        """Return whether the victim's licence went to an earlier task that could not preempt it,
+        because that task needs the victim's service as a neighbour, or runs on another node."""
+        world = self.world
+        return world.needs_licence(victim) and any(
+            task.id in self._waiting_before
+            and world.needs_licence(task)
+            and world.need(task).priority >= world.needs[winner].priority
+            and (world.need(task).beside == victim.service_name or task.node_id != victim.node_id)
+            for task in world.active()
+        )
 
     def check_explanation(self, task, explanation):
         self.counts["explanations"] += 1

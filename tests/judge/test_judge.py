@@ -233,3 +233,16 @@ def test_a_new_scheduler_keeps_reservations_while_it_learns_what_a_filter_reads(
     )
     machines = Machine("node-3", 8, 4, 2, "b"), Machine("node-5", 4, 4, 2, "b")
     check("swarm", History(machines, steps, "least-fragmentation", "licences"))
+
+
+def test_a_licence_that_goes_to_an_earlier_task_is_a_stated_limit():
+    steps = (
+        ("create", "db", Need(replicas=3, per_zone=1, team="y")),
+        ("create", "earlier", Need(replicas=2, priority=2, beside="db", team="y")),
+        ("rest",),
+        ("create", "later", Need(cpus=4, priority=2, team="y")),
+        ("rest",),
+    )
+    machines = Machine("node-2", 4, 4, 2, "c"), Machine("node-5", 8, 4, 2, "a")
+    judge = run("standalone", History(machines, steps, "least-fragmentation", "licences"))
+    assert judge.found.keys() == {"victim-diverted"}
