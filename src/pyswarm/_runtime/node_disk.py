@@ -29,8 +29,9 @@ from pyswarm._io.ioutil.thread import in_thread
 from pyswarm._runtime.tls.keyfiles import CertificateFiles, CertificateRecord
 from pyswarm.errors import Cancelled, InvalidArgument, NewerFormat
 from pyswarm.model import Identity, Task, TaskStatus
-from pyswarm.model.format_gates import STATED_FORMAT
+from pyswarm.model.format_gates import RESULTS_FORMAT, STATED_FORMAT
 from pyswarm.model.formats import FORMAT, fits
+from pyswarm.model.results import RESULT_LIMIT, without_result_limit
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot, unpack_slices
 from pyswarm.raft.snapshot import StoredChunks
@@ -168,7 +169,10 @@ class Disk:
             blob = self.directory.state.load(name)
             if blob is not None:
                 task, status = msgpack.unpackb(blob, strict_map_key=False)
-                saved = SavedTask(decode_trusted(Task, task), decode_trusted(TaskStatus, status))
+                task = decode_trusted(Task, task)
+                if self._format < RESULTS_FORMAT:
+                    task = without_result_limit(task)
+                saved = SavedTask(task, decode_trusted(TaskStatus, status))
                 tasks[name.removeprefix(TASK_PREFIX)] = saved
         return tasks
 
@@ -356,7 +360,8 @@ class Disk:
             self.save(TASK_PREFIX + task_id, None)
         else:
             format = max(self._format, STATED_FORMAT - 1)
-            while not (fits(task, format) and fits(status, format)):
+            needed = RESULTS_FORMAT if RESULT_LIMIT in task.service_labels else 1
+            while format < needed or not (fits(task, format) and fits(status, format)):
                 format += 1
                 self._final_format = format
             self._update_mark()

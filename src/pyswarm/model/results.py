@@ -10,9 +10,11 @@ of its first completion. So a job never keeps more than :func:`reserved_bytes`.
 from __future__ import annotations
 
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.labels import Labels
+from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.limits import KIB, MIB, Limit
+from pyswarm.model.objects import Task
 from pyswarm.model.parse import parse_bytes
+from pyswarm.model.replace import replace
 from pyswarm.model.specs import ReplicatedJob, ServiceSpec, total_completions
 
 RESULT_LIMIT = "pyswarm.result-limit"  # the label with which a job keeps results
@@ -50,6 +52,15 @@ def result_limit(labels: Labels) -> int:
         return min(parse_bytes(labels[RESULT_LIMIT]), TASK_RESULT_BYTES.maximum)
     except InvalidArgument:
         return 0
+
+
+def without_result_limit(task: Task) -> Task:
+    """Return a task as a node runs it before the swarm has moved to the format of results. An older
+    manager may have stored the label, and a result would keep that release from the node's disk."""
+    if RESULT_LIMIT not in task.service_labels:
+        return task
+    labels = {key: text for key, text in task.service_labels.items() if key != RESULT_LIMIT}
+    return replace(task, service_labels=FrozenDict(labels))
 
 
 def reserved_bytes(spec: ServiceSpec) -> int:

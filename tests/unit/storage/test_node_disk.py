@@ -196,6 +196,19 @@ async def test_a_task_marks_the_disk_with_the_format_that_it_needs(tmp_path, gra
     await disk.aclose()
 
 
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_only_a_task_that_this_release_saved_may_leave_a_result(tmp_path, is_older) -> None:
+    disk, labels = new_disk(tmp_path), {"pyswarm.result-limit": "1k"}
+    task = Task("t1", "job", TaskSpec(), service_labels=labels)
+    disk.save_task("t1", task, TaskStatus(TaskState.READY))
+    if is_older:
+        disk.save(FORMAT_RECORD, b"11")
+    await disk.aclose()
+    disk, found = open_disk(tmp_path)
+    assert found.tasks["t1"].task.service_labels == ({} if is_older else labels)
+    await disk.aclose()
+
+
 async def test_membership_without_writes_keeps_its_epoch(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await disk.aclose()
