@@ -294,7 +294,7 @@ class HostsFiles:
     def close(self) -> None:
         """Delete all files, unless surviving tasks need them."""
         for file in {file for _, file in self._by_task.values()}:
-            file.partial.write(file.texts[0])
+            file.write(self._observe, has_dns=False)  # with the changes that waited for a batch
             file.complete.close()
             file.partial.close()
         self._by_task.clear()

@@ -100,6 +100,19 @@ def test_the_partial_file_is_complete_while_a_surviving_task_has_no_dns_server()
     shutil.rmtree(Path(path).parent)
 
 
+def test_a_surviving_task_gets_the_names_that_changed_just_before_its_node_stopped() -> None:
+    files, names = opened()
+    path = files.add(context("t1"), CLIENT)[HOSTS]
+    touched = names.view.learn([NetworkNews("back", members=(task("db", 7, "10.0.1.77"),))])
+    names.update(touched)
+    files.invalidate(touched)
+    with closing(FileLock(Path(path).parent, is_shared=True)):
+        files.close()
+        for one in (path, path + PARTIAL):
+            assert addresses(one, "tasks.db") == ["10.0.1.3", "10.0.1.77"]
+    shutil.rmtree(Path(path).parent)
+
+
 def test_a_file_follows_changes_even_after_a_cleaner_has_removed_it() -> None:
     files, names = opened()
     path = Path(files.add(context("t1"), CLIENT)[HOSTS])
