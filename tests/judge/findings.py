@@ -74,7 +74,8 @@ class Judge:
 
     # After decisions
 
-    def check_placements(self):
+    def check_placements(self, *, is_in_order=True):
+        """The events of a swarm's commit are not in the order of its decisions."""
         world, placed, self._placed = self.world, self._placed, []
         for task, preempted_before in placed:
             if not is_wanted(task):
@@ -83,7 +84,8 @@ class Judge:
             need, layout = world.need(task), world.layout()
             others = (other for other in layout[task.node_id] if other.id != task.id)
             # A task that one call places and preempts is written once, where it was placed.
-            later = [*self._preempted[preempted_before:], *(one for one, _ in placed)]
+            first = preempted_before if is_in_order else 0
+            later = [*self._preempted[first:], *(one for one, _ in placed)]
             layout[task.node_id] = [self._as_found_by(task, other, later) for other in others]
             if rule := world.refusal(task, task.node_id, layout):
                 self.report("rule", f"{show(task)} was placed against {rule}")

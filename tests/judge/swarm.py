@@ -75,7 +75,7 @@ class Swarm(Player):
                         else "down",
                     )
             if event.is_last:
-                self.judge.check_placements()
+                self.judge.check_placements(is_in_order=False)
                 self.judge.check_preemptions()
 
     async def settle(self, quiet_s=1.5):

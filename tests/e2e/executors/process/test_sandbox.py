@@ -203,9 +203,10 @@ async def test_tmpfs_mount_options_are_applied() -> None:
 
 
 @AS_ROOT
-async def test_read_only_root_leaves_work_directory_and_volumes_writable() -> None:
+async def test_read_only_root_leaves_work_directory_and_volumes_writable(tmp_path: Path) -> None:
+    paths = f"/x /etc/x {tmp_path}/x"
     script = (
-        "touch /x /etc/x /tmp/x /run/secrets/x 2>/dev/null; ls /x /etc/x /tmp/x 2>/dev/null;"
+        f"touch {paths} /run/secrets/x 2>/dev/null; ls {paths} 2>/dev/null;"
         "touch here && echo here; touch /data/f && echo volume; echo x > /dev/null && echo device"
     )
     container = sh(script, read_only=True, mounts=(Mount("/data", "vv"),))
