@@ -694,6 +694,8 @@ class Leadership:
     def _run_schedules(self, now: float) -> None:
         """Queue the runs of jobs that are due by the wall clock."""
         wall = self.clock.wall(self.clock.at(now))
+        if (due := self._schedules.next()) is not None and self.clock.monotonic_at(due) <= now:
+            wall = max(wall, due)  # the conversion may round, and virtual time would stand still
         for service_id in self._schedules.take_due(self._store, wall):
             run = partial(run_due, service_id=service_id, wall=wall)
             self._queue.append(Work(run))

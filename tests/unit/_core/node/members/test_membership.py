@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import nextafter
+
 import pytest
 
 from pyswarm._core.agent.events import Tick
@@ -372,6 +374,18 @@ def test_a_leader_does_not_spin_while_a_transfer_holds_back_a_restart() -> None:
     assert manager.replica.transferee is not None
     manager.leadership._supervisor.wake_at = lambda: 0.0  # as if a restart delay had ended
     assert manager.wake_at() > cluster.now
+
+
+def test_a_leader_does_not_spin_if_rounding_puts_its_wall_clock_before_a_run(monkeypatch) -> None:
+    cluster = SteppedCluster.formed(1)
+    leadership = cluster["m1"].node.manager.leadership
+    clock, schedules = leadership.clock, leadership._schedules
+    due = clock.wall(clock.at(cluster.now)) + 0.001
+    monkeypatch.setattr(type(clock), "wall", lambda self, at: nextafter(due, 0))
+    schedules.are_used = True
+    schedules._due.set("job", due)
+    leadership.work(now := clock.monotonic_at(due))
+    assert leadership.wake_at() > now
 
 
 def test_demotion_before_the_log_arrives_ends_the_membership() -> None:
