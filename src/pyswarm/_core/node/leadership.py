@@ -476,9 +476,10 @@ class Leadership:
         is_revoked = any(revoked.node_id == identity.node_id for revoked in swarm.revoked)
         if policy is None or not identity.is_manager or is_revoked:
             return None
-        # Its removal may have completed a root rotation, while its connection stayed open.
-        root = swarm.root_ca
-        if root.rotation is None and has_other_issuer(body.description.tls, root):
+        # Its removal may have completed a root rotation, while its connection stayed open. The next
+        # rotation may have begun since, so the current and the coming root both count.
+        root, tls = swarm.root_ca, body.description.tls
+        if has_other_issuer(tls, root) and has_other_issuer(tls, attrs.evolve(root, rotation=None)):
             return None
         token = root.manager_token
         return JoinNode(token, identity.node_id, body.addr, body.description, policy.availability)
