@@ -117,18 +117,19 @@ async def test_a_queue_ends_soon_however_many_nodes_lack_its_mount(bad_nodes):
     assert sum(bool(task.err) for task in tasks) <= (4 * bad_nodes if bad_nodes < 3 else PIECES)
 
 
+def without_mount_on(broken, name):
+    class Executor(CallableExecutor):
+        async def prepare(self, task):
+            if name in broken:
+                raise REASONS["mount"]()
+            await super().prepare(task)
+
+    return Executor({"work": work}, own_thread=False, cpus=2)
+
+
 @pytest.mark.parametrize("loss", ["drain", "pause", "crash"])
 async def test_a_queue_returns_to_a_repaired_node_once_the_others_are_gone(loss):
-    broken = {BAD}
-
-    def executor(name):
-        class Executor(CallableExecutor):
-            async def prepare(self, task):
-                if name in broken:
-                    raise REASONS["mount"]()
-                await super().prepare(task)
-
-        return Executor({"work": work}, own_thread=False, cpus=2)
+    executor = partial(without_mount_on, broken := {BAD})
 
     options = {"mode": "replicated-job", "reserve_cpu": 1}
     async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
@@ -142,16 +143,7 @@ async def test_a_queue_returns_to_a_repaired_node_once_the_others_are_gone(loss)
 
 @pytest.mark.parametrize(("obstacle", "seconds"), [("gang", 60), ("taint", 60), ("service", 400)])
 async def test_a_job_is_not_blocked_by_avoiding_the_only_node_with_room(obstacle, seconds):
-    broken = {BAD}
-
-    def executor(name):
-        class Executor(CallableExecutor):
-            async def prepare(self, task):
-                if name in broken:
-                    raise REASONS["mount"]()
-                await super().prepare(task)
-
-        return Executor({"work": work}, own_thread=False, cpus=2)
+    executor = partial(without_mount_on, broken := {BAD})
 
     size = {"gang": True, "replicas": 4} if obstacle == "gang" else {"replicas": 12}
     async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
