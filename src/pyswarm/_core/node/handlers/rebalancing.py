@@ -12,6 +12,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._base.steps import Steps, compute, finish, select
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import find
+from pyswarm._core.orchestrator.approval import approved_service
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.place import load_scheduler_in_steps
 from pyswarm._core.orchestrator.slot import forget_moves
@@ -82,12 +83,14 @@ def _replicated_services(view: Reader, names: Sequence[str]) -> list[Service]:
 def _with_current_placement(view: Reader, service: Service) -> Iterator[Task]:
     """Yield a service's tasks with the placement that their successors would have. An update of
     only the placement keeps the tasks whose nodes still fit, and they carry the old spec. While
-    an update is paused, a rebalance must not carry it out."""
-    outdated, status = Outdated(service), service.update_status
-    is_paused = status is not None and status.state.is_paused
+    an update is paused, a rebalance must not carry it out, so only an approved placement counts."""
+    approved, status = approved_service(service, view), service.update_status
+    may_apply = approved is not service or status is None or not status.state.is_paused
+    outdated = Outdated(approved)
     for task in view.tasks_of_service(service.id):
-        if not is_paused and outdated.distance(task) == Outdated.PLACEMENT:
-            yield replace(task, spec=service.spec.task, spec_version=service.spec_version)
+        is_older = task.spec_version != service.spec_version
+        if may_apply and is_older and outdated.distance(task) == Outdated.PLACEMENT:
+            yield replace(task, spec=approved.spec.task, spec_version=approved.spec_version)
         else:
             yield task
 

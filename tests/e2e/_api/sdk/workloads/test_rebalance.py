@@ -81,6 +81,24 @@ async def test_a_rebalance_does_not_apply_a_placement_that_awaits_approval() -> 
         assert max(await counts(cluster)) <= 3
 
 
+async def test_a_rebalance_follows_the_approved_placement_while_an_update_is_held() -> None:
+    async with LocalSwarm(1, 3, virtual_time=True, executor=lambda name: executor()) as swarm:
+        cluster = swarm.managers[0]
+        empty = [cluster.node, await cluster.nodes.get(swarm.workers[0].node.id)]
+        for node in empty:
+            await node.pause()
+        web = await cluster.services.create("web", image="sleeper", replicas=9, pause_after=1)
+        await web.wait_converged()
+        approved = ["node.role==worker"]  # every task fits, so each keeps its former spec
+        for constraints in (approved, [*approved, f"node.id!={swarm.workers[1].node.id}"]):
+            await web.update(constraints=constraints)
+            await swarm.advance("1m")
+        for node in empty:
+            await node.activate()
+        assert not (await cluster.rebalance()).failure
+        assert await counts(cluster) == [3, 3, 3]
+
+
 async def test_invalid_rebalance_requests_are_rejected() -> None:
     async with one_node() as cluster:
         await cluster.services.create("all", image="sleeper", mode="global")
