@@ -35,6 +35,22 @@ def test_a_filter_on_labels_is_asked_once_for_each_node():
     assert asked == ["n0", "n1", "n2"]
 
 
+def test_services_that_wait_for_room_share_the_answers_of_a_filter_on_labels():
+    asked = []
+
+    def cheap(node, group):
+        asked.append(node.name)
+        return node.labels["price"] == group.service_labels["price"]
+
+    small = [node(f"n{i}", cpus=1, labels={"price": price}) for i, price in enumerate("221")]
+    prices = "13" * 10
+    large = [service(f"s{i}", reserve_cpu=2, labels={"price": p}) for i, p in enumerate(prices)]
+    made = plan(small, large, filters=[cheap])
+    named = {one.task.service_name for one in made.pending if "cheap" in one.task.err}
+    assert named == {f"s{i}" for i, price in enumerate(prices) if price == "3"}
+    assert len(asked) <= 2 * 2 * 3  # to place and to explain, for two prices on three nodes
+
+
 def test_a_strategy_is_not_asked_once_its_group_has_no_task_left():
     class BySlot:
         name = "by slot"

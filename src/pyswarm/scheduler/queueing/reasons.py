@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from contextlib import nullcontext
 
 from pyswarm.model.replace import replace
@@ -29,6 +29,9 @@ from pyswarm.scheduler.tracking.state import ClusterState
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
 MESSAGE_BACKOFF = "waiting after repeated preemptions"
 
+Refusals = dict[tuple[Filter, Shape, Hashable], int]
+"""How many full nodes a filter rejects, by the shape and by what the filters read of a service."""
+
 
 class Reasons:
     """The part of the scheduler that keeps ``Task.err`` of pending tasks up to date."""
@@ -44,6 +47,7 @@ class Reasons:
         state, agenda = self._state, self._agenda
         freed_end = state.freed.end
         self._gang_refusals.clear()
+        shared: Refusals = {}
         owners = yield from self._owners_on_changed_nodes()
         for shape, pending in agenda.pending.items():
             verdicts = pending.verdicts
@@ -65,7 +69,7 @@ class Reasons:
             for group in groups.values():
                 yield GROUP_WORK
                 if state.filters or not self._reserving.is_plain(group):
-                    text = yield from self.text_for(group, verdicts)
+                    text = yield from self.text_for(group, verdicts, shared)
                 else:
                     text = common = common or finish(self.text_for(group, verdicts))
                 if text == group.text:
@@ -115,11 +119,20 @@ class Reasons:
             for info in filter(None, map(state.by_id.get, node_ids))
         }
 
-    def _hidden_refusals(self, plugin: Filter, group: TaskGroup, is_full: bool) -> Steps[int]:
+    def _hidden_refusals(
+        self, plugin: Filter, group: TaskGroup, is_full: bool, shared: Refusals | None
+    ) -> Steps[int]:
         """Return the number of nodes that a custom filter rejects, if it alone would keep a group
         waiting. The counts by first filter miss that if the nodes are also full, or if the filter
         accepts only a part of a gang. ``is_full`` says that no node has room for the group."""
         state = self._state
+        if shared is not None and is_full and not state.fit.filters_read_tasks:
+            reads = self._plugins.filter_reads
+            if (count := shared.get((plugin, group.shape, reads.key(group)))) is None:
+                count = yield from self._try_in_turn(plugin, [(group, group.task)], is_full)
+                # The key is computed again, because the filter may have read more of the service.
+                shared[plugin, group.shape, reads.key(group)] = count
+            return count
         if not (group.policy.is_gang and state.fit.filters_read_tasks):
             return (yield from self._try_in_turn(plugin, [(group, group.task)], is_full))
         key = (plugin, group.service_id)
@@ -168,7 +181,9 @@ class Reasons:
                     state.cluster._forget()
         return 0
 
-    def text_for(self, group: TaskGroup, verdicts: Verdicts) -> Steps[str]:
+    def text_for(
+        self, group: TaskGroup, verdicts: Verdicts, shared: Refusals | None = None
+    ) -> Steps[str]:
         state = self._state
         if self._agenda.is_postponed(group):
             return MESSAGE_BACKOFF
@@ -191,7 +206,9 @@ class Reasons:
                 yield FILTER_WORK
             for plugin in self._plugins.filters:
                 if not counts[plugin]:
-                    counts[plugin] = yield from self._hidden_refusals(plugin, group, is_full)
+                    counts[plugin] = yield from self._hidden_refusals(
+                        plugin, group, is_full, shared
+                    )
             numbers = list(counts.items())
             labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
             numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])
