@@ -186,7 +186,8 @@ def test_a_successor_waits_for_a_member_that_was_just_cancelled():
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-async def test_members_may_share_a_custom_storage_that_keeps_nothing():
+@pytest.mark.parametrize("id", [1, 2])
+async def test_members_may_share_a_custom_storage_that_keeps_nothing(id, caplog):
     class Nowhere:
         def load(self):
             return Recovered()
@@ -195,8 +196,29 @@ async def test_members_may_share_a_custom_storage_that_keeps_nothing():
             trio.lowlevel.current_trio_token().run_sync_soon(done, None)
 
     storage = Nowhere()
-    async with run_raft(member(storage)):
-        assert await add_one(member(storage, id=2, founders={2: "a"})) == 1
+    early = member(storage, id=id, founders={id: "a"})
+    async with run_raft(member(storage)) as first:
+        assert await add_one(member(storage, id=id, founders={id: "a"})) == 1
+        with pytest.raises(FailedPrecondition, match="already running"):
+            await add_one(first)
+    assert await add_one(early) == 1
+    assert ("already running on this log" in caplog.text) == (id == 1)
+    assert "has been written since" in caplog.text
+
+
+async def test_a_custom_storage_that_keeps_its_log_has_one_writer():
+    class Wrapper:
+        def __init__(self):
+            self.inner = MemoryStorage()
+
+        def __getattr__(self, name):
+            return getattr(self.inner, name)
+
+    storage = Wrapper()
+    async with run_raft(member(storage)) as node:
+        await node.propose(b"1")
+        with pytest.raises(FailedPrecondition, match="already running"):
+            await add_one(member(storage))
 
 
 async def test_a_look_at_the_log_does_not_disturb_its_running_member(directory):
