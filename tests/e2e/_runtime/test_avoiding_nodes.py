@@ -141,8 +141,8 @@ async def test_a_queue_returns_to_a_repaired_node_once_the_others_are_gone(loss)
         await queue.wait_converged(check=True, timeout=120)
 
 
-@pytest.mark.parametrize(("obstacle", "seconds"), [("gang", 60), ("taint", 60), ("service", 400)])
-async def test_a_job_is_not_blocked_by_avoiding_the_only_node_with_room(obstacle, seconds):
+@pytest.mark.parametrize("obstacle", ["gang", "taint", "service"])
+async def test_a_job_is_not_blocked_by_avoiding_the_only_node_with_room(obstacle):
     executor = partial(without_mount_on, broken := {BAD})
 
     size = {"gang": True, "replicas": 4} if obstacle == "gang" else {"replicas": 12}
@@ -155,4 +155,40 @@ async def test_a_job_is_not_blocked_by_avoiding_the_only_node_with_room(obstacle
             await (await swarm[BAD].nodes.get("node-2")).taint("reserved")
         elif obstacle == "service":
             await create("web", reserve_cpu=2, priority=5, constraints=["node.role==worker"])
-        await queue.wait_converged(check=True, timeout=seconds)
+        await queue.wait_converged(check=True, timeout=60)
+
+
+async def test_a_queue_avoids_a_node_for_as_long_as_its_slow_tasks_run_elsewhere():
+    def executor(name):
+        images = {} if name == BAD else {"work": lambda task: trio.sleep(100)}
+        return CallableExecutor(images, own_thread=False, cpus=2)
+
+    options = {"mode": "replicated-job", "reserve_cpu": 1}
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        queue = await swarm[BAD].services.create("job", image="work", replicas=PIECES, **options)
+        await trio.sleep(10)
+        tasks = {task.id for task in await queue.tasks()}
+        await trio.sleep(240)
+        assert {task.id for task in await queue.tasks()} == tasks
+
+
+async def test_a_queue_that_could_lose_work_waits_until_the_node_is_made_active_again():
+    executor = partial(without_mount_on, broken := {BAD})
+
+    async def count_failures():
+        return sum(task.state is TaskState.REJECTED for task in await queue.tasks())
+
+    options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        create = partial(swarm[BAD].services.create, image="work")
+        queue = await create("job", replicas=PIECES, **options)
+        await trio.sleep(2)
+        await create("web", reserve_cpu=2, priority=5, constraints=["node.role==worker"])
+        await trio.sleep(100)
+        assert 0 < (failures := await count_failures()) <= 4
+        node = await swarm[BAD].nodes.get(BAD)
+        await node.update(availability="pause")
+        broken.clear()
+        await node.update(availability="active")
+        assert isinstance(await queue.wait_converged(timeout=60), Failed)
+        assert await count_failures() == failures

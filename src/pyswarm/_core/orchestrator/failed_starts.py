@@ -5,7 +5,9 @@ A failure counts against its node only when another node starts such a task. A n
 when it starts any task, when it returns or its disk recovers, or after five minutes.
 
 A failure that the task's spec explains never counts. It is recorded only for a run or a replicated
-job, so that equal tasks go elsewhere, and the starts of other programs do not end that record.
+job, so that equal tasks go elsewhere, and the starts of other programs do not end that record. It
+also ends when its node is made active again. A job that has stalled on its other nodes returns to
+the node sooner, unless a failure there could end a piece of its work for good.
 
 A node whose sickness has merely expired is *on probation*: one more failure makes it sick again.
 A sick node gets no task whose start could clear it, so the services that have made it sick must
@@ -51,6 +53,7 @@ from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
 EXCUSED_MAX = 50
 RECENT_S = 60.0  # an older start elsewhere proves nothing, since a shared cause may be newer
+STALL_S = 10.0  # a job has stalled if none of its tasks has run on another node for this long
 PROBATION, PROBATION_S = "probation", 3600.0  # the `program` and lifetime of its record
 ATTEMPTS_MAX = 3  # with those of a second service, at most five tasks fail before a node is sick
 EXITED = "task: non-zero exit"
@@ -68,7 +71,7 @@ class FailedStarts:
         self._expiries: Deadlines[str] = Deadlines()  # by node
         self._unproven: dict[str, dict[str, None]] = {}  # by program: the nodes where it failed
         for node in view.nodes():
-            self._index(node.id, (), node.failed_starts)
+            self._index(node.id, (), node.failed_starts, now)
 
     def wake_at(self) -> float | None:
         return self._expiries.next()
@@ -83,9 +86,12 @@ class FailedStarts:
                     self._on_outcome(tx, new)
             elif kind == "node" and old is not None and old.failed_starts:
                 if new is None:
-                    self._index(old.id, old.failed_starts, ())
+                    self._index(old.id, old.failed_starts, (), now)
                 elif _may_be_repaired(old, new) and (node := tx.node(new.id)):
                     self._write(tx, node, ())
+                elif _is_active(new) and not _is_active(old) and (node := tx.node(new.id)):
+                    faults = [f for f in node.failed_starts if not f.program.startswith(NEEDS)]
+                    self._write(tx, node, faults)
         if has_new_fit and len(self._expiries):
             for node in [node for node in tx.nodes() if node.failed_starts]:
                 self._write(tx, node, node.failed_starts)  # a job may have lost its other nodes
@@ -192,11 +198,13 @@ class FailedStarts:
             replace(one, starts_elsewhere=False) if _has_lost_proof(tx, node, one) else one
             for one in records
         ]
-        self._index(node.id, node.failed_starts, records)
+        self._index(node.id, node.failed_starts, records, tx.now)
         if tuple(records) != node.failed_starts:
             tx.update(replace(node, failed_starts=tuple(records)), because("failed-starts"))
 
-    def _index(self, node_id: str, old: Sequence[FailedStart], new: Sequence[FailedStart]) -> None:
+    def _index(
+        self, node_id: str, old: Sequence[FailedStart], new: Sequence[FailedStart], now: float
+    ) -> None:
         for record in old:
             self._unproven.get(record.program, {}).pop(node_id, None)
             if not self._unproven.get(record.program):
@@ -205,7 +213,7 @@ class FailedStarts:
             if not record.starts_elsewhere:
                 self._unproven.setdefault(record.program, {})[node_id] = None
         if new:
-            self._expiries.set(node_id, min(map(_end_of, new)))
+            self._expiries.set(node_id, min(_next_check(record, now) for record in new))
         else:
             self._expiries.discard(node_id)
 
@@ -227,23 +235,37 @@ def _most_important(records: list[FailedStart], count: int = RECORDS_MAX) -> lis
     return records[-count:]
 
 
-def _has_lost_proof(view: Reader, node: Node, record: FailedStart) -> bool:
+def _has_lost_proof(tx: Transaction, node: Node, record: FailedStart) -> bool:
     """Return whether a record keeps a job away from this node, although none of the nodes that
     have run it takes its tasks any more. A gang avoids no node, since it may need them all."""
-    if not (record.starts_elsewhere and record.program.startswith(NEEDS)):
+    if not _steers_a_job(record):
         return False
     job_id = _source_of(record.program.removeprefix(NEEDS))
-    policy = policy_of(job.spec) if (job := view.service(job_id)) else NO_POLICY
+    policy = policy_of(job.spec) if (job := tx.service(job_id)) else NO_POLICY
     if policy.is_gang:
         return True
-    for task in view.tasks_of_service(job_id):
-        is_elsewhere = task.node_id != node.id and (may_hold_node(task) or _has_started(task))
-        if is_elsewhere and (other := view.node(task.node_id)) is not None:
-            is_open = is_up(other) and other.spec.availability is Availability.ACTIVE
+    for task in tx.tasks_of_service(job_id):
+        is_elsewhere = task.node_id != node.id and _is_proof(task, tx.now)
+        if is_elsewhere and (other := tx.node(task.node_id)) is not None:
+            is_open = is_up(other) and _is_active(other)
             is_open = is_open and not untolerated(other.spec.labels, policy.tolerations)
             if is_open and meets_constraints(other, task.spec.placement.constraints):
                 return False
     return True
+
+
+def _steers_a_job(record: FailedStart) -> bool:
+    return record.starts_elsewhere and record.program.startswith(NEEDS)
+
+
+def _is_proof(task: Task, now: float) -> bool:
+    """Return whether a task shows that its job had better wait for that task's node."""
+    is_recent = task.status_at > now - STALL_S
+    return may_hold_node(task) or (_has_started(task) and (is_recent or _may_be_lost(task)))
+
+
+def _is_active(node: Node) -> bool:
+    return node.spec.availability is Availability.ACTIVE
 
 
 def _is_other_need(record: FailedStart, started: Task) -> bool:
@@ -284,6 +306,11 @@ def _source_of(program: str) -> str:
 
 def _end_of(record: FailedStart) -> float:
     return record.at + (PROBATION_S if record.program == PROBATION else FAILURE_SECONDS)
+
+
+def _next_check(record: FailedStart, now: float) -> float:
+    """Return when a record ends, or when its job may have stalled, which no change announces."""
+    return min(_end_of(record), now + STALL_S) if _steers_a_job(record) else _end_of(record)
 
 
 def _has_started(task: Task) -> bool:
