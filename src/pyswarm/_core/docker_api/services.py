@@ -51,6 +51,7 @@ from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
 from pyswarm.model.build import with_options
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
+from pyswarm.model.label_settings import resumption_warnings
 from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS, ReplicatedJob
@@ -239,14 +240,16 @@ def update(request: HttpRequest, reference: str) -> Conversation:
         yield Submit(UpdateService(current.id, version, rollback=True))
         return json_response({"Warnings": None})
     _check_networks(body, spec, current)
+    resumed: tuple[str, ...] = ()
     match current.spec.mode, spec.mode:
         case ReplicatedJob(0) as job, ReplicatedJob(0, completions):  # `docker service scale`
             spec = with_options(attrs.evolve(spec, mode=job), {"replicas": completions})
+            resumed = resumption_warnings(current.spec, spec)
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     warnings = yield ListWarnings(spec)
     yield Submit(UpdateService(current.id, version, spec))
-    return json_response({"Warnings": list(warnings) or None})
+    return json_response({"Warnings": [*warnings, *resumed] or None})
 
 
 def _is_rollback(request: HttpRequest) -> bool:

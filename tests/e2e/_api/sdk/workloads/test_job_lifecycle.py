@@ -625,6 +625,24 @@ async def test_a_job_without_replicas_runs_when_it_is_scaled_up(rerun):
 
 
 @pytest.mark.parametrize(
+    ("change", "is_logged"),
+    [
+        (lambda job: job.scale(3), True),
+        (lambda job: job.update(replicas=3), True),
+        (lambda job: job.update(replicas=3, max_concurrent=3), False),
+        (lambda job: job.update(mode=ReplicatedJob(3, 3)), False),
+        (lambda job: job.update(replicas=3, max_concurrent=0), False),
+    ],
+)
+async def test_scaling_logs_that_it_starts_a_job_that_may_have_been_suspended(
+    change, is_logged, caplog
+):
+    async with job_swarm() as jobs:
+        await change(await jobs.submit(mode=ReplicatedJob(0, 0)))
+    assert ("to keep it suspended" in caplog.text) == is_logged
+
+
+@pytest.mark.parametrize(
     ("options", "changes"),
     [
         ({"replicas": 0, "max_concurrent": 0}, []),
