@@ -25,7 +25,8 @@ from pyswarm._api.sdk.sources import Source, read_payload, resolved_in_caller
 from pyswarm._api.sdk.workloads.networks import NetworkHandle, network_spec
 from pyswarm._api.sdk.workloads.payloads import ConfigHandle, Configs, SecretHandle, Secrets
 from pyswarm._api.sdk.workloads.pinning import pin_image
-from pyswarm._api.sdk.workloads.services import ServiceHandle, spec_from_arguments
+from pyswarm._api.sdk.workloads.service_arguments import spec_from_arguments
+from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import (
