@@ -471,3 +471,24 @@ def test_a_change_does_not_judge_every_full_node_for_every_waiting_service(chang
         return world.scheduler._tracked.work - before
 
     assert work_beside(110) - work_beside(10) < 10 * 100  # far below 20 services for each node
+
+
+async def test_one_of_two_slots_returns_if_a_new_label_leaves_a_place_for_only_one():
+    async def serve(task):
+        await crash.wait()
+        raise RuntimeError("crashed")
+
+    crash = trio.Event()
+    async with LocalSwarm(1, 1, images={"web": serve}, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        first, second = await cluster.nodes.list()
+        await first.update(labels={"zone": "a"})
+        await second.update(labels={"zone": "b"})
+        options = {"replicas": 2, "max_replicas_per": {"zone": 1}, "reserve_cpu": 0.1}
+        web = await cluster.services.create("web", image="web", **options)
+        await web.wait_converged()
+        await second.update(labels={"zone": "a"})
+        crash.set()
+        crash = trio.Event()
+        await swarm.advance("1m")
+        assert len(await web.running()) == 1
