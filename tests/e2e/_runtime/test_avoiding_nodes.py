@@ -159,8 +159,11 @@ async def test_a_job_is_not_blocked_by_avoiding_the_only_node_with_room(obstacle
 
 
 async def test_a_queue_avoids_a_node_for_as_long_as_its_slow_tasks_run_elsewhere():
+    async def slow(task):
+        await trio.sleep(100)
+
     def executor(name):
-        images = {} if name == BAD else {"work": lambda task: trio.sleep(100)}
+        images = {} if name == BAD else {"work": slow}
         return CallableExecutor(images, own_thread=False, cpus=2)
 
     options = {"mode": "replicated-job", "reserve_cpu": 1}
