@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 
-from pyswarm import service_spec
+from pyswarm import CallableExecutor, service_spec
 from pyswarm.model import KeptRoom, TaskOrigin, TaskState, replace
 from pyswarm.scheduler import Explainer, Scheduler, pending_task, plan, ready_node
 from pyswarm.scheduler.rebalance import rebalance
@@ -492,3 +492,27 @@ async def test_one_of_two_slots_returns_if_a_new_label_leaves_a_place_for_only_o
         crash = trio.Event()
         await swarm.advance("1m")
         assert len(await web.running()) == 1
+
+
+async def test_restarted_slots_keep_their_room_for_the_rollback_of_a_lower_limit():
+    async def serve(task):
+        await crash.wait()
+        raise RuntimeError("crashed")
+
+    def executor(name):
+        return CallableExecutor({"web": serve}, own_thread=False, cpus=1)
+
+    crash = trio.Event()
+    async with LocalSwarm(1, 2, executor=executor, virtual_time=True) as swarm:
+        create, options = swarm.managers[0].services.create, {"replicas": 3, "reserve_cpu": 1}
+        web = await create("web", image="web", max_replicas_per={"zone": 3}, **options)
+        await web.wait_converged()
+        await create("other", image="web", **options)
+        await web.update(max_replicas_per={"zone": 1}, env={"A": "1"})
+        await swarm.advance("10s")
+        crash.set()
+        crash = trio.Event()
+        await swarm.advance("20s")
+        await web.rollback()
+        await swarm.advance("90s")
+        assert len(await web.running()) == 3

@@ -87,17 +87,13 @@ class KeptRooms:
         for the rollback."""
         state, shape, full = self._state, group.shape, self._lastingly_full(group)
 
-        def is_full(info: NodeInfo) -> bool:
-            return any(info.labels.get(label, "") == value for label, value in full)
-
         def is_admitted(info: NodeInfo) -> bool:
-            return not is_full(info) and shape.class_fit(info) == FITS and shape.named(info)
+            is_full = any(info.labels.get(label, "") == value for label, value in full)
+            return not is_full and shape.class_fit(info) == FITS and shape.named(info)
 
         info = state.by_id.get(state.reservations.kept[task.id].node_id)
         if info is None or is_invalid_node(info.node):
             return False
-        if task.origin is not TaskOrigin.UPDATED and is_full(info):
-            return False  # two slots would otherwise keep each other out for ever
         if is_admitted(info):
             if self._filters_accept(info, group, task):
                 return True

@@ -21,12 +21,12 @@ from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.policies import NO_POLICY, Policy, parse_policy, policy_of
 from pyswarm.model.sickness import sickness
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
-from pyswarm.model.states import NodeState, TaskState
+from pyswarm.model.states import NodeState, TaskOrigin, TaskState
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.matching.filters import Filter, FilterFunction, as_filter
 from pyswarm.scheduler.matching.group import TaskGroup, is_job, queued_at
 from pyswarm.scheduler.matching.node import NodeInfo
-from pyswarm.scheduler.matching.reservation import Holder, is_set_aside, task_of
+from pyswarm.scheduler.matching.reservation import Holder, is_queued, is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import network_needs
 from pyswarm.scheduler.matching.units import same_units
 from pyswarm.scheduler.matching.view import ClusterView
@@ -267,6 +267,8 @@ class ClusterState:
         limits = group.policy.max_replicas_per
         slots: dict[tuple[str, str], dict[tuple[int, int | None], None]] = {}
         own = group.task.slot, group.task.job_iteration
+        room = None if group.task.origin is TaskOrigin.UPDATED else group.task.kept_room
+        home = self.by_id.get(room.node_id) if room is not None else None
         for holder in counted:
             task = task_of(holder)
             node, slot = self.by_id[holder.node_id].node, (task.slot, task.job_iteration)
@@ -275,7 +277,11 @@ class ClusterState:
             )
             if not is_lost and slot != own:
                 for label, _ in limits:
-                    slots.setdefault((label, node.spec.labels.get(label, "")), {})[slot] = None
+                    value = node.spec.labels.get(label, "")
+                    # Slots that keep room at the same value must not keep each other out for ever.
+                    is_home = home is not None and home.labels.get(label, "") == value
+                    if not (is_home and is_set_aside(holder) and not is_queued(holder)):
+                        slots.setdefault((label, value), {})[slot] = None
         most = dict(limits)
         return tuple(sorted(key for key in slots if len(slots[key]) >= most[key[0]]))
 
