@@ -20,7 +20,9 @@ def _area(sources: str, tests: str) -> Area:
 
 
 AREAS = {
-    "raft": _area("raft raftnode", "unit/raft unit/raftnode scripts/raft"),
+    "raft": _area(
+        "raft raftnode", "unit/raft unit/raftnode scripts/raft e2e/raftnode/test_life_cycle.py"
+    ),
     "storage": _area("storage", "unit/storage"),
     "locks": _area(
         """
