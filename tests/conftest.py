@@ -145,8 +145,10 @@ def leaves_no_thread() -> Iterator[None]:
     before = threading.enumerate()
     yield
     for thread in threading.enumerate():
-        if thread.name == "pyswarm reaper" and thread not in before:
-            thread.join(5)  # it reports its program's end before it has collected the reaper
+        # The first reports its program's end before it has collected the reaper. The second is left
+        # behind if a call is slow, and ends with that call.
+        if thread.name in ("pyswarm reaper", "pyswarm files") and thread not in before:
+            thread.join(5)
     new = [one.name for one in threading.enumerate() if one not in before]
     # A node that several tests share starts its upkeep thread during any one of them.
     assert [name for name in new if name.startswith("pyswarm") and name != "pyswarm upkeep"] == []

@@ -237,13 +237,15 @@ def test_an_answer_counts_even_if_the_task_resets_before_the_mesh_has_seen_it_ac
     def answer_at_once(sock: socket.socket) -> bool:
         monkeypatch.setattr(sockets, "is_connected", is_connected)
         task, _ = swarm.listener.accept()
+        has_connected.wait(WAIT_S)  # an earlier reset could fail the client's `connect`
         task.sendall(b"busy")
         abort(task)
         return is_connected(sock)
 
-    is_connected = sockets.is_connected
+    is_connected, has_connected = sockets.is_connected, threading.Event()
     monkeypatch.setattr(sockets, "is_connected", answer_at_once)
     with wait_for(partial(connect, HOSTS[1], swarm.port)) as client:
+        has_connected.set()
         assert count_to_reset(client) == len(b"busy")
 
 
