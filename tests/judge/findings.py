@@ -222,6 +222,9 @@ class Judge:
         if world.needs[winner].priority <= need.priority:
             self.report("victim", f"{show(victim)} is not below {winner}")
         elif not world.active(winner):
+            later = self.victims[self.victims.index(victim) + 1 :]
+            if any(one.service_name == winner and one.node_id == victim.node_id for one in later):
+                return  # the winner got the room, and was then preempted itself
             is_diverted = self._is_diverted(victim, winner) or self._lost_licence(victim, winner)
             kind = "victim-diverted" if is_diverted else "victim"
             self.report(kind, f"{show(victim)} was stopped for {winner}, which does not run")

@@ -246,3 +246,18 @@ def test_a_licence_that_goes_to_an_earlier_task_is_a_stated_limit():
     machines = Machine("node-2", 4, 4, 2, "c"), Machine("node-5", 8, 4, 2, "a")
     judge = run("standalone", History(machines, steps, "least-fragmentation", "licences"))
     assert judge.found.keys() == {"victim-diverted"}
+
+
+def test_a_winner_may_be_preempted_by_the_neighbours_that_it_attracts():
+    steps = (
+        ("create", "db", Need(cpus=3, priority=1)),
+        ("create", "cache", Need(replicas=2, priority=2, beside="db")),
+        ("create", "large", Need(cpus=3, replicas=3, priority=2)),
+        ("create", "filler", Need(cpus=2, replicas=4)),
+        ("rest",),
+        ("create", "web", Need(cpus=3, replicas=2, priority=2, beside="cache")),
+        ("rest",),
+    )
+    sizes = enumerate((4, 4, 4, 8), 2)
+    machines = tuple(Machine(f"node-{number}", cpus, 8, 0, "a") for number, cpus in sizes)
+    check("standalone", History(machines, steps))
