@@ -152,7 +152,9 @@ async def test_a_snapshot_under_way_does_not_hold_up_a_heartbeat() -> None:
         await until(lambda: bool(b.heard))
         for _ in range(80):
             assert a.say(b, RaftPacket(chunk))
-        await until(lambda: len(b.heard) > 1)
+        with trio.fail_after(60):
+            while len(b.heard) < 2:  # most chunks could arrive during one sleep of `until`
+                await trio.lowlevel.checkpoint()
         assert a.say(b, beat)
         await until(lambda: len(b.heard) == 82)
         assert b.messages.index(beat) < 60
