@@ -100,7 +100,7 @@ AREAS = {
         unit/_core/node/coordination/test_expiry_timers.py unit/_api/sdk/data
         e2e/_api/sdk/data/test_objects.py e2e/_api/sdk/data/test_object_apply.py
         e2e/_api/sdk/data/test_object_removal*.py e2e/_api/sdk/data/test_expiring_objects.py
-        e2e/_api/sdk/data/test_case_sensitive_objects.py
+        e2e/_api/sdk/data/test_case_sensitive_objects.py e2e/_api/sdk/data/test_ownership.py
         """,
     ),
 }

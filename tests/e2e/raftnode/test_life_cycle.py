@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import suppress
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -53,6 +54,14 @@ class SlowFiles(SystemFiles):
     def unlink(self, path):
         time.sleep(0.002)
         super().unlink(path)
+
+
+class Nowhere:
+    def load(self):
+        return Recovered()
+
+    def submit(self, batch, done, **options):
+        trio.lowlevel.current_trio_token().run_sync_soon(done, None)
 
 
 def member(log, hub=None, **options):
@@ -188,13 +197,6 @@ def test_a_successor_waits_for_a_member_that_was_just_cancelled():
 
 @pytest.mark.parametrize("id", [1, 2])
 async def test_members_may_share_a_custom_storage_that_keeps_nothing(id, caplog):
-    class Nowhere:
-        def load(self):
-            return Recovered()
-
-        def submit(self, batch, done, **options):
-            trio.lowlevel.current_trio_token().run_sync_soon(done, None)
-
     storage = Nowhere()
     early = member(storage, id=id, founders={id: "a"})
     async with run_raft(member(storage)) as first:
@@ -204,6 +206,23 @@ async def test_members_may_share_a_custom_storage_that_keeps_nothing(id, caplog)
     assert await add_one(early) == 1
     assert ("already running on this log" in caplog.text) == (id == 1)
     assert "has been written since" in caplog.text
+
+
+async def test_a_member_that_shares_a_storage_does_not_run_twice_once_it_is_alone():
+    storage = Nowhere()
+    await (first := run_raft(member(storage))).start()
+    async with run_raft(member(storage)) as second:
+        await first.aclose()
+        with pytest.raises(FailedPrecondition, match="already running"):
+            await add_one(second)
+
+
+async def test_a_member_whose_transport_did_not_start_can_be_run_again(monkeypatch):
+    node = member(MemoryStorage())
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="in use"):
+        patch.setattr(MemoryTransport, "run", AsyncMock(side_effect=OSError("in use")))
+        await add_one(node)
+    assert await add_one(node) == 1
 
 
 async def test_a_custom_storage_that_keeps_its_log_has_one_writer():

@@ -121,3 +121,15 @@ def test_may_evict_can_be_set_and_loaded_if_a_subclass_declares_it():
     scheduler.may_evict = False
     for one in (Declaring.load(scheduler.dump()), scheduler):
         assert evicted(submit(one, "urgent", priority=5)) == []
+
+
+def test_the_reason_of_a_group_names_a_filter_that_also_rejects_the_full_nodes():
+    def never(node, group):
+        return False
+
+    scheduler = Scheduler(filters=[never])
+    scheduler.upsert_node(ready_node("a", cpus=0.5))
+    (task,) = submit(scheduler, "web")
+    (pending,) = scheduler._agenda.pending.values()
+    (group,) = pending.groups.values()
+    assert scheduler.reason(group, pending.verdicts) == task.err and "never" in task.err

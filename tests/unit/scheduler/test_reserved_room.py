@@ -297,6 +297,15 @@ def test_only_later_work_that_could_move_is_expected_to_end(keys, fields, expect
     assert swarm.where("large") == expected
 
 
+def test_a_global_task_of_lower_priority_is_not_expected_to_end():
+    swarm = SchedulerHarness(a=4)
+    swarm.service("agent", 1)
+    swarm.task("agent", slot=0, node_id="a", state=TaskState.RUNNING)
+    swarm.job("batch", 1, on="a")
+    swarm.add("large", 4, priority=1)
+    assert (swarm.where("large"), swarm.evicted) == ("-", [])
+
+
 def test_a_node_on_which_only_jobs_must_end_is_preferred():
     swarm = SchedulerHarness(a=4, b=4)
     swarm.add("old", 1, on="ab")
@@ -626,6 +635,40 @@ def test_a_slot_that_must_move_loses_its_room(change):
     swarm.update("web.1")
     change(swarm)
     assert swarm.where("web") == "-"
+
+
+ONE_PER_ZONE = {"max_replicas_per": {"zone": 1}}
+
+
+def in_zone(zone, cpus):
+    return {"cpus": cpus, "labels": {"zone": zone}}
+
+
+def restart(swarm, id, origin=TaskOrigin.RESTARTED):
+    with swarm.batch():
+        swarm.succeed(id, origin=origin, kept_room=room_of(swarm.tasks[id]))
+        swarm.end(id)
+
+
+@pytest.mark.parametrize(
+    ("home", "origin", "starts"),
+    [
+        ("a", TaskOrigin.RESTARTED, True),
+        ("a", TaskOrigin.UPDATED, False),
+        ("b", TaskOrigin.RESTARTED, False),
+    ],
+)
+def test_kept_room_fills_a_zone_except_for_a_slot_that_restarts_there(home, origin, starts):
+    swarm = SchedulerHarness(a=in_zone("east", 4))
+    if home == "b":
+        swarm.node("b", **in_zone("west", 1))
+    swarm.add("web", 1, on="a" + home)
+    swarm.service("web", 9, 2, **ONE_PER_ZONE)
+    restart(swarm, "web.1", TaskOrigin.UPDATED)
+    swarm.service("web", 2, 2, **ONE_PER_ZONE)
+    restart(swarm, "web.2", origin)
+    assert swarm.where("web").startswith("[a]")
+    assert (swarm.tasks["web.2+"].node_id == "a") is starts
 
 
 def test_a_failed_task_keeps_its_room_during_its_delay_unless_it_is_preempted():

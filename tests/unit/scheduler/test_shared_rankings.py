@@ -84,3 +84,9 @@ def test_a_small_service_does_not_rank_every_node(strategy, rule):
         return plan(nodes, services, strategy=strategy).scheduler._tracked.work / size
 
     assert work(100) < 2 * work(10)
+
+
+def test_a_node_at_the_replica_limit_of_one_service_stays_ranked_for_the_next():
+    limited = [service(name, replicas=2, reserve_cpu=1, max_replicas_per_node=1) for name in "ab"]
+    made = plan([node("small", cpus=2), node("large", cpus=8)], limited, strategy="binpack")
+    assert not made.pending

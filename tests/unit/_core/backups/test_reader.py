@@ -225,6 +225,13 @@ def test_a_history_without_its_first_two_records_is_shorter_and_not_damaged(lost
     assert there.run(there.reader().earliest(head)) == earliest
 
 
+def test_an_expired_record_that_was_left_behind_does_not_lengthen_the_history():
+    _, there = backed_up("seesese")
+    there.forge(7, oldest=2)
+    there.remove(2, 3)
+    assert there.run(there.reader().earliest(there.head)) == 4
+
+
 @pytest.mark.parametrize("skip", range(9))
 def test_a_state_that_expires_during_a_download_gives_way_to_a_later_one(skip):
     for read in lambda own: history.verify(own, ""), lambda own: history.restore_at(own, "", None):

@@ -376,6 +376,17 @@ def test_tasks_leave_an_address_for_each_of_their_nodes(ip_range: str) -> None:
     assert sum(bool(task.networks) for task in world.tasks()) == usable - 1 - 3
 
 
+def test_tasks_leave_an_address_for_a_node_that_has_given_its_own_back() -> None:
+    world = ReconcilerHarness(0)
+    world.node("n1", engine={OVERLAY_LABEL: "kernel"})
+    world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))
+    world.remove(world.create(make_spec("first", replicas=1, networks=on("small"))))
+    world.run(5)
+    assert [len(node.attachments) for node in world.store.nodes()] == [1]
+    world.create(make_spec(replicas=9, networks=on("small")))
+    assert [len(node.attachments) for node in world.store.nodes()] == [2]
+
+
 def test_a_node_without_an_address_blocks_its_task() -> None:
     world = ReconcilerHarness(2)
     world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))

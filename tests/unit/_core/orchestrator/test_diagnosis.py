@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
-from pyswarm._core.orchestrator.diagnosis import service_state, specific_reason, summarize
-from pyswarm.model import Node
+from pyswarm._core.orchestrator.diagnosis import (
+    runs_nowhere,
+    service_state,
+    specific_reason,
+    summarize,
+)
+from pyswarm.model import Node, Service, service_spec
 from pyswarm.testing import LocalSwarm
 
 
@@ -110,3 +116,8 @@ async def test_a_program_that_keeps_exiting_with_0_never_looks_healthy() -> None
             assert [(await summary(one, now)).problem for one in fine] == ["", "", ""]
             await swarm.advance(2)
         assert found.problem.startswith("keeps failing")
+
+
+@pytest.mark.parametrize(("mode", "expected"), [("global", True), ("replicated", False)])
+def test_only_a_global_service_runs_nowhere_when_it_has_no_task(mode, expected) -> None:
+    assert runs_nowhere(Service("web", service_spec("web", image="web", mode=mode)), []) is expected

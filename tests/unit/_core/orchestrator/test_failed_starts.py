@@ -3,7 +3,16 @@
 import pytest
 
 from pyswarm._core.orchestrator.failed_starts import FailedStarts, is_suspect
-from pyswarm.model import NodeState, RestartPolicy, Task, TaskOrigin, TaskSpec, TaskState, replace
+from pyswarm.model import (
+    Availability,
+    NodeState,
+    RestartPolicy,
+    Task,
+    TaskOrigin,
+    TaskSpec,
+    TaskState,
+    replace,
+)
 from pyswarm.model.faults import fault_labels
 from pyswarm.model.label_settings import RETRY_EXIT_CODES
 from pyswarm.model.sickness import observed_sickness
@@ -191,6 +200,77 @@ def test_what_a_node_lacks_for_a_job_is_recorded_from_format_12_without_blame(
         nodes.fail("job", is_spec_error=True, is_in_replicated_job=True)
     assert [is_proven for _, is_proven in nodes.records()] == [True] * records
     assert not observed_sickness(nodes.store.node("n1"))
+
+
+def lack_for_job(nodes, job="job"):
+    nodes.fail(job, is_spec_error=True, is_in_replicated_job=True)
+
+
+def steers(nodes):
+    (record,) = nodes.store.node("n1").failed_starts
+    return record.starts_elsewhere
+
+
+def test_what_a_paused_node_lacks_is_forgotten_only_when_it_is_made_active(nodes):
+    lack_for_job(nodes)
+    nodes.node("n1", availability=Availability.PAUSE)
+    nodes.node("n1", availability=Availability.DRAIN)
+    assert nodes.records()
+    nodes.node("n1", availability=Availability.ACTIVE)
+    assert not nodes.records()
+
+
+def test_a_node_may_be_deleted_in_the_turn_that_makes_it_active(nodes):
+    lack_for_job(nodes)
+    active = nodes.store.node("n1")
+    nodes.node("n1", availability=Availability.PAUSE)
+    nodes.turn(lambda tx: (tx.update(active, WHY), tx.delete("node", "n1", WHY)))
+    assert nodes.store.node("n1") is None
+
+
+@pytest.mark.parametrize("gang", ["false", "true"])
+def test_a_gang_avoids_no_node(nodes, gang):
+    job = nodes.create(make_spec("job", labels={"pyswarm.scheduling.gang": gang}))
+    nodes.start(job, "n2", is_in_replicated_job=True)
+    lack_for_job(nodes, job)
+    assert steers(nodes) is (gang == "false")
+
+
+@pytest.mark.parametrize("loss", ["removal", "pause"])
+def test_a_job_returns_once_its_other_node_is_lost_although_it_has_a_task_here(nodes, loss):
+    nodes.assign("job", "n1", is_in_replicated_job=True)
+    nodes.start("job", "n2", is_in_replicated_job=True)
+    lack_for_job(nodes)
+    assert steers(nodes)
+    if loss == "removal":
+        nodes.forget_node("n2")
+    else:
+        nodes.node("n2", availability=Availability.PAUSE)
+    assert not steers(nodes)
+
+
+@pytest.mark.parametrize("state", [TaskState.COMPLETE, TaskState.SHUTDOWN])
+def test_a_job_has_stalled_ten_seconds_after_its_last_task_ran_elsewhere(nodes, state):
+    other = nodes.assign("job", "n2", is_in_replicated_job=True)
+    lack_for_job(nodes)
+    nodes.report(other, state)
+    nodes.run(9)
+    nodes.node("n4")  # each new node causes a check
+    assert steers(nodes) is (state is TaskState.COMPLETE)  # a task that never ran is no proof
+    nodes.run(1)
+    nodes.node("n5")
+    assert not steers(nodes)
+
+
+def test_a_record_that_steers_a_job_expires_on_time_between_two_checks(nodes):
+    nodes.start("job", "n2", is_in_replicated_job=True)
+    lack_for_job(nodes)
+    nodes.run(5)
+    nodes.node("n4")  # a new node causes a check, and shifts the later ones
+    nodes.run(294)
+    assert steers(nodes)
+    nodes.run(2)
+    assert not nodes.records()
 
 
 def job_with(**restart):

@@ -53,6 +53,22 @@ def test_service_larger_than_one_turn_gets_all_its_tasks() -> None:
     assert slots(world, service_id) == list(range(1, 31))
 
 
+def test_a_service_may_be_deleted_together_with_a_task_that_has_ended() -> None:
+    world = ReconcilerHarness()
+    service_id = world.create(make_spec(replicas=1))
+    world.run(2)
+    world.report(failed := world.live(service_id)[0], TaskState.FAILED)
+    world.run(10)
+
+    def delete(tx) -> None:
+        tx.delete("task", failed.id, WHY)
+        tx.delete("service", service_id, WHY)
+
+    world.turn(delete)
+    world.run(5)
+    assert world.tasks(service_id) == []
+
+
 def test_removed_service_leaves_nothing() -> None:
     world = ReconcilerHarness()
     service_id = world.create(make_spec(replicas=3))

@@ -210,6 +210,28 @@ async def test_a_block_is_cancelled_when_its_watch_ends(monkeypatch):
         pass
 
 
+async def test_a_block_whose_lease_is_lost_does_not_wait_for_a_removal():
+    async with one_node() as (_, _, members):
+        began = trio.current_time()
+        with pytest.raises(LeaseLost):
+            async with members.hold("me", Member()) as me:
+                me._claim._session.lease._announce_loss()
+                with trio.CancelScope(shield=True):  # the session ends before the block
+                    await trio.sleep(0.1)
+        assert trio.current_time() - began < 1
+
+
+async def test_a_hold_raises_the_error_that_ended_its_watch_while_it_was_queued(monkeypatch):
+    denial = AsyncMock(side_effect=PermissionDenied("no watch"))
+    intercept(monkeypatch, ObjectUpdates, "take", None, delayed(denial))
+    async with one_node() as (_, cluster, members), trio.open_nursery() as nursery:
+        await (queue := cluster.lock("hold/Member/me")).start()
+        nursery.start_soon(delayed(delayed(lambda send: send())), queue.aclose)
+        with pytest.raises(PermissionDenied, match="no watch"):
+            async with members.hold("me", Member()):
+                pass
+
+
 def delayed(fault):
     async def call(send):
         await trio.sleep(0.2)

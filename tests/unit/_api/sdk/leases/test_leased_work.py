@@ -181,6 +181,26 @@ async def test_a_process_that_leaves_after_a_failure_signs_off(step, errors, mon
     assert [bool(error) for _, _, error in releases] == errors
 
 
+async def test_a_failing_singleton_that_has_left_is_no_problem_of_the_swarm(monkeypatch):
+    async def slowly(send):
+        await trio.sleep(0.01)
+        return await send()
+
+    intercept(monkeypatch, Locks, "_acquire", *[slowly] * 20)
+    async with one_node() as (swarm, cluster, _):
+        async with cluster.singleton("job", fail):
+            await swarm.advance(5)
+        await swarm.advance(35)
+        assert not [one for one in (await cluster.health()).problems if "work-" in one.code]
+
+
+async def test_an_unexpected_error_of_a_release_fails_the_block(monkeypatch):
+    intercept(monkeypatch, Locks, "_release", ValueError("unexpected"))
+    with pytest.raises(ValueError, match="unexpected"):
+        async with running(Work(fail)):
+            await trio.sleep(1)
+
+
 async def test_a_singleton_stands_by_and_logs_each_reason_once(monkeypatch, caplog):
     caplog.set_level("INFO", "pyswarm")
     errors = [FailedPrecondition("worker")] * 2 + [
