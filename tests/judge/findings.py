@@ -225,7 +225,9 @@ class Judge:
             later = self.victims[self.victims.index(victim) + 1 :]
             if any(one.service_name == winner and one.node_id == victim.node_id for one in later):
                 return  # the winner got the room, and was then preempted itself
-            is_diverted = self._is_diverted(victim, winner) or self._lost_licence(victim, winner)
+            together = (one for one in self.victims if one.err == victim.err)
+            has_lost_licence = any(self._lost_licence(one, winner) for one in together)
+            is_diverted = has_lost_licence or self._is_diverted(victim, winner)
             kind = "victim-diverted" if is_diverted else "victim"
             self.report(kind, f"{show(victim)} was stopped for {winner}, which does not run")
         elif winner not in self.resized and not need.gpus:  # it may have changed GPUs
