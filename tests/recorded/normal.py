@@ -13,7 +13,10 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-_VERSION = r"[01]\.\d+\.\d+\.dev\d+|20\.10\.24(\+dfsg1)?|2[89]\.\d+\.\d+(\+\w+)?"
+from pyswarm import __version__
+
+_OURS = rf"[01]\.\d+\.\d+\.dev\d+|{re.escape(__version__)}"
+_VERSION = _OURS + r"|20\.10\.24(\+dfsg1)?|2[89]\.\d+\.\d+(\+\w+)?"
 
 _NORMAL: tuple[tuple[re.Pattern[str], str], ...] = tuple(
     (re.compile(pattern), to)
@@ -49,9 +52,12 @@ _MEANT = tuple(
     for pattern, to in (
         (r"Monitoring Period: (5|30)s$", "Monitoring Period: <default>"),
         (r"^(Log|Network|Volume): [a-z, -]+$", r"\1: <plugins>"),
+        (r" \(this node runs processes, not containers: .*\)", ""),
     )
 )
 """Intended differences in all outputs: see :data:`recorded.differences.EVERYWHERE`."""
+
+_OWN_WARNING = re.compile(r"service \S+ (spreading over \S+ has no effect|runs nowhere), because ")
 
 _DEFAULT_MONITORS = (5_000_000_000, 30_000_000_000)
 _ADDRESSES = ("Addr", "Subnet", "Gateway", "IPv4Address", "MacAddress", "VIP", "EndpointIP")
@@ -80,6 +86,7 @@ def normal(text: str, cmd: str = "") -> str:
         shown = [json.dumps(_plain(one), indent=1, sort_keys=True) for one in documents]
         return "\n".join(sorted(shown) if " ls " in cmd else shown)
     lines = [_meant(" ".join(line.split())) for line in _leaf(text).splitlines()]
+    lines = [line for line in lines if not _OWN_WARNING.match(line)]
     if re.search(r"\b(ls|ps|services)\b", cmd):
         lines = [_RANDOM_NAME.sub("<name>", _ROW.sub("<id12>", line)) for line in lines]
     if re.search(r"\b(node ls|service ls|stack rm)\b", cmd):
