@@ -54,6 +54,10 @@ DIFFERENCES: tuple[Difference, ...] = (
         "its start",
         (946, 974),
     ),
+    Difference(
+        "these daemons define the registry's image as a program, and such a name is not pinned",
+        (1128, (1136, 1139), 1148, 1150, (1152, 1155), 1159, 1171, 1181),
+    ),
     Difference("a refused join leaves nothing behind, so there is nothing to leave", (147,)),
     Difference(
         "a role that is changed back in time stays as it was; in Docker that is a race",

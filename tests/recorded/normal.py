@@ -57,7 +57,9 @@ _MEANT = tuple(
 )
 """Intended differences in all outputs: see :data:`recorded.differences.EVERYWHERE`."""
 
-_OWN_WARNING = re.compile(r"service \S+ (spreading over \S+ has no effect|runs nowhere), because ")
+_OWN_WARNING = re.compile(
+    r"service \S+ (spreading over \S+ has no effect|runs nowhere|max_replicas_per_node leaves no)"
+)
 
 _DEFAULT_MONITORS = (5_000_000_000, 30_000_000_000)
 _ADDRESSES = ("Addr", "Subnet", "Gateway", "IPv4Address", "MacAddress", "VIP", "EndpointIP")
