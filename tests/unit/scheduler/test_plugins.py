@@ -48,7 +48,7 @@ def test_services_that_wait_for_room_share_the_answers_of_a_filter_on_labels():
     made = plan(small, large, filters=[cheap])
     named = {one.task.service_name for one in made.pending if "cheap" in one.task.err}
     assert named == {f"s{i}" for i, price in enumerate(prices) if price == "3"}
-    assert len(asked) <= 2 * 2 * 3  # to place and to explain, for two prices on three nodes
+    assert len(asked) < len(large)
 
 
 def test_a_strategy_is_not_asked_once_its_group_has_no_task_left():

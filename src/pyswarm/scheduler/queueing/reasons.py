@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
-from contextlib import nullcontext
-
 from pyswarm.model.replace import replace
-from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, SORTED_PER_UNIT, Steps, finish
+from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, without
@@ -20,17 +17,14 @@ from pyswarm.scheduler.matching.verdicts import (
     first_rejection,
     sentence,
 )
-from pyswarm.scheduler.placing.placement import ASSIGNED, Decision
-from pyswarm.scheduler.placing.preemption import Waiting, first_group
+from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.placing.reserving import Reserving
-from pyswarm.scheduler.tracking.reservations import reservation_for
+from pyswarm.scheduler.queueing.hidden_refusals import HiddenRefusals
+from pyswarm.scheduler.tracking.agenda import Refusals
 from pyswarm.scheduler.tracking.state import ClusterState
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
 MESSAGE_BACKOFF = "waiting after repeated preemptions"
-
-Refusals = dict[tuple[Filter, Shape, Hashable], int]
-"""How many full nodes a filter rejects, by the shape and by what the filters read of a service."""
 
 
 class Reasons:
@@ -40,14 +34,13 @@ class Reasons:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._reserving = reserving
         self.explained: int = 0  # the position in `altered` up to which reasons were written
-        self._gang_refusals: dict[tuple[Filter, str], int] = {}  # valid for one `write`
+        self._hidden = HiddenRefusals(state, self.without_own_room)
 
     def write(self, decisions: list[Decision], limit: int) -> Steps[None]:
         """Write the reasons of pending tasks, where they have changed."""
         state, agenda = self._state, self._agenda
         freed_end = state.freed.end
-        self._gang_refusals.clear()
-        shared: Refusals = {}
+        self._hidden.forget_gangs()
         owners = yield from self._owners_on_changed_nodes()
         for shape, pending in agenda.pending.items():
             verdicts = pending.verdicts
@@ -65,11 +58,13 @@ class Reasons:
             if not groups:
                 continue
             pending.stale = False
+            if len(pending.refusals) > 2 * len(state.filters) * len(pending.groups):
+                pending.refusals.clear()  # most of them are about groups that no longer wait
             common = ""  # shared by the groups whose reason depends only on the shape
             for group in groups.values():
                 yield GROUP_WORK
                 if state.filters or not self._reserving.is_plain(group):
-                    text = yield from self.text_for(group, verdicts, shared)
+                    text = yield from self.text_for(group, verdicts, pending.refusals)
                 else:
                     text = common = common or finish(self.text_for(group, verdicts))
                 if text == group.text:
@@ -85,7 +80,7 @@ class Reasons:
                         break
                     new = group.tasks[task.id] = replace(task, err=text, status_at=state.now)
                     decisions.append(Decision(task, new))
-        self._gang_refusals.clear()
+        self._hidden.forget_gangs()
 
     def _owners_on_changed_nodes(self) -> Steps[dict[Shape, dict[GroupKey, TaskGroup]]]:
         """Return the pending groups with room set aside on a changed node. A reason leaves that
@@ -119,70 +114,8 @@ class Reasons:
             for info in filter(None, map(state.by_id.get, node_ids))
         }
 
-    def _hidden_refusals(
-        self, plugin: Filter, group: TaskGroup, is_full: bool, shared: Refusals | None
-    ) -> Steps[int]:
-        """Return the number of nodes that a custom filter rejects, if it alone would keep a group
-        waiting. The counts by first filter miss that if the nodes are also full, or if the filter
-        accepts only a part of a gang. ``is_full`` says that no node has room for the group."""
-        state = self._state
-        if shared is not None and is_full and not state.fit.filters_read_tasks:
-            reads = self._plugins.filter_reads
-            if (count := shared.get((plugin, group.shape, reads.key(group)))) is None:
-                count = yield from self._try_in_turn(plugin, [(group, group.task)], is_full)
-                # The key is computed again, because the filter may have read more of the service.
-                shared[plugin, group.shape, reads.key(group)] = count
-            return count
-        if not (group.policy.is_gang and state.fit.filters_read_tasks):
-            return (yield from self._try_in_turn(plugin, [(group, group.task)], is_full))
-        key = (plugin, group.service_id)
-        if (count := self._gang_refusals.get(key)) is None:
-            groups = state.waiting.groups_of(group.service_id)
-            members = [(one, task) for one in groups for task in one.in_order().values()]
-            count = yield from self._try_in_turn(plugin, members, is_full=False)
-            self._gang_refusals[key] = count
-        return count
-
-    def _try_in_turn(self, plugin: Filter, waiting: Waiting, is_full: bool) -> Steps[int]:
-        """Put each task on the first node that a filter accepts. If no node has room, assume that
-        all have. Return how many nodes the first task without a node has tried, or else 0."""
-        state, trials = self._state, dict[int, NodeInfo]()
-        for group, _ in waiting:
-            trials |= self.without_own_room(group)
-        counts = dict(state.counts_of(first_group(waiting).service_id))
-        without_room = {first_group(waiting).shape: None} if is_full else {}
-
-        def future(info: NodeInfo) -> NodeInfo:
-            return trials.get(info.index, info)
-
-        with state.cluster._assuming(future) if len(waiting) > 1 else nullcontext():
-            for group, task in waiting:
-                shape, tried = group.shape, 0
-                nodes: Iterable[NodeInfo] = filter(shape.admits, map(future, state.by_id.values()))
-                if shape not in without_room:
-                    admitted = list(nodes)
-                    if not (nodes := list(filter(shape.fits, admitted))):
-                        nodes, without_room[shape] = admitted, None
-                    yield len(state.by_id) // SORTED_PER_UNIT
-                for tried, info in enumerate(nodes, 1):  # noqa: B007
-                    yield FILTER_WORK
-                    actual, group.counts = group.counts, counts
-                    is_accepted = plugin.check(info, group)
-                    group.counts = actual
-                    if is_accepted:
-                        break
-                else:
-                    return tried
-                trial = trials[info.index] = without(info, lambda holder: False)
-                units = reservation_for(task, trial).assigned_generic
-                trial.add(replace(task, node_id=info.id, state=ASSIGNED, assigned_generic=units))
-                counts[info.index] = counts.get(info.index, 0) + 1
-                if len(waiting) > 1:
-                    state.cluster._forget()
-        return 0
-
     def text_for(
-        self, group: TaskGroup, verdicts: Verdicts, shared: Refusals | None = None
+        self, group: TaskGroup, verdicts: Verdicts, known: Refusals | None = None
     ) -> Steps[str]:
         state = self._state
         if self._agenda.is_postponed(group):
@@ -206,9 +139,7 @@ class Reasons:
                 yield FILTER_WORK
             for plugin in self._plugins.filters:
                 if not counts[plugin]:
-                    counts[plugin] = yield from self._hidden_refusals(
-                        plugin, group, is_full, shared
-                    )
+                    counts[plugin] = yield from self._hidden.count(plugin, group, is_full, known)
             numbers = list(counts.items())
             labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
             numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Hashable, Iterable, Sized
+from collections.abc import Callable, Collection, Hashable, Iterable, Sized
 from copy import copy
 from enum import IntEnum
 from functools import partial
@@ -153,6 +153,33 @@ class _Proxy:
         return repr(self._target)
 
 
+class _NodeWatcher:
+    """Asks a filter, and records which attributes of the node it reads."""
+
+    def __init__(self, plugin: Filter) -> None:
+        self.name, self._plugin = plugin.name, plugin
+        self.read: dict[str, None] = {}
+
+    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
+        return self._plugin.check(cast("NodeInfo", _WatchedNode(node, self._note)), group)
+
+    def _note(self, name: str, value: object) -> object:
+        self.read[name] = None
+        return value
+
+
+class _WatchedNode(_Proxy):
+    """A proxy that also reports its use as a key or with ``==``. Nothing can observe ``is``."""
+
+    __slots__ = ()
+
+    def __eq__(self, other: object) -> bool:
+        return self._on_read("id", self._target) == other
+
+    def __hash__(self) -> int:
+        return hash(self._on_read("id", self._target))
+
+
 class GuardedFilter:
     """A custom filter whose reads are recorded and whose methods never raise."""
 
@@ -166,6 +193,13 @@ class GuardedFilter:
         except Exception as error:
             self._keep(error)
             return False
+
+    def reads_to_reject(self, node: NodeInfo, group: TaskGroup) -> Collection[str] | None:
+        """Return the attributes of a node that the filter reads to reject it, or None if it does
+        not. It then rejects every node that has the same values."""
+        watcher, errors = _NodeWatcher(self._plugin), PluginErrors()  # the proxy may cause errors
+        is_accepted = GuardedFilter(cast("Filter", watcher), self._reads, errors).check(node, group)
+        return None if is_accepted or errors else watcher.read
 
     def _keep(self, error: Exception) -> None:
         self._errors.setdefault(("filter", self.name, type(error)), error)
@@ -276,7 +310,7 @@ class Plugins:
         self.filter_reads: Reads = Reads()
         self.strategy_reads: Reads = Reads()
         self.errors: PluginErrors = {}
-        self.filters: tuple[Filter, ...] = tuple(
+        self.filters: tuple[GuardedFilter, ...] = tuple(
             GuardedFilter(plugin, self.filter_reads, self.errors) for plugin in filters
         )
         self.strategy: CheckedStrategy = (

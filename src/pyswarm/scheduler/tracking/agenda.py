@@ -7,7 +7,7 @@ tasks in the order of the queue.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from math import inf
 
 import attrs
@@ -18,17 +18,31 @@ from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import Verdicts
 
 
+@attrs.frozen
+class Refusal:
+    """Whether a custom filter rejects every full node that could take a task once it has room."""
+
+    nodes: int  # their number, or 0 if the filter accepts one
+    accepted: str  # the id of that node
+    freed: int  # the ends of the change logs when the filter was asked
+    altered: int
+
+
+Refusals = dict[Hashable, Refusal]
+
+
 class PendingShape:
     """A shape for which no node was found: its verdicts, and the waiting groups that have this
     shape."""
 
-    __slots__ = ("verdicts", "groups", "stale", "freed")
+    __slots__ = ("verdicts", "groups", "stale", "freed", "refusals")
 
     def __init__(self, shape: Shape) -> None:
         self.verdicts: Verdicts = Verdicts(shape)
         self.stale: bool = True  # whether a reason may have to be written again
         self.freed: int = 0  # the position in the change log `freed`, for custom filters
         self.groups: dict[GroupKey, TaskGroup] = {}
+        self.refusals: Refusals = {}
 
 
 @attrs.define(eq=False, repr=False)
