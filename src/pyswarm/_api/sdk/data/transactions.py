@@ -22,6 +22,7 @@ from pyswarm._api.sdk.object_requests import check_not_worker, has_format, regis
 from pyswarm._api.sdk.operations import ApiObject, writes
 from pyswarm._api.sdk.options import NetworkOptions
 from pyswarm._api.sdk.sources import Source, read_payload, resolved_in_caller
+from pyswarm._api.sdk.workloads.mistakes import log_resumption
 from pyswarm._api.sdk.workloads.networks import NetworkHandle, network_spec
 from pyswarm._api.sdk.workloads.payloads import ConfigHandle, Configs, SecretHandle, Secrets
 from pyswarm._api.sdk.workloads.pinning import pin_image
@@ -281,10 +282,14 @@ class TransactionRequests(ApiObject, target="transactions"):
                 await self._store_backend.request(
                     requests.Together(tuple(steps), expect=tuple(expected))
                 )
-                return
+                break
             except OutOfSequence as conflict:
                 if not tries_left or conflict.details.get("kind") != "service":
                     raise
+        for write, step in zip(changes, steps, strict=True):
+            match write:
+                case "update" | "continue", "service", seen, Mapping() as keywords:
+                    log_resumption(seen.spec, step.spec, keywords)
 
     async def _step(self, write: Write, expected: list[tuple[str, str, int]]) -> Any:
         backend = self._store_backend

@@ -643,6 +643,17 @@ async def test_scaling_logs_that_it_starts_a_job_that_may_have_been_suspended(
 
 
 @pytest.mark.parametrize(
+    ("changes", "is_logged"), [({}, True), ({"rerun": False}, True), ({"max_concurrent": 3}, False)]
+)
+async def test_a_transaction_logs_that_it_starts_such_a_job(changes, is_logged, caplog):
+    async with job_swarm() as jobs:
+        job = await jobs.submit(mode=ReplicatedJob(0, 0))
+        async with jobs.cluster.transaction() as tx:
+            tx.services.update(job, replicas=3, **changes)
+    assert caplog.text.count("to keep it suspended") == is_logged
+
+
+@pytest.mark.parametrize(
     ("options", "changes"),
     [
         ({"replicas": 0, "max_concurrent": 0}, []),
