@@ -81,10 +81,12 @@ async def test_work_avoids_a_bad_node_which_is_blamed_only_for_its_own_faults(lo
     assert reason == OWN_FAULT or "node-sick" not in problems
 
 
+def without_image_on_bad_node(program, name):
+    return CallableExecutor({} if name == BAD else {"work": program}, own_thread=False, cpus=2)
+
+
 async def test_a_wait_outlasts_a_queue_that_avoids_a_node():
-    def executor(name):
-        images = {} if name == BAD else {"work": work}
-        return CallableExecutor(images, own_thread=False, cpus=2)
+    executor = partial(without_image_on_bad_node, work)
 
     options = {"mode": "replicated-job", "reserve_cpu": 1}
     async with LocalSwarm(1, 2, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
@@ -162,9 +164,7 @@ async def test_a_queue_avoids_a_node_for_as_long_as_its_slow_tasks_run_elsewhere
     async def slow(task):
         await trio.sleep(100)
 
-    def executor(name):
-        images = {} if name == BAD else {"work": slow}
-        return CallableExecutor(images, own_thread=False, cpus=2)
+    executor = partial(without_image_on_bad_node, slow)
 
     options = {"mode": "replicated-job", "reserve_cpu": 1}
     async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
@@ -195,3 +195,19 @@ async def test_a_queue_that_could_lose_work_waits_until_the_node_is_made_active_
         await node.update(availability="active")
         assert isinstance(await queue.wait_converged(timeout=60), Failed)
         assert await count_failures() == failures
+
+
+@pytest.mark.parametrize(("condition", "warnings"), [("none", 1), ("on-failure", 0)])
+async def test_the_leader_warns_once_of_a_queue_that_will_not_return_by_itself(
+    condition, warnings, caplog
+):
+    executor = partial(without_mount_on, {BAD})
+
+    options = {"mode": "replicated-job", "restart_condition": condition, "reserve_cpu": 1}
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        await swarm[BAD].services.create("job", image="work", replicas=PIECES, **options)
+        await trio.sleep(10)
+        await (await swarm[BAD].nodes.get(BAD)).update(labels={"disk": "new"})
+        await trio.sleep(10)
+    reason = f"job job avoids node {BAD} for up to five minutes, because its tasks do not start"
+    assert caplog.text.count(f"{reason} there: no such directory") == warnings

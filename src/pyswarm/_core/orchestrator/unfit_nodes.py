@@ -8,7 +8,9 @@ with a constraint against that node, for as long as the node's records of them l
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 
+from pyswarm._core.orchestrator.failed_starts import may_be_lost
 from pyswarm._core.store import Reader
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
@@ -50,6 +52,25 @@ def avoids_a_node(view: Reader, task: Task) -> bool:
     """Return whether a waiting task is kept off a node. That ends by itself within minutes."""
     key = task.service_id, task.spec_version
     return task.is_in_replicated_job and any(key in _rejected_specs(node) for node in view.nodes())
+
+
+def avoidance_warnings(view: Reader, old: Node | None, new: Node) -> Iterator[str]:
+    """Describe each job that has begun to avoid a node, since it may now wait beside free room.
+
+    A job with unlimited attempts is left out, because it returns by itself once it stalls.
+    """
+    before = _rejected_specs(old)
+    for job_id, version in _rejected_specs(new):
+        if (job_id, version) in before or (job := view.service(job_id)) is None:
+            continue
+        if any(map(may_be_lost, view.tasks_of_service(job_id))):
+            program = f"{NEEDS}{job_id} {version}"
+            errors = [record.error for record in new.failed_starts if record.program == program]
+            yield (
+                f"job {job.spec.name} avoids node {new.hostname} for up to five minutes, because "
+                f"its tasks do not start there: {errors[-1]}; after a repair, pause the node and "
+                "make it active again"
+            )
 
 
 def _rejected_specs(node: Node | None) -> list[SpecKey]:
