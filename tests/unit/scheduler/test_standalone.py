@@ -8,6 +8,7 @@ from pyswarm import InvalidArgument, service_spec
 from pyswarm.model import replace
 from pyswarm.model.objects import FailedStart, KeptRoom
 from pyswarm.scheduler import Scheduler, explain, pending_task, ready_node
+from pyswarm.scheduler.tracking.reservations import room_of
 from support.replicated_scheduler import ReplicatedScheduler
 
 
@@ -402,3 +403,20 @@ def test_a_job_that_passes_over_a_sick_node_reserves_a_healthy_one(priority):
     assert placed(scheduler, 3) == ["first.1"]
     scheduler.remove_task("first.1")
     assert placed(scheduler, 4) == ["large.1"]
+
+
+def test_slots_that_lose_their_kept_room_stay_within_the_limit_of_decisions():
+    scheduler = Scheduler()
+    scheduler.upsert_node(node := ready_node("a", cpus=3))
+    scheduler.upsert_service(spec := service_spec("web", image="work", reserve_cpu=1))
+    for slot in (1, 2, 3):
+        scheduler.upsert_task(pending_task(spec, slot))
+    for _, old in scheduler.schedule(0):
+        new = pending_task(spec, old.slot, id=f"{old.id}-next", now=1)
+        scheduler.upsert_task(replace(new, kept_room=room_of(old)))
+        scheduler.remove_task(old.id)
+    scheduler.remove_node(node.id)
+    scheduler.upsert_node(ready_node("b", cpus=3))
+    calls = [scheduler.schedule(1, limit=1) for _ in range(10)]
+    assert max(map(len, calls)) == 1
+    assert sum(one.placed for call in calls for one in call) == 3

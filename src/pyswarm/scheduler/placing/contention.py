@@ -137,7 +137,7 @@ class Contention:
                 tasks,
             )
         yield from self._placement.place(
-            group, list(islice(tasks, limit - len(decisions))), decisions
+            group, list(islice(tasks, max(0, limit - len(decisions)))), decisions
         )
 
     def serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> Steps[None]:

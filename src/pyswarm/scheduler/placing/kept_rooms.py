@@ -24,7 +24,7 @@ from pyswarm.scheduler.matching.reservation import (
 )
 from pyswarm.scheduler.matching.shape import FITS, Needs, Shape, generic_needs, needs_of
 from pyswarm.scheduler.placing.answers import SharedAnswers
-from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, Decision, GroupPlacement
+from pyswarm.scheduler.placing.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.placing.preemption import Preemption
 from pyswarm.scheduler.placing.rewrites import Rewrites
 from pyswarm.scheduler.tracking.reservations import room_of
@@ -48,15 +48,18 @@ class KeptRooms:
         self, group: TaskGroup, decisions: list[Decision], limit: int
     ) -> Steps[None]:
         """Place the tasks of a group whose predecessors have ended."""
-        keepers = yield from self.keepers(group, decisions)
+        keepers = yield from self.keepers(group, decisions, limit)
         lifted = (task for task in keepers if self._state.reservations.lift_kept(task.id))
-        if returning := list(islice(lifted, limit - len(decisions))):
+        if returning := list(islice(lifted, max(0, limit - len(decisions)))):
             yield from self._placement.place(group, returning, decisions)
             self.place_on_kept_nodes(group, returning, decisions)
             self.restore(returning, decisions)
 
-    def keepers(self, group: TaskGroup, decisions: list[Decision]) -> Steps[list[Task]]:
-        """Return the tasks of a group that keep room. Room that a task cannot use is released."""
+    def keepers(
+        self, group: TaskGroup, decisions: list[Decision], limit: int = NO_LIMIT
+    ) -> Steps[list[Task]]:
+        """Return the tasks of a group that keep room. Room that a task cannot use is released, up
+        to ``limit`` decisions."""
         kept = self._state.reservations.kept
         tasks = [task for task in group.in_order().values() if task.id in kept]
         leaving = (yield from self._leaving_sick_nodes(group, tasks)) if self._state.sick else ()
@@ -64,7 +67,7 @@ class KeptRooms:
         for task in tasks:
             if task.id not in leaving and (yield from self.may_keep(group, task)):
                 keepers.append(task)
-            else:
+            elif len(decisions) < limit:
                 self.give_up(task, decisions)
         return keepers
 
