@@ -112,11 +112,15 @@ def test_a_reason_counts_only_the_nodes_that_could_take_the_task(rule):
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_an_arriving_service_causes_no_questions_about_those_that_wait(rule):
+@pytest.mark.parametrize("options", [{}, {"replicas": 2, "gang": True}])
+def test_an_arriving_service_causes_no_questions_about_those_that_wait(rule, options):
     swarm = FullSwarm(rule)
+    swarm.add("first", **options)
+    swarm.add("second", **options)
+    questions = swarm.questions
     for number in range(20):
-        swarm.add(f"late{number}")
-    assert swarm.questions < 2 * NODES
+        swarm.add(f"late{number}", **options)
+    assert swarm.questions <= questions
     assert all(swarm.is_named(f"late{number}") for number in range(20))
 
 
@@ -158,3 +162,29 @@ def test_a_filter_that_fails_on_a_proxy_is_still_asked_about_every_node():
     swarm.add("first")  # until a filter has read the cluster, it always gets proxies
     swarm.add("late")
     assert "limit" not in swarm.reasons["late"]
+
+
+def test_a_loaded_scheduler_decides_as_the_original_after_a_waiting_service_has_grown():
+    def limit(node, group):
+        return group.service_name == "fill" or not group.cluster.tasks_of("fill")
+
+    def add(scheduler, name, *slots):
+        scheduler.upsert_service(spec := service(name, reserve_cpu=1, replicas=2))
+        for slot in slots:
+            scheduler.upsert_task(pending_task(spec, slot))
+        scheduler.schedule(0)
+        scheduler.schedule(0)
+
+    def continued(scheduler):
+        add(scheduler, "x", 2)
+        scheduler.remove_node(nodes[0].id)
+        return scheduler.schedule(1)
+
+    original, nodes = Scheduler(filters=[limit]), [node("a", cpus=1), node("b", cpus=1)]
+    for one in nodes:
+        original.upsert_node(one)
+    add(original, "fill", 1, 2)
+    add(original, "x", 1)
+    add(original, "y", 1)
+    loaded = Scheduler.load(original.dump(), filters=[limit])
+    assert continued(loaded) == continued(original) != []

@@ -7,7 +7,7 @@ few nodes as an exact result allows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import nullcontext
 from itertools import chain
 
@@ -15,6 +15,7 @@ from pyswarm.model.replace import replace
 from pyswarm.scheduler.base.steps import FILTER_WORK, SORTED_PER_UNIT, Steps
 from pyswarm.scheduler.matching.group import TaskGroup
 from pyswarm.scheduler.matching.node import NodeInfo, without
+from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.placing.placement import ASSIGNED
 from pyswarm.scheduler.placing.preemption import Waiting, first_group
 from pyswarm.scheduler.ranking.plugins import GuardedFilter, Scope
@@ -47,9 +48,7 @@ class HiddenRefusals:
         if reads_tasks and group.policy.is_gang:
             key = (plugin, group.service_id)
             if key not in self._of_gangs:
-                groups = self._state.waiting.groups_of(group.service_id)
-                members = [(one, task) for one in groups for task in one.in_order().values()]
-                self._of_gangs[key] = yield from self._try_in_turn(plugin, members, is_full=False)
+                self._of_gangs[key] = yield from self._count_for_gang(plugin, group, known)
             return self._of_gangs[key]
         if known is None or not is_full or (reads_tasks and self._without_own_room(group)):
             return (yield from self._try_in_turn(plugin, [(group, group.task)], is_full))
@@ -57,11 +56,25 @@ class HiddenRefusals:
         known[self._key(plugin, group)] = refusal  # the filter may have read more by now
         return refusal.nodes
 
+    def _count_for_gang(
+        self, plugin: GuardedFilter, group: TaskGroup, known: Refusals | None
+    ) -> Steps[int]:
+        state, known = self._state, {} if known is None else known
+        groups = state.waiting.groups_of(group.service_id)
+        members = [(one, task) for one in groups for task in one.in_order().values()]
+        key = plugin, *((one, task.id, one.service_labels) for one, task in members)
+        ends = state.freed.end, state.altered.end
+        if (last := known.get(key)) is None or (last.freed, last.altered) != ends:
+            count = yield from self._try_in_turn(plugin, members, is_full=False)
+            last = known[key] = Refusal(count, "", *ends)
+        return last.nodes
+
     def _key(self, plugin: GuardedFilter, group: TaskGroup) -> Hashable:
-        """Return a value that is equal for the groups that get the same answers."""
+        """Return a value that is equal for the groups that get the same answers. A group that has
+        grown is asked about again, since that question may have it split."""
         if self._reads.scope is Scope.NODE:
             return plugin, self._reads.key(group)
-        return plugin, group, group.task.id, group.service_labels
+        return plugin, group, group.task.id, len(group.tasks), group.service_labels
 
     def _catch_up(
         self, plugin: GuardedFilter, group: TaskGroup, last: Refusal | None
@@ -98,21 +111,26 @@ class HiddenRefusals:
         def future(info: NodeInfo) -> NodeInfo:
             return trials.get(info.index, info)
 
+        def admitted(shape: Shape) -> Iterator[NodeInfo]:
+            return filter(shape.admits, map(future, state.by_id.values()))
+
+        def candidates(shape: Shape) -> Iterator[NodeInfo]:
+            return admitted(shape) if shape in without_room else filter(shape.fits, admitted(shape))
+
         with state.cluster._assuming(future) if len(waiting) > 1 else nullcontext():
             for group, task in waiting:
                 shape = group.shape
-                nodes = list(filter(shape.admits, map(future, state.by_id.values())))
-                yield len(state.by_id) // SORTED_PER_UNIT
                 if shape not in without_room:
-                    if with_room := list(filter(shape.fits, nodes)):
-                        nodes = with_room
-                    else:
+                    if not any(map(shape.fits, admitted(shape))):
                         without_room[shape] = None
+                    yield len(state.by_id) // SORTED_PER_UNIT
+                nodes = candidates(shape)
                 # Unless the view assumes them all, it shows a copy only in the question about it.
                 is_one_view = len(waiting) > 1 or not trials
                 info = yield from self._first_accepted(plugin, group, nodes, counts, is_one_view)
                 if info is None:
-                    return len(nodes)
+                    yield len(state.by_id) // SORTED_PER_UNIT
+                    return sum(1 for _ in candidates(shape))
                 trial = trials[info.index] = without(info, lambda holder: False)
                 units = reservation_for(task, trial).assigned_generic
                 trial.add(replace(task, node_id=info.id, state=ASSIGNED, assigned_generic=units))

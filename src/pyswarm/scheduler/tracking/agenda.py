@@ -20,10 +20,10 @@ from pyswarm.scheduler.matching.verdicts import Verdicts
 
 @attrs.frozen
 class Refusal:
-    """Whether a custom filter rejects every full node that could take a task once it has room."""
+    """Whether a custom filter would keep a group waiting even if the nodes had room."""
 
-    nodes: int  # their number, or 0 if the filter accepts one
-    accepted: str  # the id of that node
+    nodes: int  # the number of nodes that it rejects if so, and else 0
+    accepted: str  # the id of a node that it accepts, except for a gang
     freed: int  # the ends of the change logs when the filter was asked
     altered: int
 
