@@ -211,3 +211,17 @@ async def test_the_leader_warns_once_of_a_queue_that_will_not_return_by_itself(
         await trio.sleep(10)
     reason = f"job job avoids node {BAD} for up to five minutes, because its tasks do not start"
     assert caplog.text.count(f"{reason} there: no such directory") == warnings
+
+
+async def test_several_queues_avoid_one_node_at_the_same_time():
+    executor = partial(without_mount_on, {BAD})
+
+    options = {"mode": "replicated-job", "restart_condition": "none", "max_concurrent": 3}
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
+        create = partial(swarm[BAD].services.create, image="work", replicas=12, **options)
+        queues = [await create(f"job{number}") for number in range(6)]
+        for queue in queues:
+            await queue.wait_converged(timeout=60)
+        await trio.sleep(20)
+        failures = [sum(bool(task.err) for task in await queue.tasks()) for queue in queues]
+    assert max(failures) <= 4, failures

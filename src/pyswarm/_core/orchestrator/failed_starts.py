@@ -51,6 +51,7 @@ from pyswarm.scheduler.matching.node import is_up
 from pyswarm.scheduler.ranking.failures import FAILURE_SECONDS
 
 RECORDS_MAX, ERROR_CHARACTERS_MAX = 5, 200  # each change of a node is written to the log
+JOB_RECORDS_MAX = 20  # in addition; a job needs two records to avoid the node
 EXCUSED_MAX = 50
 RECENT_S = 60.0  # an older start elsewhere proves nothing, since a shared cause may be newer
 STALL_S = 10.0  # a job has stalled if none of its tasks has run on another node for this long
@@ -230,9 +231,11 @@ def is_suspect(view: Reader, task: Task, failed: int) -> bool:
 
 
 def _most_important(records: list[FailedStart], count: int = RECORDS_MAX) -> list[FailedStart]:
-    """Return the newest records, and prefer those that blame the node, or still may."""
-    records.sort(key=lambda one: (one.starts_elsewhere, not one.program.startswith(NEEDS)))
-    return records[-count:]
+    """Return the newest records, and prefer those that blame the node, or still may. Those that
+    steer a job are counted apart, or a few jobs would take turns at losing work on the node."""
+    others = [one for one in records if not _steers_a_job(one)]
+    others.sort(key=lambda one: (one.starts_elsewhere, not one.program.startswith(NEEDS)))
+    return [*filter(_steers_a_job, records)][-JOB_RECORDS_MAX:] + others[-count:]
 
 
 def _has_lost_proof(tx: Transaction, node: Node, record: FailedStart) -> bool:
