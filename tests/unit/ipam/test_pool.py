@@ -209,6 +209,47 @@ def test_rollback_leaves_nothing_behind() -> None:
     assert len(journal) == 0
 
 
+def test_a_rollback_without_changes_does_nothing() -> None:
+    pool = AddressPool(journal=(journal := Journal()))
+    journal.checkpoint()
+    pool.allocate()
+    journal.rollback(journal.checkpoint())
+    assert pool.allocate() == "10.0.1.0/24"
+
+
+def test_only_a_rollback_to_a_closed_checkpoint_gets_a_warning(caplog) -> None:
+    pool = AddressPool(journal=(journal := Journal()))
+    outer = journal.checkpoint()
+    pool.allocate()
+    inner = journal.checkpoint()
+    for mark in (inner, inner, outer, outer):
+        pool.allocate()
+        journal.rollback(mark)
+    assert not caplog.records
+    take(pool, 3)
+    journal.rollback(inner)
+    assert "closed checkpoint" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("avoided", "expected"),
+    [
+        ([], "10.1.0.0/24"),
+        (["10.1.1.0/24"], "10.1.0.0/24"),
+        (["10.1.0.0/24"], "10.1.3.0/24"),
+        (["10.1.0.0/25", "10.1.3.0/24"], "10.1.2.0/24"),
+        (["10.0.0.0/8"], "10.1.0.0/24"),
+    ],
+)
+def test_the_highest_subnet_is_preferred_if_the_lowest_is_to_be_avoided(avoided, expected) -> None:
+    assert AddressPool(["10.1.0.0/22"]).allocate_outside(avoided) == expected
+
+
+def test_the_subnet_after_an_avoided_one_is_not_avoided() -> None:
+    pool = AddressPool(["10.1.0.0/22"])
+    assert pool.allocate_outside([pool.allocate()]) == "10.1.1.0/24"
+
+
 @pytest.mark.long
 def test_default_pool_can_be_fully_allocated_and_released() -> None:
     pool = AddressPool()

@@ -3,8 +3,8 @@
 import msgpack
 import pytest
 
-from pyswarm.errors import InvalidArgument
-from pyswarm.raft import AddMember, Configuration, RaftConfig, Replica, Rng, UpdateMember
+from pyswarm.errors import ContractViolation, InvalidArgument
+from pyswarm.raft import AddMember, Configuration, Member, RaftConfig, Replica, Rng, UpdateMember
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.raft.configuration import CONTEXT_BYTES_MAX, decode_configuration
 from support.lone_replica import follower, leader
@@ -58,3 +58,9 @@ def test_a_long_context_is_refused_before_it_enters_the_log(change):
 def test_a_malformed_configuration_is_refused(form):
     with pytest.raises(InvalidArgument):
         decode_configuration(msgpack.packb(form))
+
+
+@pytest.mark.parametrize("ids", [(1, 1, 2), (2, 1)])
+def test_a_configuration_refuses_members_that_are_repeated_or_out_of_order(ids):
+    with pytest.raises(ContractViolation, match="distinct and in order"):
+        Configuration(tuple(map(Member, ids)), 3)

@@ -193,3 +193,11 @@ def test_a_follower_commits_early_only_what_both_disks_have_in_this_term(message
     member = follower("13")
     member.receive(*messages)
     assert member.commit_index == member.applied_index == commit
+
+
+@pytest.mark.parametrize(("commit", "is_kept"), [(2, True), (3, False), (4, False)])
+def test_a_partial_snapshot_is_discarded_once_entries_make_it_unnecessary(commit, is_kept):
+    member = follower()
+    member.receive(chunk(0, b"ab", index=3), append(1, 1, "555", commit))
+    assert member.commit_index == commit
+    assert (member._s.receiver is not None) == is_kept

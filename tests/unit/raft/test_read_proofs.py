@@ -4,7 +4,8 @@ import pytest
 
 from pyswarm.raft import RaftConfig, RemoveMember
 from pyswarm.raft.message import AppendReply, Heartbeat, HeartbeatReply, ReadReply, ReadRequest
-from support.lone_replica import FIVE, HEARTBEAT, TERM, append, by, follower, group, leader
+from pyswarm.raft.reads import ROUNDS_OPEN_MAX
+from support.lone_replica import FIVE, HEARTBEAT, TERM, append, by, follower, group, leader, only
 
 LEASE = RaftConfig(id=1).lease_ticks
 
@@ -182,3 +183,11 @@ def test_neither_a_lease_nor_a_transfer_carries_over_to_the_next_term():
     assert member.transferee is None and not has_lease(member)
     member.receive(answer(2, 1, TERM + 1))
     assert has_lease(member)
+
+
+def test_a_leader_remembers_only_its_latest_unanswered_rounds():
+    member = leader(election_timeout_ticks=2 * ROUNDS_OPEN_MAX * HEARTBEAT)
+    sent = member.wait((ROUNDS_OPEN_MAX + 5) * HEARTBEAT)
+    rounds = [one.round for one in only(Heartbeat, sent, 2)]
+    assert len(rounds) > ROUNDS_OPEN_MAX
+    assert list(member._s.round_ticks) == rounds[-ROUNDS_OPEN_MAX:]

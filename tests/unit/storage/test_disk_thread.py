@@ -1,13 +1,16 @@
 """The disk's thread groups writes, keeps jobs in order, and answers every request."""
 
+import asyncio
+import os
 import threading
+from unittest.mock import Mock
 
 import pytest
 import trio
-from storage_helpers import Answers, blocked
+from storage_helpers import IDENTITY, Answers, Log, batch, blocked
 
 from pyswarm.errors import Cancelled
-from pyswarm.storage import DiskThread, writer
+from pyswarm.storage import DiskThread, FileStorage, writer
 from pyswarm.storage.writer import until_done
 
 pytestmark = pytest.mark.usefixtures("closes_its_files")
@@ -128,3 +131,55 @@ async def test_a_given_way_to_deliver_answers_also_applies_inside_a_loop(disk):
     disk.run(lambda: None, answers := Answers())
     disk.close()
     assert answers.errors == [None]
+
+
+def test_an_asyncio_task_gets_its_answer_in_its_own_loop():
+    async def main():
+        answers, disk = [], DiskThread()
+        disk.run(lambda: None, answers.append)
+        disk.close()
+        assert answers == []
+        await asyncio.sleep(0)
+        assert answers == [None]
+
+    asyncio.run(main())
+
+
+def test_writes_on_the_loop_leave_no_file_open(disk):
+    recorder, before = Recorder(), len(os.listdir("/dev/fd"))
+    for item in "abc":
+        disk.estimate = writer.SyncEstimate()
+        disk.estimate.expected = 0.0
+        assert disk.write_here(recorder, item, lambda error: None)
+    disk.close()
+    assert recorder == ["a", "b", "c"] and len(os.listdir("/dev/fd")) <= before
+
+
+def test_a_load_sees_the_writes_that_were_in_flight(tmp_path, monkeypatch):
+    log, is_waiting = Log(tmp_path), threading.Event()
+    disk = log.storage.disk
+    monkeypatch.setattr(writer, "time", Mock(sleep=lambda seconds: is_waiting.set()))
+    disk.run(is_waiting.wait)
+    log.storage.submit(batch(term=9), Answers())
+    try:
+        loaded = FileStorage(tmp_path / "raft", IDENTITY, log.ring, disk).load()
+    finally:
+        is_waiting.set()
+        log.close()
+    assert loaded.hard_state.term == 9
+
+
+def test_a_load_does_not_wait_for_a_thread_that_has_died(tmp_path, monkeypatch):
+    log, deaths = Log(tmp_path), []
+    disk = log.storage.disk
+    monkeypatch.setattr(threading, "excepthook", deaths.append)
+    monkeypatch.setattr(
+        writer, "SCHEDSTAT", str(tmp_path / "none")
+    )  # the thread would not close it
+    monkeypatch.setattr(writer, "time", Mock(sleep=lambda seconds: pytest.fail("the load waits")))
+    monkeypatch.setattr(log.storage, "tidy", Mock(side_effect=MemoryError))
+    log.storage.submit(batch(term=9), Answers())
+    disk._thread.join()
+    assert [death.exc_type for death in deaths] == [MemoryError]
+    assert FileStorage(tmp_path / "raft", IDENTITY, log.ring, disk).load().hard_state.term == 9
+    log.close()

@@ -113,3 +113,15 @@ async def test_a_state_file_whose_values_were_all_deleted_gets_the_new_key(tmp_p
     await directory.aclose()
     assert directory.ring.ids == (2,)
     await FileDirectory.open(tmp_path, unlock_key=KEK).aclose()
+
+
+async def test_a_log_that_is_loaded_but_not_written_keeps_only_the_keys_that_it_needs(tmp_path):
+    directory, *_ = await manager_directory(tmp_path, KEK)
+    await directory.aclose()
+    async with FileDirectory.open(tmp_path, unlock_key=KEK) as directory:
+        await directory.rewrap(NEXT, 7)
+        await directory.rewrap(KEK, 8)
+        assert directory.ring.ids == (1, 2, 3)
+        directory.log(IDENTITY).load()
+        await directory.rewrap(KEK, 8)
+        assert directory.ring.ids == (1, 3)

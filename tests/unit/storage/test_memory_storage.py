@@ -1,8 +1,12 @@
 """Storage in memory keeps finished writes and loses the others, as a disk does."""
 
+from unittest.mock import Mock
+
 import pytest
 from storage_helpers import batch, entry, snapshot
 
+from pyswarm.errors import FailedPrecondition
+from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.storage import MemoryDirectory, MemoryState, MemoryStorage
 
 
@@ -37,3 +41,14 @@ async def test_closing_finishes_the_writes_and_reopening_loses_later_ones():
     directory.state.save("a/3", b"lost")
     await directory.open().aclose()
     assert directory.open().state.names("a/") == ["a/1"]
+
+
+async def test_a_member_cannot_run_on_a_log_that_was_written_after_it_was_read():
+    passes = []
+    log, machine = MemoryStorage(passes.append), Mock(spec=["apply", "snapshot", "restore"])
+    node = RaftNode(machine, log, MemoryTransport({}, "a"), id=1, founders={1: "a"})
+    log.submit(batch(term=9), lambda error: None)
+    passes.pop()()
+    with pytest.raises(FailedPrecondition, match="written since"):
+        async with run_raft(node):
+            pass

@@ -54,6 +54,7 @@ def test_chunks_leave_memory_and_their_file_becomes_the_snapshot(tmp_path, seale
     log = Log(tmp_path, sealed=sealed)
     taken = streamed(log)
     (partial,) = tmp_path.glob("raft/*.tmp")
+    os.link(partial, tmp_path / "link")  # a new file cannot reuse the inode
     inode = partial.stat().st_ino
     assert list(taken.chunks._waiting) == [8] and tuple(taken.chunks) == CHUNKS
     log.put(batch(snap=taken))
@@ -94,6 +95,15 @@ def test_an_abandoned_transfer_and_a_crash_leave_no_partial_file(tmp_path):
     log.close()
     assert names(tmp_path) == ["snap"]
     second.chunks.close()
+
+
+def test_the_removal_of_partial_files_spares_a_users_temporary_file(tmp_path):
+    log = Log(tmp_path)
+    (tmp_path / "raft").mkdir(exist_ok=True)
+    (notes := tmp_path / "raft/notes.tmp").touch()
+    streamed(log).chunks.close()
+    log.close()
+    assert notes.exists()
 
 
 @pytest.mark.parametrize("step", ["create", "write", "sync", "rename", "sync_directory"])
