@@ -350,7 +350,12 @@ def list_tasks(
             lists = [list_matching(cluster.tasks, filters, stale=stale)]
     tasks = list({task.id: task.value for listed in lists for task in listed}.values())
     ended = ended or "desired_state" in filters
-    live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]
+
+    def is_live(task: Task) -> bool:
+        is_of_job = task.desired_state is TaskState.COMPLETE
+        return (task.state if is_of_job else task.desired_state) <= TaskState.RUNNING
+
+    live = [task for task in tasks if ended or is_live(task)]
     live.sort(key=lambda task: (task.service_name, task.slot))
     failures = last_failures(tasks)
     failure_by_task = {

@@ -31,6 +31,14 @@ async def completed(line: str) -> list[str]:
     return [one.partition(",")[2] for one in done.stdout.split()]
 
 
+async def test_ps_lists_the_tasks_of_a_job_that_have_not_ended() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        await run("service create -d --name queue --mode replicated-job --replicas 2 sleeps")
+        for command in ("ps", "service ps queue"):
+            assert [task["name"] for task in await data(command)] == ["queue.0", "queue.1"]
+
+
 async def test_nodes_join_move_tasks_and_leave() -> None:
     assert "run `pyswarm daemon`" in (await run("ls", 1)).stderr
     async with daemons("pyswarm", "b"):
