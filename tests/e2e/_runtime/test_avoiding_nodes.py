@@ -197,20 +197,21 @@ async def test_a_queue_that_could_lose_work_waits_until_the_node_is_made_active_
         assert await count_failures() == failures
 
 
-@pytest.mark.parametrize(("condition", "warnings"), [("none", 1), ("on-failure", 0)])
-async def test_the_leader_warns_once_of_a_queue_that_will_not_return_by_itself(
-    condition, warnings, caplog
-):
+@pytest.mark.parametrize("condition", ["none", "on-failure"])
+async def test_the_log_and_explain_say_why_a_queue_avoids_a_node(condition, caplog):
     executor = partial(without_mount_on, {BAD})
 
     options = {"mode": "replicated-job", "restart_condition": condition, "reserve_cpu": 1}
     async with LocalSwarm(1, 1, executor=executor, virtual_time=True, heartbeat_period=5) as swarm:
-        await swarm[BAD].services.create("job", image="work", replicas=PIECES, **options)
+        queue = await swarm[BAD].services.create("job", image="work", replicas=PIECES, **options)
         await trio.sleep(10)
         await (await swarm[BAD].nodes.get(BAD)).update(labels={"disk": "new"})
         await trio.sleep(10)
-    reason = f"job job avoids node {BAD} for up to five minutes, because its tasks do not start"
-    assert caplog.text.count(f"{reason} there: no such directory") == warnings
+        explanations = await queue.explain()
+    reason = f"avoids node {BAD} for up to five minutes, because its tasks do not start there"
+    assert caplog.text.count(f"job job {reason}: no such directory") == 1
+    assert all((reason in one.note) == (not one.node) for one in explanations)
+    assert not explanations[0].node
 
 
 async def test_several_queues_avoid_one_node_at_the_same_time():

@@ -264,7 +264,7 @@ def _steers_a_job(record: FailedStart) -> bool:
 def _is_proof(task: Task, now: float) -> bool:
     """Return whether a task shows that its job had better wait for that task's node."""
     is_recent = task.status_at > now - STALL_S
-    return may_hold_node(task) or (_has_started(task) and (is_recent or may_be_lost(task)))
+    return may_hold_node(task) or (_has_started(task) and (is_recent or _may_be_lost(task)))
 
 
 def _is_active(node: Node) -> bool:
@@ -276,13 +276,13 @@ def _is_other_need(record: FailedStart, started: Task) -> bool:
 
 
 def _is_excused(task: Task, node: Node) -> bool:
-    if may_be_lost(task) or _source_of(_program_of(task)) not in _excused(node):
+    if _may_be_lost(task) or _source_of(_program_of(task)) not in _excused(node):
         return False
     is_restart = task.origin is TaskOrigin.RESTARTED or task.failed_before > 0
     return is_restart or is_job(task) or bool(observed_sickness(node))
 
 
-def may_be_lost(task: Task) -> bool:
+def _may_be_lost(task: Task) -> bool:
     """Return whether a task belongs to a run or a replicated job whose attempts are limited."""
     if KEEP_OUTPUT in task.service_labels:
         return True

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from pyswarm._core.orchestrator.failed_starts import may_be_lost
 from pyswarm._core.store import Reader
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
@@ -55,22 +54,28 @@ def avoids_a_node(view: Reader, task: Task) -> bool:
 
 
 def avoidance_warnings(view: Reader, old: Node | None, new: Node) -> Iterator[str]:
-    """Describe each job that has begun to avoid a node, since it may now wait beside free room.
-
-    A job with unlimited attempts is left out, because it returns by itself once it stalls.
-    """
+    """Describe each job that has begun to avoid a node, since it may now wait beside free room."""
     before = _rejected_specs(old)
-    for job_id, version in _rejected_specs(new):
-        if (job_id, version) in before or (job := view.service(job_id)) is None:
-            continue
-        if any(map(may_be_lost, view.tasks_of_service(job_id))):
-            program = f"{NEEDS}{job_id} {version}"
-            errors = [record.error for record in new.failed_starts if record.program == program]
-            yield (
-                f"job {job.spec.name} avoids node {new.hostname} for up to five minutes, because "
-                f"its tasks do not start there: {errors[-1]}; after a repair, pause the node and "
-                "make it active again"
-            )
+    for key in _rejected_specs(new):
+        if key not in before and (job := view.service(key[0])) is not None:
+            yield f"job {job.spec.name} {_describe(new, key)}"
+
+
+def avoidance_note(view: Reader, task: Task) -> str:
+    """Explain why a job's waiting tasks have a constraint that their user has not written."""
+    key = task.service_id, task.spec_version
+    nodes = [node for node in view.nodes() if key in _rejected_specs(node)]
+    return f"the job {_describe(nodes[0], key, len(nodes) - 1)}" if nodes else ""
+
+
+def _describe(node: Node, key: SpecKey, others: int = 0) -> str:
+    program = f"{NEEDS}{key[0]} {key[1]}"
+    errors = [record.error for record in node.failed_starts if record.program == program]
+    names = f"{node.hostname} and {others} more" if others else node.hostname
+    return (
+        f"avoids node {names} for up to five minutes, because its tasks do not start there: "
+        f"{errors[-1]}; after a repair, pause the node and make it active again"
+    )
 
 
 def _rejected_specs(node: Node | None) -> list[SpecKey]:

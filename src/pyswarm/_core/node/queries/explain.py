@@ -19,6 +19,7 @@ from pyswarm._core.orchestrator.diagnosis import FAILED, failed_before, last_fai
 from pyswarm._core.orchestrator.event_messages import describe_problem
 from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.task import is_wanted, may_hold_node
+from pyswarm._core.orchestrator.unfit_nodes import avoidance_note
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
@@ -65,6 +66,9 @@ class TaskExplainer:
             if service is not None:
                 waits = yield from compute(len(others), budget_waits, service, others, view.node)
             failures = yield from compute(len(others), last_failures, others)
+            queued = [t for t in tasks if t.is_in_replicated_job and t.state is TaskState.PENDING]
+            if queued and (note := avoidance_note(view, queued[0])):
+                waits |= {task.id: note for task in queued}
             for task in filterfalse(_is_new, tasks):
                 found = yield from explainer._explain_in_steps(task)
                 explanations[task.id] = self._with_notes(found, task, waits, failures)
