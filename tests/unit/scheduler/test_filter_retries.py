@@ -10,7 +10,9 @@ import trio
 from pyswarm import Blocked
 from pyswarm.model import Service, Task, TaskState, replace
 from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.base import changelog
 from pyswarm.testing import LocalSwarm, placement
+from support.scheduler_harness import SchedulerHarness
 
 SERVICES = ("api", "db", "web")
 
@@ -334,3 +336,16 @@ def test_a_gang_that_loses_its_oldest_task_is_not_blocked_by_its_own_reservation
         assert [bool(one.new.reserved_on) for one in waiting] == [True] * 3
         scheduler.remove_task("t1")
         assert [one.new.id for one in decide(scheduler) if one.placed] == ["t2", "t3"]
+
+
+def test_a_filter_is_asked_again_after_more_changes_of_tasks_than_are_logged(monkeypatch):
+    monkeypatch.setattr(changelog, "ENTRIES_MIN", 8)
+    swarm = SchedulerHarness(filters=[none_is_starting], a=1)
+    swarm.add("db", 1)
+    swarm.add("web", 1)
+    assert "none_is_starting" in swarm.tasks["web.1"].err
+    with swarm.batch():
+        for number in range(20):
+            swarm.write("db.1", state=TaskState.RUNNING, message=str(number))
+    assert "insufficient resources" in swarm.tasks["web.1"].err
+    assert "none_is_starting" not in swarm.tasks["web.1"].err

@@ -287,6 +287,21 @@ def test_existing_tasks_count_towards_the_replicas() -> None:
     }
 
 
+@pytest.mark.parametrize(("keys", "placed"), [({}, 1), ({"reserve_cpu": 1}, 3)], ids=str)
+def test_an_existing_task_reserves_what_its_service_does_unless_it_states_otherwise(
+    keys: dict[str, int], placed: int
+) -> None:
+    document = {
+        "nodes": [{"name": "a", "cpus": 4}],
+        "existing": [{"service": "db", "node": "a", **keys}],
+        "services": [
+            {"name": "db", "reserve_cpu": 3},
+            {"name": "web", "replicas": 4, "reserve_cpu": 1},
+        ],
+    }
+    assert parse_plan(document).run().counts("web") == {"a": placed}
+
+
 def test_binpack_fills_one_node_after_another() -> None:
     nodes = [{"name": name, "cpus": 4} for name in "ab"]
     services = [{"name": "web", "replicas": 6, "reserve_cpu": 1}]

@@ -38,6 +38,21 @@ def test_a_fraction_ranks_among_other_numbers():
     assert swarm.where("web") == "b"
 
 
+def test_a_custom_strategy_sees_the_tasks_that_are_stopping():
+    class Fewest:
+        name = "fewest"
+
+        def score(self, node, group):
+            return (len(node.tasks),)
+
+    swarm = SchedulerHarness(Fewest(), a=1, b=1)
+    swarm.add("old", on="aab")
+    swarm.stop("old.1")
+    swarm.stop("old.2")
+    swarm.add("web")
+    assert swarm.where("web") == "b"
+
+
 def test_a_limit_on_the_first_spread_label_keeps_the_second_preference():
     racks = {"a": "1", "b": "1", "c": "2"}
     swarm = SchedulerHarness(**{id: {"labels": {"zone": "x", "rack": racks[id]}} for id in racks})

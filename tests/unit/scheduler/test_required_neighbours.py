@@ -96,3 +96,13 @@ def test_a_task_that_has_only_a_reservation_keeps_others_away(nodes_of, expected
     swarm.add("db", 2)
     swarm.add("web", 0)
     assert swarm.where("web") == expected
+
+
+def test_a_waiting_gang_gets_its_reason_while_another_task_waits_for_a_neighbour():
+    swarm = SchedulerHarness(a=3, b=4, c=2)
+    with swarm.batch():
+        swarm.add("web", 1, constraints=["services==db"])
+        swarm.add("gang", 4, 3, gang=True)
+    swarm.task("gang")
+    reasons = [swarm.tasks[f"gang.{slot}"].err for slot in (1, 2, 3, 4)]
+    assert all("the gang needs room for all its tasks" in reason for reason in reasons)

@@ -243,6 +243,14 @@ def test_a_state_that_expires_during_a_download_gives_way_to_a_later_one(skip):
         assert (found[1] if isinstance(found, tuple) else found.restored.state.record) == there.head
 
 
+def test_a_verification_goes_on_if_only_the_newest_state_is_left():
+    _, there = backed_up("ses")
+    head = there.head
+    there.forge(4, like=3, oldest=3)
+    there.remove(1, 2)
+    assert there.run(there.reader().verify(head)) == 0
+
+
 def test_downloads_that_keep_expiring_end():
     def attempt():
         yield Pause(1)

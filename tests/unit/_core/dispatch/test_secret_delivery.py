@@ -57,6 +57,11 @@ def test_a_node_loses_the_secrets_of_a_failed_task(desired):
     assert (session.difference(store).removed_tasks, len(session)) == (("t",), 0)
 
 
+def test_a_secret_that_has_neither_a_payload_nor_a_driver_is_not_sent():
+    _, _, node = connected(replace(SECRET, payload=None), TASK)
+    assert [kind for kind, _ in node.keys()] == ["registry"]  # noqa: SIM118
+
+
 def test_a_node_keeps_its_secrets_when_another_task_changes():
     store, session, node = connected(SECRET, TASK)
     session.changed(None, replace(TASK, id="deleted"))

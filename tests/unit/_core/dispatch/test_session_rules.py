@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm._base.env import Rng
-from pyswarm._core.dispatch import Dispatcher, dispatcher
+from pyswarm._core.dispatch import Dispatcher, dispatcher, tables
 from pyswarm._core.dispatch.session import Session, is_stable
 from pyswarm.model import (
     ContainerSpec,
@@ -70,6 +70,13 @@ def test_a_node_that_is_down_has_no_deadline():
     harness = DispatcherHarness("down", state=NodeState.DOWN)
     harness.commit(Node("down", state=NodeState.DOWN, addr="a"))
     assert harness.dispatcher.wake_at() is None
+
+
+def test_a_node_that_is_down_and_fails_to_return_is_not_declared_down_again():
+    harness = DispatcherHarness("n", state=NodeState.DOWN)
+    assert harness.dispatcher.admits(harness.store.node("n"), "n", "n", 100)
+    harness.now = harness.dispatcher.wake_at()
+    assert harness.silent() == ()
 
 
 def with_admitted_node():
@@ -203,6 +210,21 @@ def test_every_agent_learns_of_a_node_local_network():
     assert [network.id for network in notice.networks] == ["b"]
 
 
+def test_every_agent_learns_of_the_removal_of_a_node_local_network():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    harness.commit(Network("b", NetworkSpec("b", driver="bridge")))
+    (notice,) = harness.commit(gone=(("network", "b"),))
+    assert not notice.networks
+
+
+def test_a_notice_is_not_repeated_with_later_assignments():
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    harness.commit(Network("b", NetworkSpec("b", driver="bridge")))
+    assert [type(message) for message in harness.commit(task("a", 1))] == [Assignments]
+
+
 def test_a_late_stop_of_a_node_that_is_down_sets_no_deadline():
     harness = DispatcherHarness("n", state=NodeState.DOWN)
     for message in STOPPING, STOPPED:
@@ -223,6 +245,14 @@ def test_a_session_that_waits_for_the_budget_is_opened_in_a_later_step(monkeypat
     own.managers_changed(store, MANAGERS)
     own.resume(store, 100)
     assert [*own.session_ids()] == ["n", "later"]
+
+
+@pytest.mark.parametrize("is_paced", [True, False])
+def test_only_a_paced_dispatcher_leaves_a_part_of_its_tables_for_later(is_paced, monkeypatch):
+    monkeypatch.setattr(tables, "OBJECTS_PER_STEP", 1)
+    harness = DispatcherHarness("a", "b", "c")
+    own = Dispatcher(harness.store, 100, Rng(1), period=PERIOD, is_paced=is_paced)
+    assert own.is_loading == own.has_backlog == is_paced
 
 
 def test_a_task_that_returns_before_the_next_message_is_not_removed():

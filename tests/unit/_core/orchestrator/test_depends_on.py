@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
-from pyswarm.model.specs import ContainerSpec, Healthcheck, ReplicatedJob, ServiceSpec, TaskSpec
+from pyswarm.model import GenericResource, Resources, replace
+from pyswarm.model.specs import (
+    ContainerSpec,
+    GlobalJob,
+    Healthcheck,
+    ReplicatedJob,
+    ServiceSpec,
+    TaskSpec,
+)
 from pyswarm.model.states import TaskState
-from support.reconciler_harness import Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec
 
 SLOW = Program(prepare=5.0)
 
@@ -53,6 +62,23 @@ def test_a_job_is_waited_for_until_it_is_completed() -> None:
     world.run(9)
     assert world.live(web) == []
     world.run(4)
+    assert len(world.live(web)) == 1
+
+
+def test_a_global_job_is_not_waited_for_on_a_node_that_lacks_its_device() -> None:
+    world, gpu = ReconcilerHarness(2), Resources(generic=(GenericResource("gpu", 1),))
+    node = world.store.node("n1")
+    equipped = replace(node, description=attrs.evolve(node.description, resources=gpu))
+    world.turn(lambda tx: tx.update(equipped, WHY))
+    world.programs["app:slow"] = Program(ends_after=5.0)
+    spec = make_spec("job", "app:slow", mode=GlobalJob())
+    needs = attrs.evolve(spec.task.resources, reservations=gpu)
+    job = world.create(attrs.evolve(spec, task=attrs.evolve(spec.task, resources=needs)))
+    web = world.create(make_spec("web"), after=((job, "completed"),))
+    world.run(4)
+    assert world.live(web) == []
+    world.run(4)
+    assert {task.state for task in world.tasks(job)} == {TaskState.COMPLETE, TaskState.PENDING}
     assert len(world.live(web)) == 1
 
 

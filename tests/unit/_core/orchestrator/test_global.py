@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
 from pyswarm.model.specs import Global, Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from support.reconciler_harness import Program, ReconcilerHarness, make_spec
@@ -33,6 +34,20 @@ def test_global_tasks_follow_nodes_that_drain_fail_and_return() -> None:
     world.node("n2", state=NodeState.READY)
     world.run(10)
     assert nodes_of(world, service_id) == ["n1", "n2", "n3"]
+
+
+def test_a_global_task_leaves_a_gracefully_drained_node_after_the_replicated_tasks() -> None:
+    world = ReconcilerHarness(2)
+    world.programs["app:slow"] = Program(stop=5.0)
+    proxy = world.create(make_spec("proxy", mode=Global()))
+    web = world.create(make_spec("web", "app:slow"))
+    world.run(2)
+    [drained] = nodes_of(world, web)
+    world.node(drained, availability=Availability.DRAIN, labels={DRAIN_PACE: GRACEFUL})
+    world.run(3)
+    assert nodes_of(world, proxy) == ["n1", "n2"]
+    world.run(10)
+    assert nodes_of(world, proxy) == nodes_of(world, web) != [drained]
 
 
 def test_constraints_follow_labels() -> None:

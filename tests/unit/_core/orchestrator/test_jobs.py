@@ -12,6 +12,7 @@ from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.store import Transaction
+from pyswarm.model import replace
 from pyswarm.model.objects import Task
 from pyswarm.model.requests import UpdateService
 from pyswarm.model.specs import Placement, RestartPolicy
@@ -129,6 +130,24 @@ def test_global_job_runs_once_on_every_fit_node() -> None:
     world.change(service_id, force=True)
     world.run(5)
     assert sum(task.job_iteration == 1 for task in world.tasks(service_id)) == 3
+
+
+def test_a_global_job_runs_on_a_node_once_its_required_neighbour_arrives() -> None:
+    world = ReconcilerHarness(2)
+    service_id = job(world, GlobalJob(), placement=Placement(constraints=("services==db",)))
+    world.run(2)
+    assert world.tasks(service_id) == []
+    db = world.create(make_spec("db", "db:1"))
+    world.run(5)
+    [task] = world.tasks(service_id)
+    assert (task.node_id, task.state) == (world.live(db)[0].node_id, TaskState.COMPLETE)
+
+
+@pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()], ids=["replicated", "global"])
+def test_a_task_without_a_predecessor_is_not_held_at_ready(mode: object) -> None:
+    world = ReconcilerHarness(1, reconcilers=[Jobs])
+    [task] = world.tasks(job(world, mode))
+    assert task.desired_state is TaskState.COMPLETE
 
 
 def test_global_job_on_a_lost_node_is_shut_down_and_made_again() -> None:
@@ -273,12 +292,42 @@ def test_throttling_withdraws_the_last_waiting_tasks_even_over_several_turns() -
     world.programs["app:1"] = Program(ends_after=100.0)
     service_id = job(world, ReplicatedJob(50, 50), placement=Placement(max_replicas=2))
     world.run(2)
-    service = world.service(service_id)
-    spec = attrs.evolve(service.spec, mode=ReplicatedJob(5, 50))
-    world._request(UpdateService(service_id, service.version, spec, keeps_run=True))
-    world.run(2)
+    throttle(world, service_id, ReplicatedJob(5, 50))
     slots = [task.slot for task in world.tasks(service_id)]
     assert len(slots) == 5 and {task.slot for task in world.live(service_id)} < set(slots)
+
+
+def throttle(world: ReconcilerHarness, service_id: str, mode: ReplicatedJob) -> None:
+    service = world.service(service_id)
+    spec = attrs.evolve(service.spec, mode=mode)
+    world._request(UpdateService(service_id, service.version, spec, keeps_run=True))
+    world.run(2)
+
+
+def test_throttling_leaves_the_waiting_tasks_that_are_within_the_new_limit() -> None:
+    world = ReconcilerHarness(0)
+    service_id = job(world, ReplicatedJob(4, 4))
+    first = {task.id for task in world.tasks(service_id) if task.slot < 2}
+    throttle(world, service_id, ReplicatedJob(2, 4))
+    assert {task.id for task in world.tasks(service_id)} == first
+
+
+def test_throttling_leaves_a_successor_that_the_restart_policy_would_not_replace() -> None:
+    world = ReconcilerHarness(0)
+    policy = RestartPolicy(condition=RestartCondition.NONE)
+    service_id = job(world, ReplicatedJob(2, 2), restart=policy)
+    [last] = [task for task in world.tasks(service_id) if task.slot == 1]
+
+    def succeed(tx: Transaction) -> None:
+        stopped = replace(last, state=TaskState.SHUTDOWN, desired_state=TaskState.SHUTDOWN)
+        tx.update(stopped, Reason("test"))
+        tx.create(replace(last, id="successor"), Reason("test"))
+
+    world.run(1)
+    world.turn(succeed)
+    throttle(world, service_id, ReplicatedJob(1, 2))
+    wanted = [task for task in world.tasks(service_id) if task.desired_state <= TaskState.COMPLETE]
+    assert [task.id for task in wanted] == ["successor"]
 
 
 def test_cancelling_a_job_larger_than_one_turn_stops_every_task() -> None:

@@ -49,6 +49,16 @@ def test_a_rollback_does_not_skip_writes_that_an_index_has_yet_to_see():
     assert tx.count_selected("resource", "kind", "Key") == 1
 
 
+def test_an_iteration_skips_an_object_whose_creation_is_rolled_back_meanwhile():
+    tx = State(stored("a")).begin()
+    start = tx.savepoint()
+    tx.create(stored("b"), WHY)
+    found = iter(tx.all("resource"))
+    assert next(found).id == "a"
+    tx.rollback(start)
+    assert list(found) == []
+
+
 def test_writes_have_the_format_that_the_swarm_has_at_that_point():
     tx = State(format=7).begin()
     start = tx.savepoint()

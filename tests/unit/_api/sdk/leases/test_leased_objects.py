@@ -168,6 +168,15 @@ async def test_the_loss_of_the_lease_prevails_over_an_outage_in_the_block():
                 raise Unavailable("own")
 
 
+async def test_an_error_of_the_application_prevails_over_the_loss_of_the_lease():
+    async with one_node() as (_, _, members):
+        with pytest.raises(KeyError, match="own") as raised:
+            async with members.hold("me", Member()) as me:
+                expire(me._claim._session.lease)
+                raise KeyError("own")
+        assert "LeaseLost" in raised.value.__notes__[0]
+
+
 @asynccontextmanager
 async def held_until_lost(members, *, is_removed):
     """Hold "me", and expect the block to be cancelled within a second."""

@@ -70,6 +70,14 @@ def test_a_grant_covers_its_names_and_prefixes_in_the_case_of_the_kind(
         assert may("Key", name, True) == exactly
 
 
+@pytest.mark.parametrize("name", ["on", "only", "o"])
+def test_a_grant_without_a_star_covers_no_name_that_only_begins_alike(name):
+    writer = access_with(Grants(write=["Key:one"]))
+    for may in writer.may_read, writer.may_write:
+        assert not may("Key", name)
+        assert not may("Key", name, True)
+
+
 def test_a_grant_to_read_a_kind_allows_nothing_else():
     assert WRITER.may_read("Flag", "a")
     assert not WRITER.may_write("Flag")

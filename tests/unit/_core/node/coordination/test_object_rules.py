@@ -364,6 +364,12 @@ def test_a_suspended_finalizer_resumes_when_a_controller_has_it_again(present, f
     assert bool(tx.changes()) == resumes
 
 
+def test_a_controller_of_a_kind_that_is_not_registered_resumes_no_finalizer():
+    tx = State(Lock("1", "controller/Unknown", 9.0, token=1, rank=1)).begin()
+    objects.resume_finalizer(tx, "Unknown")
+    assert tx.is_empty
+
+
 def test_outcomes_record_since_when_an_object_is_unsettled():
     state = State(stored("a"), stored("b", pending_delete=True, unsettled_since=7.0))
     state.ask(RecordOutcomes(running=(("a", 30.0), ("gone", 30.0))))
