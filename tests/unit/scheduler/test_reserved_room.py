@@ -808,3 +808,31 @@ def test_a_growing_task_reserves_its_kept_room_and_that_of_a_job():
     swarm.update("web.1")
     swarm.end("web.1")
     assert swarm.where("web") == "(a)"
+
+
+def test_a_task_without_reservations_leaves_no_room_to_keep():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", on="a")
+    assert room_of(swarm.tasks["web.1"]) is None
+
+
+def test_a_policy_can_change_after_the_node_with_the_kept_room_was_removed():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1, on="a")
+    swarm.update("web.1")
+    with swarm.batch():
+        swarm.remove_node("a")
+        swarm.service("web", 1, priority=1)
+    swarm.node("b", cpus=1)
+    assert swarm.where("web") == "b"
+
+
+def test_a_reservation_that_is_lifted_twice_is_not_forgotten():
+    swarm = SchedulerHarness(a=2)
+    swarm.job("batch", 1, on="a")
+    swarm.add("big", 2)
+    reservations = swarm.scheduler._tracked.reservations
+    [before] = reservations.of_service("big")
+    for _ in range(2):
+        reservations.lift(["big.1"])
+    assert reservations.lifted == {"big.1": before}

@@ -219,6 +219,15 @@ def test_an_unreported_service_loses_its_priority_when_its_latest_task_has_none(
     assert evicted(scheduler, 2) == []
 
 
+def test_the_size_of_an_unreported_gang_is_the_number_of_its_known_slots():
+    scheduler = with_node(4)
+    spec = service_spec("web", image="work", replicas=3, gang=True)
+    for slot in (1, 2, 3):
+        scheduler.upsert_task(pending_task(spec, slot))
+    scheduler.schedule(1)
+    assert scheduler.policy("web").gang_size == 3
+
+
 def test_a_successor_may_take_its_incumbents_node_among_services_of_many_sizes():
     scheduler = with_node(4)
     submit(scheduler, "web", 1)

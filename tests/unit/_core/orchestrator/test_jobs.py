@@ -11,8 +11,10 @@ from pyswarm._core.orchestrator.job_expiry import JobExpiry
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.restart import Restarts
+from pyswarm._core.orchestrator.time_limits import timed_out_status
 from pyswarm._core.store import Transaction
-from pyswarm.model import replace
+from pyswarm.model import TaskSpec, TaskStatus, replace
+from pyswarm.model.label_settings import RETRY_EXIT_CODES, TIME_LIMIT
 from pyswarm.model.objects import Task
 from pyswarm.model.requests import UpdateService
 from pyswarm.model.specs import Placement, RestartPolicy
@@ -106,6 +108,30 @@ def test_node_lost_moves_a_replicated_jobs_task() -> None:
     world.node("n1", state=NodeState.DOWN)
     world.run(60)
     assert completed(world, service_id) == [0, 1]
+
+
+def test_a_drained_task_of_a_job_stops_before_its_successor_starts() -> None:
+    world = ReconcilerHarness(2)
+    world.programs["app:1"] = Program(ends_after=100.0, stop=8.0)
+    service_id = job(world, ReplicatedJob(1, 1), restart=RestartPolicy(delay=0.0))
+    world.run(1)
+    world.node(world.live(service_id)[0].node_id, availability=Availability.DRAIN)
+    world.run(7)
+    assert [task.state for task in world.tasks(service_id)] == [TaskState.RUNNING, TaskState.READY]
+    world.run(2)
+    assert world.tasks(service_id)[-1].state is TaskState.RUNNING
+
+
+@pytest.mark.parametrize(
+    ("labels", "reported", "recorded"),
+    [({}, 0, 124), ({}, 143, 143), ({RETRY_EXIT_CODES: "124"}, 143, 124)],
+)
+def test_a_timed_out_task_has_exit_code_124_if_it_has_no_other_or_codes_decide_its_retry(
+    labels: dict[str, str], reported: int, recorded: int
+) -> None:
+    task = Task("t", "job", TaskSpec(), service_labels={TIME_LIMIT: "1s", **labels})
+    status = timed_out_status(task, TaskStatus(TaskState.SHUTDOWN, exit_code=reported))
+    assert (status.state, status.exit_code) == (TaskState.FAILED, recorded)
 
 
 def test_removed_job_takes_its_finished_tasks_along() -> None:

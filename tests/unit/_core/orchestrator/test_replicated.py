@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
+from pyswarm.model.specs import LogDriver
 from pyswarm.model.states import TaskState
 from support.reconciler_harness import WHY, Program, ReconcilerHarness, RestartPolicy, make_spec
 
@@ -118,3 +120,13 @@ def test_huge_replica_count_creates_only_one_turn_of_tasks_at_a_time() -> None:
 
 def slots_made(world: ReconcilerHarness, service_id: str) -> list[int]:
     return sorted(task.slot for task in world.tasks(service_id))
+
+
+def test_a_task_gets_the_swarms_default_log_driver_only_if_its_service_names_none() -> None:
+    world, default, own = ReconcilerHarness(1), LogDriver("syslog"), LogDriver("none")
+    settings = attrs.evolve(world.store.swarm.spec, default_log_driver=default)
+    world.turn(lambda tx: tx.change(tx.swarm, WHY, spec=settings))
+    spec = make_spec("quiet")
+    quiet = world.create(attrs.evolve(spec, task=attrs.evolve(spec.task, log_driver=own)))
+    plain = world.create(make_spec("plain"))
+    assert [world.tasks(one)[0].log_driver for one in (quiet, plain)] == [own, default]

@@ -7,6 +7,7 @@ import pytest
 
 from pyswarm._core.orchestrator.conditions import is_paused_for_approval
 from pyswarm._core.orchestrator.rollout import progress
+from pyswarm._core.store import Transaction
 from pyswarm.errors import OutOfSequence
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.label_settings import PAUSE_AFTER
@@ -683,3 +684,27 @@ def test_only_the_first_process_holds_up_an_update(update, is_process, second) -
     world, start = update_processes(update, is_process=is_process)
     assert taken(world, start)[2] == second
     assert images(world) == ["app:2"] * 6
+
+
+def test_a_node_may_change_while_the_tasks_of_a_removed_service_are_stopping_there() -> None:
+    world = ReconcilerHarness(1)
+    service_id = world.create(make_spec())
+    world.run(2)
+
+    def remove_and_drain(tx: Transaction) -> None:
+        tx.delete("service", service_id, WHY)
+        node = tx.node("n1")
+        tx.change(node, WHY, spec=attrs.evolve(node.spec, availability=Availability.DRAIN))
+
+    world.turn(remove_and_drain)
+    world.run(5)
+    assert list(world.store.tasks()) == []
+
+
+def test_an_update_gives_a_container_to_a_service_that_had_none() -> None:
+    world, spec = ReconcilerHarness(1), make_spec()
+    service_id = world.create(attrs.evolve(spec, task=attrs.evolve(spec.task, container=None)))
+    world.run(2)
+    world.update(service_id, spec)
+    world.run(10)
+    assert [task.spec.container for task in world.live(service_id)] == [spec.task.container]

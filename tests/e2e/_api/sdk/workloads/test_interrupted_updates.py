@@ -86,6 +86,16 @@ async def test_a_slot_that_has_passed_its_monitoring_is_not_monitored_again():
         assert await state_after(55, web) == "completed"
 
 
+async def test_the_time_for_which_a_slot_had_no_task_does_not_count_as_monitored():
+    async with releasing("bad", mode="global", update_delay=200) as (world, web):
+        newest = max(await web.running(), key=lambda task: task.created_at)
+        node = await world.cluster.nodes.get(newest.node_id)
+        await node.update(availability="drain")
+        await trio.sleep(40)
+        await node.update(availability="active")
+        assert (await state_after(40, web)).startswith("rollback")
+
+
 async def test_an_update_that_ignores_failures_waits_for_no_replacement():
     async with releasing("v2", update_failure_action="continue") as (world, web):
         await (await first_node(world, web)).drain()
