@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from pyswarm import TaskState
+from pyswarm import TaskState, plan
 from pyswarm.scheduler import NodeInfo, Scheduler, pending_task
 from pyswarm.testing.placement import node, service
 
@@ -92,6 +92,7 @@ RULES = [
 def test_a_reason_names_a_filter_for_as_long_as_it_rejects_every_node(rule, options):
     swarm = FullSwarm(rule)
     swarm.add("late", **options)
+    swarm.schedule()  # the groups are formed again once the filter has read tasks
     assert swarm.is_named("late")
     swarm.start(5)
     assert "limit" not in swarm.reasons["late"]
@@ -188,3 +189,63 @@ def test_a_loaded_scheduler_decides_as_the_original_after_a_waiting_service_has_
     add(original, "y", 1)
     loaded = Scheduler.load(original.dump(), filters=[limit])
     assert continued(loaded) == continued(original) != []
+
+
+def test_services_do_not_share_the_answers_of_a_filter_that_reads_tasks():
+    swarm = FullSwarm(lambda node, group: node.tasks and group.policy.priority < -1)
+    for name, priority in (("first", -1), ("second", -1), ("lowest", -2)):
+        swarm.add(name, priority=priority)
+    assert swarm.is_named("second")
+    assert "limit" not in swarm.reasons["lowest"]
+
+
+def test_a_reason_names_a_filter_that_begins_to_reject_every_node():
+    swarm = FullSwarm(lambda node, group: not any_has_started(node, group))
+    swarm.add("late")
+    swarm.schedule()
+    assert "limit" not in swarm.reasons["late"]
+    swarm.start(0)
+    assert swarm.is_named("late")
+
+
+@pytest.mark.parametrize("change", ["node", "task"])
+def test_a_reason_follows_more_changes_than_the_logs_hold(change):
+    swarm = FullSwarm(one_has_started_here)
+    swarm.add("late")
+    swarm.schedule()
+    swarm.scheduler.upsert_task(attrs.evolve(swarm.fill[5], state=TaskState.RUNNING))
+    small = node("small", cpus=0.5)
+    for time in range(1200):
+        if change == "node":
+            swarm.scheduler.upsert_node(small)
+        else:
+            swarm.scheduler.upsert_task(attrs.evolve(swarm.fill[0], status_at=time))
+    swarm.schedule()
+    assert "limit" not in swarm.reasons["late"]
+
+
+def test_a_reason_names_a_second_filter_that_accepts_only_nodes_without_room():
+    def first(node, group):
+        return False
+
+    def second(node, group):
+        return node.name == "small"
+
+    nodes = [node("small", cpus=1), node("large", cpus=4)]
+    made = plan(nodes, [service("web", reserve_cpu=2)], filters=[first, second])
+    assert "filter second on 1 node" in made.pending[0].task.err
+
+
+def test_a_reason_names_a_filter_that_accepts_only_nodes_which_a_constraint_excludes():
+    swarm = FullSwarm(lambda node, group: node.labels["zone"] == "0")
+    swarm.add("late", constraints=["node.labels.zone!=0"])
+    assert swarm.is_named("late", nodes=8)
+
+
+@pytest.mark.parametrize("members", [2 * NODES, 2 * NODES + 1])
+def test_a_reason_names_a_limit_per_node_only_if_the_whole_gang_exceeds_it(members):
+    swarm = FullSwarm(lambda node, group: group.count_on(node) < 2)
+    swarm.add("late", replicas=members, gang=True)
+    assert swarm.scheduler.is_due  # the filter has only just shown that it reads tasks
+    swarm.schedule()
+    assert swarm.is_named("late") == (members > 2 * NODES)
