@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,7 @@ from pyswarm.model import IPAMConfig, Network, NetworkSpec
 from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.session import NetworkMember, NetworkNews
 from support.hosts import NEEDS_HOSTS, hosts
+from support.server import soon
 
 if missing():
     pytest.skip(missing(), allow_module_level=True)
@@ -26,7 +28,7 @@ from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
 
 pytestmark = [pytest.mark.long, NEEDS_HOSTS]
 
-TEXT = b"nobody else may read this"
+TEXT, PROBE = b"nobody else may read this", b"probe"
 NUMBERS = {"plain": 1, "secret": 2}
 
 
@@ -97,6 +99,18 @@ def everything(id: str, nodes: list[Node]) -> NetworkNews:
     return NetworkNews(id, network, members=tuple(members), secret=b"1" * 32)
 
 
+def probe_arrives(sender: socket.socket, receiver: socket.socket) -> bool:
+    sender.sendto(PROBE, receiver.getsockname())
+    readable, _, _ = select.select([receiver], [], [], 0.1)
+    return bool(readable)
+
+
+def receive(receiver: socket.socket) -> bytes:
+    while (data := receiver.recv(100)) == PROBE:
+        pass
+    return data
+
+
 @pytest.mark.skipif(lacks_wireguard(), reason="this kernel has no WireGuard")
 @pytest.mark.parametrize("network", NUMBERS)
 def test_encrypted_network_traffic_is_not_readable_on_the_wire(network: str) -> None:
@@ -105,12 +119,14 @@ def test_encrypted_network_traffic_is_not_readable_on_the_wire(network: str) -> 
         for node in nodes:
             node.learn(everything(network, nodes))
         sender, receiver = [node.task(network) for node in nodes]
+        # The kernel lets a bridge's new port forward only a moment after the link is up.
+        soon(lambda: probe_arrives(sender, receiver), pause=0)
         for node in nodes:  # the nodes learn the new key one at a time
             sender.sendto(TEXT, receiver.getsockname())
-            assert receiver.recv(100) == TEXT
+            assert receive(receiver) == TEXT
             node.learn(NetworkNews(network, secret=b"2" * 32))
         sender.sendto(TEXT, receiver.getsockname())
-        assert receiver.recv(100) == TEXT
+        assert receive(receiver) == TEXT
         packets = list(nodes[0].heard())
         assert packets
         assert any(TEXT in one for one in packets) is (network == "plain")
