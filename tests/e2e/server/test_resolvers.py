@@ -91,8 +91,8 @@ def open_node():
 def test_names_with_several_addresses_resolve_while_the_node_is_away():
     def check(*, is_in_file):
         soon(lambda: ("tasks.api" in task("cat /etc/hosts")) == is_in_file, pause=0.05)
-        # `ahostsv4` uses AI_ADDRCONFIG, and so finds nothing once the task has only loopback.
-        assert len(task("getent hosts tasks.api").splitlines()) == 2
+        # With only loopback, AI_ADDRCONFIG makes a query for IPv4 alone (`ahostsv4`) fail.
+        assert len(task("getent ahosts tasks.api | grep STREAM").splitlines()) == 2
 
     with open_node() as cluster:
         cluster.networks.create("back")
