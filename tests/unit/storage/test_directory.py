@@ -158,3 +158,13 @@ async def test_closing_a_log_finishes_its_writes_even_when_cancelled(tmp_path) -
     assert answers == [None] and log.identity == IDENTITY
     assert next(tmp_path.glob("raft/*.wal")).stat().st_size < 1024
     await directory.aclose()
+
+
+@pytest.mark.usefixtures("closes_its_files")
+async def test_closing_closes_the_writer_although_a_later_object_only_read_the_log(tmp_path):
+    directory = FileDirectory.open(tmp_path)
+    writer = directory.log(IDENTITY)
+    writer.load()
+    await put(writer, batch(entry(1)))
+    assert directory.log(IDENTITY).load().entries == (entry(1),)
+    await directory.aclose()

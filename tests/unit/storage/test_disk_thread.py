@@ -9,7 +9,7 @@ import pytest
 import trio
 from storage_helpers import IDENTITY, Answers, Log, batch, blocked
 
-from pyswarm.errors import Cancelled
+from pyswarm.errors import Cancelled, ContractViolation
 from pyswarm.storage import DiskThread, FileStorage, writer
 from pyswarm.storage.writer import until_done
 
@@ -183,3 +183,30 @@ def test_a_load_does_not_wait_for_a_thread_that_has_died(tmp_path, monkeypatch):
     assert [death.exc_type for death in deaths] == [MemoryError]
     assert FileStorage(tmp_path / "raft", IDENTITY, log.ring, disk).load().hard_state.term == 9
     log.close()
+
+
+def test_a_load_waits_for_work_in_slices(tmp_path, monkeypatch):
+    log, is_running, is_waiting = Log(tmp_path), threading.Event(), threading.Event()
+    disk, steps = log.storage.disk, []
+
+    def slices():
+        while not is_waiting.is_set():
+            yield is_running.set()
+        steps.append("finished")
+
+    answers = Answers()
+    disk.run_in_slices(slices(), Answers())
+    disk.run(lambda: None, answers)
+    assert is_running.wait(60) and answers.wait(1) == [None]
+    monkeypatch.setattr(writer, "time", Mock(sleep=lambda seconds: is_waiting.set()))
+    try:
+        FileStorage(tmp_path / "raft", IDENTITY, log.ring, disk).load()
+        assert steps == ["finished"]
+    finally:
+        log.close()
+
+
+def test_a_closed_disk_refuses_further_work(disk):
+    disk.close()
+    with pytest.raises(ContractViolation, match="the disk is closed"):
+        disk.run(lambda: None)

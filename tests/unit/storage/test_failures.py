@@ -199,3 +199,14 @@ def test_a_write_whose_sync_failed_is_not_recovered(tmp_path, refused, closes_it
     log.close()
     found = Log(tmp_path).recovered
     assert (found.entries, found.hard_state.term, found.notes) == ((entry(1),), 1, ())
+
+
+def test_a_refused_first_write_after_a_restart_keeps_the_log(tmp_path) -> None:
+    log = Log(tmp_path)
+    log.put(batch(*entries(1, 3), term=1))
+    log.close()
+    log = Log(tmp_path, files=(files := FailingFiles()))
+    files.code, files.at = errno.ENOSPC, {"allocate"}
+    assert isinstance(log.write(batch(entry(4))), DiskFull)
+    log.close()
+    assert Log(tmp_path).recovered.entries == entries(1, 3)

@@ -3,11 +3,11 @@
 from unittest.mock import Mock
 
 import pytest
-from storage_helpers import batch, entry, snapshot
+from storage_helpers import IDENTITY, batch, entry, snapshot
 
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FailedPrecondition, UsageError
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
-from pyswarm.storage import MemoryDirectory, MemoryState, MemoryStorage
+from pyswarm.storage import Identity, MemoryDirectory, MemoryState, MemoryStorage
 
 
 @pytest.mark.parametrize(("restart", "kept"), [("load", (entry(1),)), ("start_empty", ())])
@@ -52,3 +52,15 @@ async def test_a_member_cannot_run_on_a_log_that_was_written_after_it_was_read()
     with pytest.raises(FailedPrecondition, match="written since"):
         async with run_raft(node):
             pass
+
+
+def test_a_write_outside_an_event_loop_is_refused():
+    with pytest.raises(UsageError, match="async context"):
+        MemoryStorage().submit(batch(entry(1)), lambda error: None)
+
+
+def test_only_the_log_of_a_second_node_is_warned_about(caplog):
+    directory = MemoryDirectory().open()
+    assert directory.log(IDENTITY) is directory.log(IDENTITY) and not caplog.messages
+    directory.log(Identity("swarm1", "other"))
+    assert "gets a second log" in caplog.text

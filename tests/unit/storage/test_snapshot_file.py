@@ -106,6 +106,14 @@ def test_the_removal_of_partial_files_spares_a_users_temporary_file(tmp_path):
     assert notes.exists()
 
 
+def test_the_removal_of_partial_files_spares_the_current_snapshot(tmp_path):
+    log = Log(tmp_path)
+    log.put(batch(snap=snapshot(1)))
+    streamed(log).chunks.close()
+    log.close()
+    assert Log(tmp_path).recovered.snapshot == snapshot(1)
+
+
 @pytest.mark.parametrize("step", ["create", "write", "sync", "rename", "sync_directory"])
 def test_a_received_snapshot_is_completed_once_the_disk_has_space(tmp_path, step):
     log = Log(tmp_path, files=(files := FailingFiles()))
