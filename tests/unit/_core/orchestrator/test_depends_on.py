@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm.model import GenericResource, Resources, replace
 from pyswarm.model.specs import (
     ContainerSpec,
@@ -105,3 +106,15 @@ def test_a_task_that_is_starting_is_not_healthy_yet(condition: str, starts: int)
     world.report(world.tasks(db)[0], TaskState.STARTING)
     world.run(2)
     assert len(world.live(web)) == starts
+
+
+def test_an_ordered_deployment_waits_for_a_task_of_a_jobs_current_run() -> None:
+    world = ReconcilerHarness()
+    world.programs["app:slow"] = Program(prepare=5.0, ends_after=1.0)
+    job = world.create(make_spec("job", "app:slow", mode=ReplicatedJob(1, 1)))
+    after = ((job, "started", world.service(job).spec_version),)
+    web = replace(world.service(world.create(make_spec("web"))), ordered_after=after)
+    world.run(4)
+    assert awaited_services(world.store, web) == [job]
+    world.run(4)
+    assert awaited_services(world.store, web) == []

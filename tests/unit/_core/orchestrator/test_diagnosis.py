@@ -11,8 +11,9 @@ from pyswarm._core.orchestrator.diagnosis import (
     specific_reason,
     summarize,
 )
-from pyswarm.model import Node, Service, service_spec
+from pyswarm.model import GlobalJob, Node, Service, replace, service_spec
 from pyswarm.testing import LocalSwarm
+from support.reconciler_harness import ReconcilerHarness, make_spec
 
 
 async def done(task) -> int:
@@ -121,3 +122,13 @@ async def test_a_program_that_keeps_exiting_with_0_never_looks_healthy() -> None
 @pytest.mark.parametrize(("mode", "expected"), [("global", True), ("replicated", False)])
 def test_only_a_global_service_runs_nowhere_when_it_has_no_task(mode, expected) -> None:
     assert runs_nowhere(Service("web", service_spec("web", image="web", mode=mode)), []) is expected
+
+
+def test_a_global_job_runs_nowhere_only_without_a_task_of_its_current_run() -> None:
+    world = ReconcilerHarness()
+    job = world.create(make_spec("job", mode=GlobalJob()))
+    world.run(2)
+    service, tasks = world.service(job), world.tasks(job)
+    earlier = [replace(task, job_iteration=task.job_iteration - 1) for task in tasks]
+    assert not runs_nowhere(service, tasks)
+    assert runs_nowhere(service, earlier)

@@ -15,6 +15,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.faults import fault_labels
 from pyswarm.model.label_settings import RETRY_EXIT_CODES
+from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.sickness import observed_sickness
 from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
@@ -350,3 +351,13 @@ def test_a_node_is_suspect_after_three_attempts_or_with_a_second_service(nodes):
     assert [is_suspect(nodes.store, task, failed) for failed in (2, 3)] == [False, True]
     nodes.fail("db")
     assert is_suspect(nodes.store, task, failed=1)
+
+
+def test_a_full_list_drops_what_a_spec_needs_before_what_may_blame_the_node():
+    world = Nodes()
+    world.fail("first")
+    for number in range(8):
+        spec = make_spec(image=f"app:{number}").task
+        world.fail(f"run{number}", spec=spec, is_spec_error=True, service_labels={KEEP_OUTPUT: ""})
+    services = [service for service, _ in world.records()]
+    assert "first" in services and "run7" in services and "run0" not in services
