@@ -1,2 +1,0 @@
-from pyswarm import ContainerSpec as ContainerSpec
-from pyswarm import TaskSpec as TaskSpec

@@ -1,1 +1,0 @@
-from pyswarm.runtime.engine import Engine as Engine

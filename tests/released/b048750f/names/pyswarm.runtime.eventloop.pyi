@@ -1,1 +1,0 @@
-from pyswarm.runtime import SystemClock as SystemClock

@@ -1,3 +1,0 @@
-class JsonFormatter():
-    def format(self, record): ...
-from pyswarm.runtime import Observer as Observer

@@ -1,1 +1,0 @@
-from pyswarm import LocalSwarm as LocalSwarm
