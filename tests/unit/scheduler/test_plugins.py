@@ -60,7 +60,7 @@ def test_a_strategy_is_not_asked_once_its_group_has_no_task_left():
 
     made = plan(nodes(3), [service("web", replicas=3)], strategy=BySlot())
     assert [one.node for one in made.assignments] == list(made.nodes)
-    raise_plugin_errors(made.scheduler)
+    raise_plugin_errors(made.scheduler.state)
 
 
 FILTERS = [
@@ -153,7 +153,7 @@ def test_a_filter_may_answer_with_a_list_that_it_has_looked_up():
 
     made = plan(priced("2", "1"), [service("web")], filters=[cheap])
     assert made.counts("web") == {"n0": 0, "n1": 1}
-    raise_plugin_errors(made.scheduler)
+    raise_plugin_errors(made.scheduler.state)
 
 
 def test_coroutine_functions_are_refused():

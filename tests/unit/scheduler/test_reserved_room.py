@@ -831,7 +831,7 @@ def test_a_reservation_that_is_lifted_twice_is_not_forgotten():
     swarm = SchedulerHarness(a=2)
     swarm.job("batch", 1, on="a")
     swarm.add("big", 2)
-    reservations = swarm.scheduler._tracked.reservations
+    reservations = swarm.scheduler.state.reservations
     [before] = reservations.of_service("big")
     for _ in range(2):
         reservations.lift(["big.1"])

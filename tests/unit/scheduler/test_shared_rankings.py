@@ -81,7 +81,7 @@ def test_a_small_service_does_not_rank_every_node(strategy, rule):
     def work(size):
         services = [service(f"s{number}", replicas=2, **rule) for number in range(size)]
         nodes = [machine(number, number) for number in range(size)]
-        return plan(nodes, services, strategy=strategy).scheduler._tracked.work / size
+        return plan(nodes, services, strategy=strategy).scheduler.state.work / size
 
     assert work(100) < 2 * work(10)
 

@@ -7,7 +7,7 @@ few nodes as an exact result allows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from contextlib import nullcontext
 from itertools import chain
 
@@ -27,11 +27,8 @@ from pyswarm.scheduler.tracking.state import ClusterState
 class HiddenRefusals:
     """Asks the custom filters about the nodes that placement never shows them."""
 
-    def __init__(
-        self, state: ClusterState, without_own_room: Callable[[TaskGroup], dict[int, NodeInfo]]
-    ) -> None:
+    def __init__(self, state: ClusterState) -> None:
         self._state, self._reads = state, state.plugins.filter_reads
-        self._without_own_room = without_own_room
         self._of_gangs: dict[tuple[GuardedFilter, str], int] = {}
 
     def forget_gangs(self) -> None:
@@ -50,7 +47,7 @@ class HiddenRefusals:
             if key not in self._of_gangs:
                 self._of_gangs[key] = yield from self._count_for_gang(plugin, group, known)
             return self._of_gangs[key]
-        if known is None or not is_full or (reads_tasks and self._without_own_room(group)):
+        if known is None or not is_full or (reads_tasks and self._state.without_own_room(group)):
             return (yield from self._try_in_turn(plugin, [(group, group.task)], is_full))
         refusal = yield from self._catch_up(plugin, group, known.get(self._key(plugin, group)))
         known[self._key(plugin, group)] = refusal  # the filter may have read more by now
@@ -104,7 +101,7 @@ class HiddenRefusals:
         all have. Return how many nodes the first task without a node has tried, or else 0."""
         state, trials = self._state, dict[int, NodeInfo]()
         for group, _ in waiting:
-            trials |= self._without_own_room(group)
+            trials |= state.without_own_room(group)
         counts = dict(state.counts_of(first_group(waiting).service_id))
         without_room = {first_group(waiting).shape: None} if is_full else {}
 

@@ -6,8 +6,6 @@ from pyswarm.model.replace import replace
 from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
-from pyswarm.scheduler.matching.node import NodeInfo, without
-from pyswarm.scheduler.matching.reservation import is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import (
     LABEL_LIMITS,
@@ -34,7 +32,7 @@ class Reasons:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._reserving = reserving
         self.explained: int = 0  # the position in `altered` up to which reasons were written
-        self._hidden = HiddenRefusals(state, self.without_own_room)
+        self._hidden = HiddenRefusals(state)
 
     def write(self, decisions: list[Decision], limit: int) -> Steps[None]:
         """Write the reasons of pending tasks, where they have changed."""
@@ -100,27 +98,13 @@ class Reasons:
             yield 1
         return owners
 
-    def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
-        """Return copies of the nodes on which room is set aside for a group, as if that room were
-        free, by index. A group's own room must not appear as a reason why it waits."""
-        state = self._state
-        reservations, node_ids = state.reservations, dict[str, None]()
-        for task_id in group.tasks if reservations.owners else ():
-            if (room := reservations.kept.get(task_id)) is not None:
-                node_ids[room.node_id] = None
-            node_ids[reservations.reserved.get(task_id, "")] = None
-        return {
-            info.index: without(info, lambda t: is_set_aside(t) and task_of(t).id in group.tasks)
-            for info in filter(None, map(state.by_id.get, node_ids))
-        }
-
     def text_for(
         self, group: TaskGroup, verdicts: Verdicts, known: Refusals | None = None
     ) -> Steps[str]:
         state = self._state
         if self._agenda.is_postponed(group):
             return MESSAGE_BACKOFF
-        own = self.without_own_room(group)
+        own = state.without_own_room(group)
         totals = list(verdicts.counts)
         for index, info in own.items():
             totals[verdicts.by_node[index]] -= 1

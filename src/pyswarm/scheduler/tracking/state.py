@@ -25,7 +25,7 @@ from pyswarm.model.states import NodeState, TaskOrigin, TaskState
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.matching.filters import Filter, FilterFunction, as_filter
 from pyswarm.scheduler.matching.group import TaskGroup, is_job, queued_at
-from pyswarm.scheduler.matching.node import NodeInfo
+from pyswarm.scheduler.matching.node import NodeInfo, without
 from pyswarm.scheduler.matching.reservation import Holder, is_queued, is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import network_needs
 from pyswarm.scheduler.matching.units import same_units
@@ -333,6 +333,19 @@ class ClusterState:
         node_id = self.reservations.reserved.get(task.id) or (room.node_id if room else "")
         return self.by_id.get(node_id)
 
+    def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
+        """Return copies of the nodes on which room is set aside for a group, as if that room were
+        free, by index. A group's own room must not appear as a reason why it waits."""
+        reservations, node_ids = self.reservations, dict[str, None]()
+        for task_id in group.tasks if reservations.owners else ():
+            if (room := reservations.kept.get(task_id)) is not None:
+                node_ids[room.node_id] = None
+            node_ids[reservations.reserved.get(task_id, "")] = None
+        return {
+            info.index: without(info, lambda t: is_set_aside(t) and task_of(t).id in group.tasks)
+            for info in filter(None, map(self.by_id.get, node_ids))
+        }
+
     def node_at(self, index: int) -> NodeInfo:
         """Return a node that is known to exist."""
         info = self.nodes[index]
@@ -524,9 +537,14 @@ class ClusterState:
             self.reservations.forget(task_id)
         self.waiting.remove(task_id)
         for node_id in self.failures.forget(task_id):
-            self.improve(node_id)
+            self._improve(node_id)
 
-    def improve(self, node_id: str) -> None:
+    def expire_failures(self) -> None:
+        """Forget the failures that are too old to count against their nodes."""
+        for node_id in self.failures.expire(self.now):
+            self._improve(node_id)
+
+    def _improve(self, node_id: str) -> None:
         """Note that a node ranks better because failures on it have expired."""
         info = self.by_id.get(node_id)
         if info is not None:

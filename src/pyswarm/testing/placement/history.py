@@ -28,6 +28,7 @@ from pyswarm.model import Node, ServiceSpec, Task
 from pyswarm.scheduler import Assignment, PendingTask, Plan, Scheduler
 from pyswarm.scheduler.matching.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
+from pyswarm.scheduler.tracking.state import ClusterState
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.balance import are_complete, mark_complete
 from pyswarm.testing.placement.bounds import Bounds, NoBounds, bounds_of
@@ -153,17 +154,17 @@ class Step:
 
     def _prove(self) -> Bounds | NoBounds:
         known, steps = self._uncertain_steps(lambda step: step._bounds is not None)
-        scheduler = self.preview().scheduler
+        state = self.preview().scheduler.state
         try:
             if known is not None and known._bounds is not None:
                 bounds = known._bounds
             else:
                 certain = steps[0]._before_first_race() if steps else self._restored()
-                bounds = bounds_of(certain, scheduler)
+                bounds = bounds_of(certain, state)
             for step in steps:
                 if isinstance(bounds, Bounds):
                     _require_same_requests(step.actions, bounds)
-                    bounds = bounds_of(step._restored(), scheduler, bounds)
+                    bounds = bounds_of(step._restored(), state, bounds)
                     mark_complete(bounds)
                     bounds.require_emptied_nodes()
                 step._bounds = bounds
@@ -368,8 +369,9 @@ class PlanOfSteps(Plan):
         """The scheduler in its state after the plan. Later steps do not change it."""
         return self._last.take_preview().scheduler
 
-    def _current_scheduler(self) -> Scheduler:
-        return self.scheduler if "scheduler" in vars(self) else self._last.preview().scheduler
+    def _current_state(self) -> ClusterState:
+        owner = self if "scheduler" in vars(self) else self._last.preview()
+        return owner.scheduler.state
 
     @cached_property
     def _services(self) -> dict[str, str]:  # type: ignore[override]
