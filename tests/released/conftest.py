@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from support.private_namespaces import take_leave
 
-# The examples are recordings; tests/e2e runs those that have changed.
+# The examples are recordings; tests/e2e/docs runs those that have changed.
 collect_ignore_glob = ["*/examples/*"]
 
 

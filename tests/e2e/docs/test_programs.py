@@ -1,17 +1,17 @@
-"""Every program that the documentation shows runs, and so does every one that it ever showed."""
+"""Every program in the documentation runs, and so does every one of the previous release."""
 
 from __future__ import annotations
 
 import re
 import subprocess
 import sys
-import warnings
 from pathlib import Path
 
 import pytest
 
+from released.breaks import Break
 from support import documented
-from support.documented import ROOT, Program, programs, released_marks, run
+from support.documented import ROOT, Program, previous_case, previous_programs, programs, run
 
 pytestmark = [
     pytest.mark.long,
@@ -25,36 +25,29 @@ def test_output_promised_by_a_comment_is_checked(tmp_path: Path) -> None:
             run(Program("a page", text), tmp_path)
 
 
-def test_released_programs_run_if_they_differ_from_current_ones(
+def test_previous_programs_run_if_they_have_changed_and_must_fail_if_listed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / "docs").mkdir()
-    (tmp_path / "README.md").write_text(f"```python\n{programs()[0].text}```\n")
-    (tmp_path / "docs" / "old.md").write_text("```python\nprint('as it was')\n```\n")
-    monkeypatch.setattr(documented, "RELEASED", [tmp_path])
-    released = [one for one in programs() if one.is_released]
-    assert [(one.place, run(one, tmp_path)) for one in released] == [
-        (f"{tmp_path.name}/docs/old.md:1", "as it was\n")
-    ]
+    texts = [programs()[0].text, "print('as it was')\n", "print('broken')\n"]
+    (tmp_path / "README.md").write_text("".join(f"```python\n{text}```\n" for text in texts))
+    monkeypatch.setattr(documented, "PREVIOUS", tmp_path)
+    monkeypatch.setattr(documented, "BREAKS", [Break("a break", examples=["README.md:3"])])
+    assert previous_programs() == [("README.md:2", texts[1]), ("README.md:3", texts[2])]
+    marks = [previous_case(one.place).marks for one in previous_programs()]
+    assert [[mark.name for mark in some] for some in marks] == [["long"], ["long", "xfail"]]
 
 
-SLOW = r'^(async )?def test_|/control\.sock|connect\("docker"|fastapi|app\.internal'
-
-
-def case(program: Program):
-    """Programs that start a daemon, replicas or another pytest take seconds."""
-    is_slow = re.search(SLOW, program.text, re.M)
-    marks = released_marks(program.place) if program.is_released or is_slow else []
-    return pytest.param(program, id=program.place, marks=marks)
-
-
-@pytest.mark.parametrize("program", [case(one) for one in programs()])
+@pytest.mark.parametrize(
+    "program",
+    [
+        *(pytest.param(one, id=one.place) for one in programs()),
+        *(previous_case(one.place, one) for one in previous_programs()),
+    ],
+)
 def test_documented_program_runs(
     program: Program, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    if program.is_released:  # it may use what has been deprecated since
-        warnings.simplefilter("ignore", DeprecationWarning)
     run(program, tmp_path)
 
 

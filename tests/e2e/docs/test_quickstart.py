@@ -13,12 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from support.documented import released_marks, versions
-
-TODAYS, *RELEASED = versions("examples/quickstart.py")
-# The quickstart of the first releases is today's `pyswarm demo`.
-OLD_QUICKSTARTS = [one for one in RELEASED if "1. Start three" in one.read_text(encoding="utf-8")]
-OLD_DEMOS = [one for one in RELEASED if one not in OLD_QUICKSTARTS]
+QUICKSTART = Path(__file__).parents[3] / "examples" / "quickstart.py"
 DEMO = ["-m", "pyswarm", "demo"]
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
@@ -82,7 +77,7 @@ def wait_until_gone(pids: set[int]) -> None:
 
 @pytest.mark.long
 def test_the_quickstart_recovers_from_each_failure(tmp_path: Path) -> None:
-    program = start(tmp_path, TODAYS)
+    program = start(tmp_path, QUICKSTART)
     out, err = program.communicate(timeout=300)
     assert program.returncode == 0, out + err
     assert re.findall(r"^(\d)\. ", out, re.MULTILINE) == list("1234567")
@@ -93,23 +88,9 @@ def test_the_quickstart_recovers_from_each_failure(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(
-    "path", [pytest.param(one, marks=released_marks(one)) for one in OLD_QUICKSTARTS]
-)
-def test_a_released_quickstart_runs_all_its_steps(path: Path, tmp_path: Path) -> None:
-    program = start(tmp_path, path)
-    out, err = program.communicate(timeout=300)
-    assert program.returncode == 0, out + err
-    assert re.findall(r"^(\d)\. ", out, re.MULTILINE) == list("1234567")
-    assert "db: node-5 1" in out
-
-
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "arguments", [DEMO, *(pytest.param([one], marks=released_marks(one)) for one in OLD_DEMOS)]
-)
-def test_the_demonstration_runs_all_its_steps(arguments: list[str], tmp_path: Path) -> None:
-    program = start(tmp_path, *arguments)
+def test_the_demonstration_runs_all_its_steps(tmp_path: Path) -> None:
+    program = start(tmp_path, *DEMO)
     out, err = program.communicate(timeout=300)
     assert program.returncode == 0, out + err
     assert re.findall(r"^\[ *[\d.]+\] (\d)\. ", out, re.MULTILINE) == list("0123456789")

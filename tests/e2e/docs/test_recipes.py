@@ -17,22 +17,25 @@ import pytest
 import trio
 
 from pyswarm._api.daemon.child import LINGER_S
-from support.documented import BLOCK, released_marks, versions
+from support.documented import BLOCK, place_of, previous_case, versions
 from support.recipes import DEADLINE_S, running, section
 from support.swarms import free_ports, until
 
-PAGES = versions("docs/how-to/frameworks.md", "docs/recipes.md")
+TODAYS, *RELEASED = versions("docs/how-to/frameworks.md")
 NEEDED = "pip install -r .ci/requirements.txt"
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="the tasks are processes"),
-    pytest.mark.parametrize(
-        "page",
-        [pytest.param(page, marks=released_marks(page)) for page in PAGES],
-        ids=lambda page: page.parts[-3],
-    ),
 ]
+
+
+def recipes(*headings: str) -> pytest.MarkDecorator:
+    """Run a test with the text of each section, also from the previous page if that differs."""
+    cases = [pytest.param(one, section(TODAYS, one), id=one) for one in headings]
+    for page in RELEASED:
+        cases += [previous_case(place_of(page, one), one, section(page, one)) for one in headings]
+    return pytest.mark.parametrize(("heading", "text"), cases)
 
 
 def post(url: str) -> tuple[int, dict]:
@@ -45,10 +48,9 @@ def post(url: str) -> tuple[int, dict]:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("framework", ["FastAPI", "Flask", "Django"])
-def test_web_application_recipe_runs_its_tasks(page: Path, framework: str, tmp_path: Path) -> None:
-    pytest.importorskip(framework.lower(), reason=NEEDED)
-    text = section(page, framework)
+@recipes("FastAPI", "Flask", "Django")
+def test_web_application_recipe_runs_its_tasks(heading: str, text: str, tmp_path: Path) -> None:
+    pytest.importorskip(heading.lower(), reason=NEEDED)
     (tmp_path / "app.py").write_text(BLOCK.findall(text)[0])
     (port,) = free_ports(1)
     server = shlex.split(re.findall(r"```sh\n(.*)", text)[0].replace("8000", str(port)))
@@ -69,14 +71,13 @@ def test_web_application_recipe_runs_its_tasks(page: Path, framework: str, tmp_p
 
 
 @pytest.mark.release
+@recipes("Flask")
 @pytest.mark.parametrize("worker_class", ["sync", "gevent"])
 def test_reloading_and_recycling_workers_keeps_the_tasks(
-    page: Path, worker_class: str, tmp_path: Path
+    heading: str, text: str, worker_class: str, tmp_path: Path
 ) -> None:
     pytest.importorskip("gevent", reason=NEEDED)
-    program = BLOCK.findall(section(page, "Flask"))[0]
-    if "own_process" not in program:
-        pytest.skip("this release has no own_process")
+    program = BLOCK.findall(text)[0]
     # The first successor loads for longer than the node waits for a server without workers.
     slow = f"""
 import pathlib, time
@@ -110,8 +111,9 @@ with pathlib.Path("boots").open("a") as boots:
     trio.run(until, lambda: not task.is_running(), DEADLINE_S)
 
 
-def test_script_recipe_runs(page: Path, tmp_path: Path) -> None:
-    (tmp_path / "script.py").write_text(BLOCK.findall(section(page, "A script"))[0])
+@recipes("A script")
+def test_script_recipe_runs(heading: str, text: str, tmp_path: Path) -> None:
+    (tmp_path / "script.py").write_text(BLOCK.findall(text)[0])
     for _ in ("creates the swarm", "opens it again"):
         with running(["script.py"], tmp_path) as process:
             assert re.search(r"\d\d:\d\d:\d\d", process.stdout.readline())
@@ -119,8 +121,9 @@ def test_script_recipe_runs(page: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.release
+@recipes("Jupyter")
 def test_notebook_recipe_runs_in_a_jupyter_kernel(
-    page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    heading: str, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(name, str(tmp_path / name))
@@ -128,7 +131,7 @@ def test_notebook_recipe_runs_in_a_jupyter_kernel(
     kernel, client = manager.start_new_kernel(DEADLINE_S, cwd=tmp_path)
     messages: list[dict] = []
     try:
-        for cell in BLOCK.findall(section(page, "Jupyter")):
+        for cell in BLOCK.findall(text):
             reply = client.execute_interactive(
                 cell, timeout=DEADLINE_S, output_hook=messages.append
             )

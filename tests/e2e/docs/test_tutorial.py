@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from support.documented import BLOCK, released_marks, versions
+from support.documented import BLOCK, place_of, previous_case, versions
 from support.macos import MACOS_PYTHON
 from support.swarms import free_ports
 
@@ -22,11 +22,7 @@ pytestmark = [
 TODAYS, *RELEASED = versions("docs/tutorial.md")
 
 
-@pytest.mark.parametrize(
-    "page",
-    [TODAYS, *(pytest.param(one, marks=released_marks(one)) for one in RELEASED)],
-    ids=lambda page: page.parts[-3],
-)
+@pytest.mark.parametrize("page", [TODAYS, *(previous_case(place_of(one), one) for one in RELEASED)])
 def test_tutorial_prints_the_documented_output(page: Path, tmp_path: Path) -> None:
     follow(page, [sys.executable], tmp_path)
 
