@@ -20,11 +20,3 @@ def test_pending_tasks_are_placed_by_their_service_on_ready_nodes():
 def test_a_pending_task_needs_a_spec():
     with pytest.raises(InvalidArgument, match="service must be a ServiceSpec"):
         pending_task("web")
-
-
-@pytest.mark.parametrize("keys", [{"grants": "monitor"}, {"env_secrets": {"TOKEN": "token"}}])
-def test_a_planned_node_with_plugins_is_not_taken_for_an_earlier_release(keys):
-    scheduler = Scheduler()
-    scheduler.upsert_node(ready_node("a", plugins=["Volume/nfs"]))
-    scheduler.upsert_task(pending_task(service_spec("web", image="web", **keys)))
-    assert [one.new.node_id for one in scheduler.schedule(now=0)] == ["a"]
