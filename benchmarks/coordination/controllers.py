@@ -4,8 +4,8 @@ One manager with a state directory runs under asyncio. The objects exist before 
 starts, and its reconcile function only returns a status. They are settled when a watch has seen
 every status.
 
-``--release`` names a commit in ``tests/released``, such as ``bd098373`` for 0.6.0. That release and
-the current code then take turns in new processes, and each figure is the median of the rounds.
+``--release`` names a commit in ``tests/released``, such as ``23e83d89a`` for 1.5.0. That release
+and the current code then take turns in new processes, and each figure is the median of the rounds.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from typing import Any
 from harness.processes import in_new_process
 
 ROOT = Path(__file__).parents[2]
-RELEASE_1_2, RELEASE_1_3 = "dd785464", "aa500e071"
+LAST_RELEASE = "23e83d89a"  # 1.5.0
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from time import process_time
 
 import harness
 from harness import Row, row
-from harness.releases import RELEASE_1_3, Figures, beside
+from harness.releases import LAST_RELEASE, Figures, beside
 from pyswarm._core.network import Names, NetworksView, difference, overlay_rules
 from pyswarm.model import IPAMConfig, Network, NetworkSpec
 from pyswarm.model.objects import VXLAN_OPTION
@@ -56,7 +56,7 @@ def costs(small: int, large: int) -> Figures:
     return {f"{small} replicas": usual, f"{large} replicas": most, "growth": most / usual}
 
 
-def measure(small: int = 30, large: int = 3000, against: str = RELEASE_1_3) -> Iterator[Row]:
+def measure(small: int = 30, large: int = 3000, against: str = LAST_RELEASE) -> Iterator[Row]:
     here, there = beside(against, costs, small, large, rounds=3)
     for what, value in here.items():
         unit = "x" if what == "growth" else "ms"

@@ -1,9 +1,8 @@
 """CPU time of an image update that only a budget limits, beside a release.
 
 The simulated swarm of ``update.py`` changes the image of one service, which has a parallelism of 0
-and a budget of 25 %. Since release 1.3, every slot then gets its new task at once, to pull the
-image while the old task runs. Garbage collection is off. ``ratio`` is this version's cost divided
-by the other's.
+and a budget of 25 %. Every slot then gets its new task at once, to pull the image while the old
+task runs. Garbage collection is off. ``ratio`` is this version's cost divided by the other's.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Any
 
 import harness
 from harness import Row, row
-from harness.releases import RELEASE_1_2, beside
+from harness.releases import LAST_RELEASE, beside
 from orchestration.update import Swarm, is_completed
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm.model import service_spec
@@ -47,7 +46,7 @@ def update(replicas: int) -> dict[str, float]:
 
 
 def measure(
-    replicas: tuple[int, ...] = (400, 1600), against: str = RELEASE_1_2, rounds: int = 3
+    replicas: tuple[int, ...] = (400, 1600), against: str = LAST_RELEASE, rounds: int = 3
 ) -> Iterator[Row]:
     for count in replicas:
         here, there = beside(against, update, count, rounds=rounds)

@@ -5,7 +5,7 @@ objects and a fifth as many locks, and changes one service before each probe. ``
 10,000 and 100,000 objects in a node with ``own_process=True``. ``quota`` creates objects of 1 MB or
 200 bytes on a manager with a disk until it is refused, and then rewrites up to 2,000 of them.
 ``burst`` writes 128 objects of 1 MiB three times, removes them, and waits for 15 seconds. Both
-run beside an earlier release. Times are CPU time.
+run beside the last release. Times are CPU time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import harness
 from harness import Row, row
 from harness.pauses import Collections
 from harness.processes import in_new_process
-from harness.releases import RELEASE_1_3, Figures, beside
+from harness.releases import LAST_RELEASE, Figures, beside
 from pyswarm import CallableExecutor, Cluster, InvalidArgument, ResourceExhausted, TaskContext
 
 MIB = 2**20
@@ -149,7 +149,7 @@ def beside_release(version: str, unit: str, work: str, name: str, *args: int) ->
 def measure(
     parts: tuple[str, ...] = ("health", "collector", "quota", "burst"),
     quota_mib: int = 512,
-    against: str = RELEASE_1_3,
+    against: str = LAST_RELEASE,
 ) -> Iterator[Row]:
     if "health" in parts:
         usual, large = (in_new_process(under_asyncio, "probe", size) for size in (500, 5000))

@@ -29,7 +29,7 @@ import harness
 from harness import Row, row
 from harness.pauses import Steps
 from harness.processes import Child, answer, free_ports
-from harness.releases import RELEASE_1_3, beside
+from harness.releases import LAST_RELEASE, beside
 from pyswarm import CallableExecutor, Cluster, TaskContext
 from pyswarm.compose import Stack, load_stack
 from pyswarm.testing import LocalSwarm
@@ -193,7 +193,7 @@ def count_elections(tasks: int) -> dict[str, float]:
 def measure(
     parts: tuple[str, ...] = ("waiters", "steps", "elections"),
     tasks: int = 10_000,
-    against: str = RELEASE_1_3,
+    against: str = LAST_RELEASE,
     rounds: int = 1,
 ) -> Iterator[Row]:
     for part, function, args, unit, workload in (
