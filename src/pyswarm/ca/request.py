@@ -42,7 +42,7 @@ def load_csr(csr_pem: bytes) -> x509.CertificateSigningRequest:
 
 def asks_only_for(request: x509.CertificateSigningRequest, identity: Identity) -> bool:
     """Return whether a request is as :func:`csr_for` creates it, or has nothing but a key, like
-    those of pyswarm 1.0."""
+    those of :func:`~pyswarm.ca.create_csr`."""
     with parse_errors("the certificate request"):
         extensions = [entry.value for entry in request.extensions]
         asked = request.subject, extensions, len(request.attributes)

@@ -10,8 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from pyswarm.model.strings import mask_passwords as mask_passwords
-
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SILENT = 1, 32, 4096, 16384, 32768
 PROPAGATIONS = 1 << 17 | 1 << 18 | 1 << 19 | 1 << 20
 """Unbindable, private, slave, shared: these flags need a call of their own."""

@@ -39,7 +39,7 @@ FORMAT = 1
 METADATA = "volume.json"
 NEW_MODE = 0o755
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
-_CONTENTS = re.compile(r"data|new|\.removed-.*")  # the last is from removals by earlier releases
+_CONTENTS = re.compile(r"data|new|\.removed-.*")  # the last is from removals before pyswarm 1.5
 _ANONYMOUS = re.compile(r"(.*)\.\d+\.anonymous")
 # By volume, because a slow creation or removal can overlap with later calls.
 _locks: WeakValueDictionary[Path, threading.Lock] = WeakValueDictionary()

@@ -68,8 +68,9 @@ def restore(state: ClusterState, fields: dict[str, Any]) -> dict[str, Task]:
 
 
 def _network_need(position: int, fields: list[Any]) -> PluginNeed:
-    """Restore the need for a network's driver, which comes first, or ``TUNNELS``. Earlier releases
-    saved ``TUNNELS`` like a driver named "encrypted", so only its position tells them apart."""
+    """Restore the need for a network's driver, which comes first, or ``TUNNELS``. Dumps before
+    pyswarm 1.0 have ``TUNNELS`` like a driver named "encrypted", so only its position tells them
+    apart."""
     is_tunnels = position > 0 or tuple(fields) == attrs.astuple(TUNNELS)
     return TUNNELS if is_tunnels else PluginNeed(*fields)
 

@@ -189,7 +189,7 @@ class _EncryptedStorage:
         }
         if (format := _marked_format(item)) is not None:
             self._format = FORMAT if item[MARK] is None else MARKED_FORMAT
-            # Earlier releases would take parts for damage before they get to read the mark.
+            # A release before that format would take parts for damage before it reads the mark.
             if format >= SPLIT_FORMAT:
                 self._format = SPLIT_FORMAT
         if MARK in changes or not self._is_key_stored:

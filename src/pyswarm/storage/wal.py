@@ -210,11 +210,11 @@ class WriteAheadLog:
         scan = codec.scan(data, name)
         if scan.torn and not is_last:
             raise damaged(name, scan.end, scan.torn)
-        # An older version cuts a torn tail without a trailer; the next segment confirms that end.
+        # Before format 3, a torn tail was cut without a trailer; the next segment confirms its end.
         if is_last or len(data) != scan.end:
             codec.check_length(data, scan, name)
-        # Older versions did not record the size, but in their files a torn write is followed by
-        # zeros.
+        # Segments from before format 3 do not record their size, but a torn write in them is
+        # followed by zeros.
         is_short = len(data) < self.segment_bytes and any(data[-TRAILER_BYTES:])
         if scan.torn and is_short and not header.reserved:
             raise cut_short(name, scan.end)

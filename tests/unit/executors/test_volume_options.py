@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.executors.process import volume_mounts
-from pyswarm.executors.volume_options import mask_passwords
+from pyswarm.model.strings import mask_passwords
 
 
 def test_only_the_server_option_is_resolved_to_an_address(monkeypatch: pytest.MonkeyPatch) -> None:

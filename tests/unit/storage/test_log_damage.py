@@ -323,7 +323,7 @@ def test_a_copy_of_a_segment_cannot_stand_in_for_the_next(tmp_path) -> None:
 def test_the_next_segment_says_where_the_log_really_ended(tmp_path) -> None:
     first, _ = forge(tmp_path, [state(), FIRST, SECOND], [state(1)])
     records = first.read_bytes()[:-TRAILER_BYTES]
-    first.write_bytes(records)  # an older release wrote no trailer
+    first.write_bytes(records)  # there was no trailer before format 3
     assert Log(tmp_path, sealed=False).recovered.entries == (entry(1),)
     for damaged in (records + bytes(99), as_crashed(records + b"torn" * 20)):
         first.write_bytes(damaged)

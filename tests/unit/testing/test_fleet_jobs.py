@@ -244,14 +244,14 @@ def test_a_spec_that_a_later_one_hides_is_logged(caplog):
     assert "service web is given more than once" in caplog.text
 
 
-def test_accept_simulated_must_be_a_boolean(caplog):
+def test_accept_simulated_must_be_a_boolean():
     fleet = fleet_with()
     with pytest.raises(InvalidArgument, match="accept_simulated must be True or False"):
         fleet.assert_survives(accept_simulated="no")
     with pytest.raises(InvalidArgument, match="accept_simulated must be True or False"):
         fleet.assert_rolls_out(web(), accept_simulated="no")
-    fleet.assert_drains(accept_simulated="no")  # earlier releases accept any value here
-    assert "accept_simulated='no' counts as True" in caplog.text
+    with pytest.raises(InvalidArgument, match="accept_simulated must be True or False"):
+        fleet.assert_drains(accept_simulated="no")
 
 
 @pytest.mark.parametrize(

@@ -25,10 +25,10 @@ from pyswarm.executors.volume_options import (
     MS_REMOUNT,
     MS_SILENT,
     PROPAGATIONS,
-    mask_passwords,
     parse_options,
     value_of,
 )
+from pyswarm.model.strings import mask_passwords
 
 NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3")
 """Kinds of file systems whose server may be given by name; the kernel wants an address."""

@@ -4,7 +4,7 @@ A node offers named units, or a number of units, which are then named "0", "1" a
 holds whole units or a share of one unit. A share goes to the fullest unit that has room for it,
 which keeps as many units as possible whole.
 
-A task may hold counted units without their names: an earlier release assigned it, or the node has
+A task may hold counted units without their names: it was stored before format 4, or the node has
 too many units to name. It then reduces the number of free units, without holding a particular unit.
 
 Counted units are interchangeable, so a task keeps its numbers when its node offers fewer, as long

@@ -116,7 +116,7 @@ def test_a_full_disk_loses_lines_and_nothing_else(tmp_path: Path) -> None:
 def test_tail_gives_the_last_lines_across_files(tmp_path: Path, has_index: bool) -> None:
     lines = [b"%d" % i + b"." * (i % 90) for i in range(3000)]
     Log(str(tmp_path), size_max=50_000, files_max=9).write(1, b"\n".join(lines) + b"\n")
-    for index in () if has_index else tmp_path.glob("*.index"):  # as older releases wrote it
+    for index in () if has_index else tmp_path.glob("*.index"):  # as before format 3
         index.unlink()
     assert len(generations(tmp_path)) > 2
     for tail in (0, 1, 10, 150, 900, 2999, 3000, 5000):

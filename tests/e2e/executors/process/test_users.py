@@ -102,7 +102,7 @@ with Cluster.init(state_dir=state, executor=executor) as cluster:
     (state / "keys").chmod(0o644)
     old, new = (run("cd $PYSWARM_MOUNT_1; touch f; pwd", "", mounts=[f"{name}:/data"])
                 for name in ("old", "new"))
-    Path(old).parent.chmod(0o711)  # as earlier releases left it
+    Path(old).parent.chmod(0o711)  # as before pyswarm 1.0
     write = "touch $PWD/f $PYSWARM_MOUNT_1/f $PYSWARM_MOUNT_2/f $PYSWARM_MOUNT_3/f && echo written"
     mounts = ["data:/data", Mount("/anonymous"), Mount("/t", type=MountType.TMPFS)]
     assert run(write, mounts=mounts) == "written"

@@ -1,6 +1,6 @@
 """Tries the tunnels to the nodes that have backends, before a client needs them.
 
-A probe is a request for a task that does not exist, which every release rejects. It uses the tunnel
+A probe is a request for a task that does not exist, which the peer rejects. It uses the tunnel
 that clients use, and keeps that open, so that only the first probe costs a handshake.
 """
 

@@ -124,7 +124,7 @@ class TunnelPool:
         if not streams or not tunnel.is_open:
             return
         heard_at = tunnel.heard_at
-        probe = tunnel.ask(StreamRequest("", 0), lambda _: None)  # every release rejects this
+        probe = tunnel.ask(StreamRequest("", 0), lambda _: None)  # no task has this id
 
         def check() -> None:
             probe.drop()
@@ -152,7 +152,7 @@ class TunnelPool:
             elif len(tunnel.streams) > 1:
                 stream.answer(is_accepted=False)
             else:
-                tunnel.close()  # an older node opens a new tunnel only after this
+                tunnel.close()  # so that the peer opens one with its current certificate
 
         tunnel = Tunnel(
             self.loop, channel, on_request, on_closed=lambda: self._open.pop(tunnel, None)

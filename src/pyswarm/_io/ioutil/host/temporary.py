@@ -3,7 +3,8 @@
 A node holds ``flock`` on each of its temporary directories, and a node that starts removes the
 directories that nobody has locked. The lock is on the directory itself, because a cleaner of
 temporary files may delete a lock file; ``systemd-tmpfiles`` also skips a locked directory. The
-file ``lock`` inside is locked as well, since older releases on the same host check only that.
+file ``lock`` inside is locked as well, since a program with pyswarm 0.2 or earlier on the same host
+checks only that, and would delete the files of running tasks.
 
 A directory that tasks need while their node is stopped (live restore) has shared locks, which the
 tasks' supervisors hold too. It is removed only when none of them is left.
