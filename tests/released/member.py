@@ -20,7 +20,16 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import pyswarm
 from pyswarm import Cluster
 from released.objects import SPECS
-from released.stored import FORM_SECRET, STACK, WAIT_S, all_partitions, options, reconcile
+from released.stored import (
+    FORM_SECRET,
+    STACK,
+    WAIT_S,
+    all_partitions,
+    facts,
+    fill_for_release,
+    options,
+    reconcile,
+)
 
 
 async def exercise(cluster: Cluster) -> None:
@@ -85,9 +94,15 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return await cluster.join_token(argument)
         case "create":
             return (await cluster.services.create(argument, image="reader")).id
-        case "drive":
-            cluster.secrets.register_driver("vault", lambda request: "driven")
-            return (await cluster.secrets.create(argument, driver="vault")).id
+        case "fill":
+            await (await cluster.nodes.get(argument)).label(zone="a")
+            return await fill_for_release(cluster)
+        case "addr":
+            return cluster.addr
+        case "ready":
+            return await cluster.wait_ready(timeout=WAIT_S)
+        case "facts":
+            return await facts(cluster)
         case "services":
             return sorted(service.name for service in await cluster.services.list())
         case "nodes":
@@ -101,8 +116,6 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
         case "errors":
             problems = (await cluster.health()).problems
             return [one.message for one in problems if one.severity == "error"]
-        case "manages":
-            return cluster.is_manager
         case "leads":
             return cluster.is_leader
     raise AssertionError(command)

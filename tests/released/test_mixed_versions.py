@@ -1,21 +1,16 @@
-"""A release and today's package in one swarm and in one Raft group, while they are upgraded."""
+"""The previous release and today's package in one swarm, and in one Raft group."""
 
 from __future__ import annotations
 
 import json
-import runpy
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 import trio
 
 from pyswarm import Cluster
-from pyswarm.errors import FailedPrecondition, SwarmError
-from pyswarm.model.formats import FORMAT
-from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
-from pyswarm.storage import FileDirectory, Identity
+from pyswarm.errors import SwarmError
+from pyswarm.raftnode import RaftNode
 from released.releases import FORMATS, NEWEST
 from released.stored import options
 from support.mixed_versions import (
@@ -25,6 +20,7 @@ from support.mixed_versions import (
     Program,
     Upgrade,
     program,
+    raft_member,
     release as release,
 )
 from support.object_caches import Flag
@@ -32,35 +28,15 @@ from support.swarms import free_ports, until
 
 pytestmark = pytest.mark.long
 
-EXAMPLE = RELEASED.parents[1] / "examples" / "replicated_dict.py"
-
 
 # -- a swarm
 
 
-async def use_features_of_format_2(manager: NewManager, *, is_known: bool) -> None:
-    """Check that these features work only if all managers support them."""
-    services = manager.cluster.services
-    if is_known:
-        await services.create("nightly", image="reader", schedule="@daily")
-        await manager.constrain("early")
-        for name in ("nightly", "early"):
-            await (await services.get(name)).remove()
-        return
-    with pytest.raises(FailedPrecondition, match=r"label pyswarm\.schedule is not known to all"):
-        await services.create("nightly", image="reader", schedule="@daily")
-    with pytest.raises(FailedPrecondition, match="is not known to all managers"):
-        await manager.constrain("early")  # the old one would ignore it
-
-
 async def apply_objects(manager: NewManager, name: str) -> None:
     """Check that ``apply`` works without a newer format."""
-    if (format := await manager.format()) >= 3:
-        for value in 1, 2, 2:
-            assert (
-                await manager.cluster.objects(Flag).apply(name, Flag(value))
-            ).generation == value
-        assert await manager.format() == format
+    for value in 1, 2, 2:
+        assert (await manager.cluster.objects(Flag).apply(name, Flag(value))).generation == value
+    assert await manager.format() == FORMATS[NEWEST]
 
 
 async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: Path) -> None:
@@ -68,12 +44,9 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
     async with trio.open_nursery() as nursery:
         lives = Lives(nursery)
         swarm = Upgrade(tmp_path, release, lives)
-        remote = await swarm.start("a")
-        token = await swarm.managers["a"].ask("token manager")
-        async with trio.open_nursery() as joining:
-            for name in ("b", "c"):
-                joining.start_soon(swarm.start, name, remote, token)
+        await swarm.found()
         worker = await swarm.managers["a"].ask("token worker")
+        remote = await swarm.managers["a"].ask("addr")
         joins = Cluster.join([remote], worker, **options("127.0.0.1:0", "new-worker"))
         await lives.begin("new-worker", joins)
         await swarm.all_work()
@@ -94,20 +67,11 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
             await swarm.start(third)
         assert await swarm.leader() != third  # and an old one a new one
         await swarm.all_work()
-        old_format = await swarm.managers[first].format()
-        assert old_format == FORMATS[release.name]
-        await use_features_of_format_2(swarm.managers[first], is_known=old_format >= 2)
 
         await swarm.stop(third)
         await swarm.start(third, is_new=True)
         await swarm.all_work()
-
-        async def is_upgraded() -> bool:  # the last step waits, so that the upgrade can be undone
-            return [await one.format() for one in swarm.managers.values()] == [FORMAT - 1] * 3
-
-        await until(is_upgraded)
         await apply_objects(swarm.managers[third], "before the move")
-        await swarm.managers[third].constrain("picky")
         program_of_old = (RELEASED / "member.py", tmp_path / "old-worker", "127.0.0.1:0")
         joins_old = program(release, *program_of_old, swarm.managers[first].cluster.addr, worker)
         assert json.loads(await (await lives.begin("old-worker", joins_old)).line())
@@ -135,19 +99,6 @@ class Member:
         return f"{key}={self._node.machine.get(key)}"
 
 
-@asynccontextmanager
-async def member(id: int, ports: list[int], directory: Path) -> AsyncIterator[Member]:
-    """The example's member, run by today's package."""
-    founders = {number: f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
-    disk = FileDirectory.open(directory / str(id))
-    log = disk.log(Identity("replicated-dict", str(id)))
-    data = runpy.run_path(str(EXAMPLE))["ReplicatedDict"]()
-    node = RaftNode(data, log, TcpTransport(founders[id]), id=id, founders=founders)
-    async with run_raft(node):
-        yield Member(node)
-    await disk.aclose()
-
-
 async def answers(one: Program | Member, command: str, expected: str) -> None:
     """Ask again as long as an election gets in the way."""
 
@@ -167,14 +118,14 @@ async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path
         lives = Lives(nursery)
 
         async def start_old(id: int) -> None:
-            example = RELEASED / release.name / "examples" / EXAMPLE.name
+            example = RELEASED / release.name / "examples" / "replicated_dict.py"
             running = program(release, example, id, "--ports", *ports, "--dir", tmp_path)
             started = members[id] = await lives.begin(id, running)
             assert await started.line() == "ready"
 
         async def upgrade(id: int) -> None:
             await lives.end(id)
-            members[id] = await lives.begin(id, member(id, ports, tmp_path))
+            members[id] = Member(await lives.begin(id, raft_member(id, ports, tmp_path)))
 
         async def all_agree(value: str) -> None:
             for id, one in members.items():
@@ -196,9 +147,8 @@ async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path
         await all_agree("one is old, and a new one leads")
         await upgrade(3)
         await all_agree("all are new")
-        if release.name == NEWEST:  # only the previous release is sure to read our log
-            for id in (1, 2):
-                await lives.end(id)
-                await start_old(id)
-            await all_agree("two have gone back")
+        for id in (1, 2):
+            await lives.end(id)
+            await start_old(id)
+        await all_agree("two have gone back")
         await lives.end_all()

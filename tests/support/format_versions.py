@@ -53,6 +53,3 @@ def signals(cluster: SteppedCluster) -> set[str]:
 def found_swarms_in(monkeypatch: pytest.MonkeyPatch, format: int) -> None:
     """Let new swarms begin in an earlier format, and stay there until a request needs more."""
     monkeypatch.setattr("pyswarm._runtime.bootstrap.FORMAT", format)
-    # A swarm that is more than one release behind would otherwise catch up by itself.
-    monkeypatch.setattr("pyswarm._core.node.members.membership.FORMAT", format + 1)
-    monkeypatch.setattr("pyswarm._api.sdk.backends.local.readiness.FORMAT", format + 1)

@@ -10,9 +10,9 @@ meanwhile the last few frames for the peer are queued.
   twice in a term, or deny what it has acknowledged. Members that know its former disk refuse it and
   tell it so; then it stops. The replicas themselves detect an older copy of the same disk, and a
   new disk that the others forgot when they restarted (:mod:`pyswarm.raft.starts`).
-- A member of *another group* is ignored, which takes a :class:`Profile` as a fifth field. Release
-  1.0 drops such a handshake, so the first one only offers it, by giving the version as a float.
-  Release 1.0 takes that for the integer, and later releases begin again with their profile.
+- A member of *another group* is ignored, which takes a :class:`Profile` as a fifth field.
+- A member whose *release is too old* is refused. Only those from before 1.1 can be recognized, by
+  the missing profile. The releases from 1.1 to 1.5 send the same frames, so all of them work.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import FailedPrecondition, IncompatiblePeer, InvalidArgument, SwarmError
+from pyswarm.model.formats import unsupported_release
 from pyswarm.raft import DiskLost, MemberID
 
 FRAME_VERSION = 1  # the version of the frames; replicas' messages inside them have their own
@@ -51,8 +52,9 @@ class Profile(NamedTuple):
 def are_strangers(ours: Profile, theirs: Profile) -> bool:
     """Return whether two members are in different groups.
 
-    Release 1.0 let the members of one group have different names. With its kinds of machines, names
-    therefore count only if the members' addresses conflict too, apart from one that was reused.
+    The disks of a group that release 1.0 stored may have different names. With plain machines,
+    names therefore count only if the members' addresses conflict too, apart from one that was
+    reused.
     """
     if ours.epoch != theirs.epoch:
         return True
@@ -68,7 +70,7 @@ class Handshakes:
 
     def __init__(self, id: MemberID, disk: bytes, profile: Callable[[], Profile] = Profile) -> None:
         self._profile = profile
-        self.profiles: dict[MemberID, Profile | None] = {}  # None for a member of release 1.0
+        self.profiles: dict[MemberID, Profile] = {}
         self.refused: dict[str, SwarmError] = {}  # address → why that peer is refused
         self.met: dict[str, MemberID] = {}  # address → the member whose handshake came from there
         self._id = id
@@ -77,11 +79,9 @@ class Handshakes:
         self._waiting: dict[str, deque[bytes]] = {}
         self._asked: dict[str, float] = {}
 
-    def handshake(self, *, asks: bool, with_profile: bool = False) -> Handshake:
+    def handshake(self, *, asks: bool) -> Handshake:
         """Return this member's handshake. ``asks`` requests the peer's handshake in return."""
-        if with_profile:
-            return FRAME_VERSION, asks, self._id, self._disk, self._profile()
-        return float(FRAME_VERSION), asks, self._id, self._disk
+        return FRAME_VERSION, asks, self._id, self._disk, self._profile()
 
     def hold(self, address: str, frame: bytes) -> None:
         """Hold ``frame`` until that peer's handshake."""
@@ -115,12 +115,15 @@ class Handshakes:
         _, _, id, disk, *more = handshake
         if type(id) is not int or type(disk) is not bytes:
             raise InvalidArgument("raft: a handshake is malformed")
+        if not more:
+            self.refuse(address, unsupported_release(f"the Raft member at {address}"))
+            return False
         ours = self._profile()
-        theirs = Profile(*tuple(more[0])[: len(ours)]) if more else None  # it may gain fields
-        if theirs is not None and are_strangers(ours, theirs):
+        theirs = Profile(*tuple(more[0])[: len(ours)])  # it may gain fields
+        if are_strangers(ours, theirs):
             self.refuse(address, _other_group_error(address, ours, theirs))
             return False
-        if disk and self._disks.setdefault(((theirs or ours).name or ours.name, id), disk) != disk:
+        if disk and self._disks.setdefault((theirs.name or ours.name, id), disk) != disk:
             lost = DiskLost(id)
             self.refuse(address, lost)
             raise lost

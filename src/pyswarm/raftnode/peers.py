@@ -48,7 +48,7 @@ class Frame(IntEnum):
     REFUSAL = 4
     """Tells a member that it is refused because its disk was replaced."""
     CHANGE = 5
-    """A membership change, to the leader. Release 1.0 drops this kind and the following ones."""
+    """A membership change, to the leader."""
     CHANGED = 6
     """The outcome of a forwarded change."""
     FETCH = 7
@@ -90,11 +90,10 @@ class Peers:
 
     def _request_handshake(self, address: str) -> None:
         if self._handshakes.should_ask(address, trio.current_time()):
-            self._send_handshake(address, asks=True, with_profile=False)
+            self._send_handshake(address, asks=True)
 
-    def _send_handshake(self, address: str, *, asks: bool, with_profile: bool) -> None:
-        handshake = self._handshakes.handshake(asks=asks, with_profile=with_profile)
-        self._send_handshake_frame(address, Frame.HANDSHAKE, handshake)
+    def _send_handshake(self, address: str, *, asks: bool) -> None:
+        self._send_handshake_frame(address, Frame.HANDSHAKE, self._handshakes.handshake(asks=asks))
 
     def _send_handshake_frame(self, address: str, kind: Frame, content: Any) -> None:
         self._update_own_address()
@@ -124,12 +123,8 @@ class Peers:
         """Return the address of a peer, or None if it is not known."""
         return self._addresses.address_of(id, configuration)
 
-    def has_met(self, id: MemberID) -> bool:
-        """Return whether a handshake of the member ``id`` was accepted."""
-        return id in self._handshakes.profiles
-
     def profile_of(self, id: MemberID | None) -> Profile | None:
-        """Return a peer's profile. It is None before the handshake, and for release 1.0."""
+        """Return a peer's profile. It is None before the handshake."""
         return None if id is None else self._handshakes.profiles.get(id)
 
     def address_changes(self) -> list[UpdateMember]:
@@ -174,7 +169,7 @@ class Peers:
         handshakes = self._handshakes
         version, *_ = handshake = tuple(handshake)
         if type(version) is float and version == FRAME_VERSION and type(address) is str:
-            self._send_handshake(address, asks=True, with_profile=True)
+            self._send_handshake(address, asks=True)  # 1.5 begins by offering its profile this way
             return
         try:
             is_accepted = handshakes.take(address, handshake)
@@ -182,7 +177,7 @@ class Peers:
             self._send_handshake_frame(address, Frame.REFUSAL, handshake[3])
             return
         if handshake[1]:
-            self._send_handshake(address, asks=False, with_profile=len(handshake) > 4)
+            self._send_handshake(address, asks=False)
         if is_accepted:
             self._addresses.confirm(handshake[2], address, self._replica.configuration)
             self.has_unsent = True

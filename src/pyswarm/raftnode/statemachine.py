@@ -30,8 +30,8 @@ SLICED = b"pyswarm: slices, format 1"
 """The first chunk of a sliced snapshot. An unsliced snapshot has the same first chunk only if its
 entire state is exactly these bytes, since all chunks but the last are full."""
 CHECKPOINT = b"\xff\xff\xff\xffpyswarm: state on disk, format 1"
-"""The beginning of a checkpoint's second chunk. It looks like an incomplete slice, so that release
-1.0 refuses it instead of taking it for a state."""
+"""The beginning of a checkpoint's second chunk. It looks like an incomplete slice, so that it
+cannot be taken for a state."""
 LOCAL_ERRNOS = frozenset(
     {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 )

@@ -103,7 +103,7 @@ class Supplier:
         profile = self._peers.profile_of(message.to)
         if profile is not None and profile.is_on_disk:
             return True
-        if self._peers.has_met(message.to) and message.to not in self._withheld:
+        if profile is not None and message.to not in self._withheld:
             self._withheld.add(message.to)
             hint = "that member cannot catch up until it runs a DiskMachine"
             log_member_event(

@@ -13,8 +13,8 @@ disk sync.
 A NAT gateway that forgets a connection drops its packets without an error. The receiver therefore
 acknowledges incoming data with a single byte, and the sender replaces a connection on which these
 stop. That rule applies only after a connection's first acknowledgement, so a paused peer causes one
-new connection at most, and a peer of release 1.0, which sends none, keeps its connection. The first
-acknowledgement does not wait for data, because a gateway also forgets a connection that had none.
+new connection at most. The first acknowledgement does not wait for data, because a gateway also
+forgets a connection that had none.
 
 A connection delivers frames in order. While it is congested, copies of the heartbeats therefore
 take a second connection.

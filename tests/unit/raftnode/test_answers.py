@@ -10,7 +10,7 @@ from pyswarm.errors import Unavailable
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.raftnode import forwarder
 from pyswarm.raftnode.applier import Applier
-from pyswarm.raftnode.forwarder import UNIQUE_FROM, ProposalForwarder
+from pyswarm.raftnode.forwarder import ProposalForwarder
 from pyswarm.raftnode.statemachine import Refusals
 
 pytestmark = pytest.mark.virtual_time
@@ -81,14 +81,13 @@ async def test_results_are_kept_only_briefly(index, expected, monkeypatch):
     assert await forward(applier, proposals, ready(), (2, 2)) == 8
 
 
-@pytest.mark.parametrize(("first", "proposed"), [(UNIQUE_FROM, b"0120"), (1, b"010210")])
-async def test_recent_duplicates_are_recognized_by_unique_numbers(first, proposed, monkeypatch):
+async def test_recent_duplicates_are_recognized_by_unique_numbers(monkeypatch):
     monkeypatch.setattr(forwarder, "RECENT_ANSWERS", 2)
     log = bytearray()
-    proposals = ProposalForwarder(Mock(propose=log.extend), Mock(), lambda: None)
+    proposals = ProposalForwarder(Mock(propose=log.extend, term=1), Mock(), lambda: None)
     for number in (0, 1, 0, 2, 1, 0):
-        proposals.on_forward("a", first + number, b"%d" % number)
-    assert log == proposed
+        proposals.on_forward("a", number, b"%d" % number, 2)
+    assert log == b"0120"
 
 
 @pytest.mark.parametrize(

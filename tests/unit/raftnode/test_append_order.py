@@ -91,7 +91,7 @@ def test_a_follower_writes_then_acknowledges_then_applies() -> None:
             await trio.sleep(0.01)
             entry = Entry(2, 2, EntryKind.NORMAL, b"x")
             append = AppendEntries(1, 2, 2, node.replica.epoch, 1, 1, (entry,), 2)
-            handshake = (FRAME_VERSION, False, 2, b"")
+            handshake = (FRAME_VERSION, False, 2, b"", ())
             event_log.told.clear()
             node.receive([frame(Frame.HANDSHAKE, handshake)])
             node.receive([frame(Frame.MESSAGE, to_form(append))])

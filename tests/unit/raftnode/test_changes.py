@@ -95,16 +95,6 @@ async def test_a_forwarded_promotion_waits_for_the_learner_and_then_names_it():
         assert trio.current_time() - began == pytest.approx(1, abs=0.1)
 
 
-async def test_a_leader_of_release_1_0_is_named_instead_of_asked():
-    async with disk_group() as group:
-        leader, follower, _ = await group.roles()
-        handshake = 1, False, leader.id, leader.log.instance
-        follower.node.receive([msgpack.packb((leader.address, Frame.HANDSHAKE, handshake))])
-        with pytest.raises(Unavailable) as raised:
-            await follower.node.add_member("x", timeout=0.12)
-        assert raised.value.details["leader"] == leader.id
-
-
 async def test_malformed_and_outdated_changes_have_no_effect():
     async with disk_group() as group:
         leader, follower, _ = await group.roles()

@@ -65,7 +65,7 @@ async def sending(monkeypatch, large_frames):
 def send_to_member_2(sender, messages, address=PEER):
     replica = Mock(id=1, configuration=Configuration((Member(2, True, address.encode()),), 3))
     peers = Peers(replica, sender, MemberAddresses(()), Handshakes(1, b"own"))
-    peers.sender_of(address, Frame.HANDSHAKE, (1, False, 2, b""))
+    peers.sender_of(address, Frame.HANDSHAKE, (1, False, 2, b"", ()))
     peers.send_messages(messages)
 
 

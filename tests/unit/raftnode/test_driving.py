@@ -277,7 +277,7 @@ async def test_only_a_refusal_at_the_leaders_address_hastens_the_election():
 async def test_malformed_and_unexpected_frames_are_dropped(machine):
     async with disk_group(1, **({"machine": machine} if machine else {})) as members:
         (host,) = await members.roles()
-        frames = [("peer", Frame.HANDSHAKE, (1, False, 2, b""))]
+        frames = [("peer", Frame.HANDSHAKE, (1, False, 2, b"", ()))]
         for content in (None, (), (5, None, None), (5, 0, 9, 0)):
             frames += [("peer", kind, content) for kind in range(10)]
         host.node.receive([b"\xc1", *map(msgpack.packb, frames)])

@@ -108,7 +108,7 @@ async def test_number_of_peer_claimed_addresses_is_bounded(monkeypatch: pytest.M
         node = await swarm.leader()
         for id in range(100, 200):
             message = to_form(VoteRequest(node.replica.id, id, 1, 0, 0, 0, True, False))
-            handshake = FRAME_VERSION, False, id, b""
+            handshake = FRAME_VERSION, False, id, b"", ()
             for frame in ((Frame.HANDSHAKE, handshake), (Frame.MESSAGE, message)):
                 node.receive([msgpack.packb((f"claimed {id}", *frame))])
                 node.receive([msgpack.packb((["no address"], *frame))])
@@ -141,7 +141,7 @@ async def test_invalid_command_is_rejected_without_blocking_the_log() -> None:
                 with pytest.raises(InvalidArgument):
                     await node.propose(command)
         leader = await swarm.leader()
-        handshake = FRAME_VERSION, False, 9, b""
+        handshake = FRAME_VERSION, False, 9, b"", ()
         leader.receive([msgpack.packb(("nine", Frame.HANDSHAKE, handshake))])
         leader.receive([msgpack.packb(("nine", 1, (1, "text")))])  # a peer without validation
         assert await leader.propose(b"1") == 1

@@ -83,11 +83,11 @@ async def test_no_message_is_sent_before_the_handshake() -> None:
     wire, disk = Wire("a"), MemoryStorage()
     async with run_raft(member(1, wire, disk)) as node:
         await trio.sleep(10.0)  # it has stood for election, in vain
-        handshake = (FRAME_VERSION, True, 1, disk.instance)
+        handshake = (FRAME_VERSION, True, 1, disk.instance, node._profile())
         assert {(to, kind, content) for to, kind, content in wire.take()} == {
             (to, Frame.HANDSHAKE, handshake) for to in ("b", "c")
         }
-        heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk of 2"))
+        heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk of 2", ()))
         kinds = [(to, kind) for to, kind, _ in wire.take()]
         assert 1 <= kinds.count(("b", Frame.MESSAGE)) <= WAITING_FRAMES_MAX, "what waited"
         assert ("c", Frame.MESSAGE) not in kinds
@@ -99,17 +99,17 @@ async def test_unknown_peer_is_ignored_until_it_completes_a_handshake() -> None:
     async with run_raft(member(1, wire)) as node:
         await trio.sleep(REPEAT_SECONDS)
         wire.take()
-        heard(node, "x", Frame.FORWARD, (1, b"command"))
-        heard(node, "x", Frame.FORWARD, (2, b"command"))
+        heard(node, "x", Frame.FORWARD, (1, b"command", 1))
+        heard(node, "x", Frame.FORWARD, (2, b"command", 1))
         said = [(kind, content[1]) for to, kind, content in wire.take() if to == "x"]
         assert said == [(Frame.HANDSHAKE, True)], "once"
         no_addresses: tuple[Any, ...] = (None, 5, ["x"], {})
         for nothing in no_addresses:
-            heard(node, nothing, Frame.FORWARD, (1, b"command"))
-            heard(node, nothing, Frame.HANDSHAKE, (FRAME_VERSION, True, 9, b""))
+            heard(node, nothing, Frame.FORWARD, (1, b"command", 1))
+            heard(node, nothing, Frame.HANDSHAKE, (FRAME_VERSION, True, 9, b"", ()))
         assert {to for to, _, _ in wire.take()} <= {"b", "c"}
-        heard(node, "x", Frame.HANDSHAKE, (FRAME_VERSION, True, 9, b""))
-        heard(node, "x", Frame.FORWARD, (3, b"command"))
+        heard(node, "x", Frame.HANDSHAKE, (FRAME_VERSION, True, 9, b"", ()))
+        heard(node, "x", Frame.FORWARD, (3, b"command", 1))
         said = [(kind, content[0]) for to, kind, content in wire.take() if to == "x"]
         assert said == [(Frame.HANDSHAKE, FRAME_VERSION), (Frame.ANSWER, 3)]
 
@@ -131,9 +131,9 @@ async def test_version_mismatch_is_reported_on_both_sides() -> None:
             error
         )
         heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION + 1, False))
-        heard(node, "b", Frame.FORWARD, (1, b"command"))
+        heard(node, "b", Frame.FORWARD, (1, b"command", 1))
         assert [one for one in wire.take() if one[0] == "b" and one[1] != Frame.HANDSHAKE] == []
-        heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk"))
+        heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk", ()))
         assert node.refused == {}, "it was brought up to date"
 
 
@@ -214,7 +214,7 @@ async def test_member_rejected_for_a_lost_disk_grants_no_more_votes() -> None:
                 while written:
                     written.pop(0)()
                 await trio.sleep(0.15)  # it grants no vote until its start-up check has finished
-                heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk of 2"))
+                heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk of 2", ()))
                 vote = VoteRequest(1, 2, 9, node.replica.epoch, 9, 9, transfer=True)
                 heard(node, "b", Frame.MESSAGE, to_form(vote))
                 if is_refused:
@@ -282,7 +282,7 @@ def test_malformed_handshake_is_rejected(handshake: tuple[Any, ...]) -> None:
 def test_state_kept_for_unknown_peers_is_bounded() -> None:
     handshakes = Handshakes(1, b"disk")
     for number in range(PEERS_MAX + 9):
-        handshakes.take(f"p{number}", (FRAME_VERSION, True, number, b"%d" % number))
+        handshakes.take(f"p{number}", (FRAME_VERSION, True, number, b"%d" % number, ()))
         handshakes.take(f"q{number}", (FRAME_VERSION + 1, True))
         handshakes.hold(f"r{number}", b"frame")
         handshakes.should_ask(f"r{number}", 0.0)

@@ -37,7 +37,7 @@ def test_groups_differ_by_epoch_or_by_name(one, other, expected):
 
 def test_disks_are_compared_only_within_one_name():
     handshakes = Handshakes(1, b"own", lambda: profile("g", "abc"))
-    assert handshakes.take("b", (1, False, 2, b"first"))
+    assert handshakes.take("b", (1, False, 2, b"first", ()))
     assert handshakes.take("x", (1, False, 2, b"other", (*profile("h", ""), "a later field")))
     for name in ("g", ""):
         with pytest.raises(DiskLost):

@@ -31,11 +31,10 @@ def connected(address="a", given=()):
 @pytest.mark.parametrize(
     ("received", "answers", "is_met"),
     [
-        ((1, True, 2, b""), [(float, False, 4)], True),  # release 1.0
-        ((1, False, 2, b""), [], True),
-        ((1.0, True, 2, b""), [(int, True, 5)], False),
+        ((1, True, 2, b""), [(int, False, 5)], False),  # a release that is too old
+        ((1.0, True, 2, b""), [(int, True, 5)], False),  # the first handshake of 1.5
         ((1, True, 2, b"", Profile()), [(int, False, 5)], True),
-        ((2.0, True), [(float, False, 4)], False),
+        ((2.0, True), [(int, False, 5)], False),
     ],
 )
 async def test_a_handshake_is_answered_in_a_form_that_its_sender_reads(received, answers, is_met):
@@ -46,14 +45,21 @@ async def test_a_handshake_is_answered_in_a_form_that_its_sender_reads(received,
     peers, sent = connected("0.0.0.0:7")
     peers.sender_of("b", Frame.HANDSHAKE, received)
     assert [form(content) for _, source, _, content in sent if source == "a"] == answers
-    assert peers.has_met(2) == is_met
+    assert (peers.profile_of(2) is not None) == is_met
     assert peers.has_unsent
+
+
+async def test_a_member_without_a_profile_is_refused_with_both_ways_to_upgrade():
+    peers, _ = connected()
+    peers.sender_of("b", Frame.HANDSHAKE, (1, True, 2, b""))
+    assert peers.sender_of("b", Frame.MESSAGE, ()) is None
+    assert "through 1.5, or stop all nodes first" in str(peers.refused["b"])
 
 
 async def test_a_handshake_whose_source_is_no_address_is_refused():
     peers, _ = connected("0.0.0.0:7")
     with pytest.raises(InvalidArgument):
-        peers.sender_of(7, Frame.HANDSHAKE, (1, True, 2, b""))
+        peers.sender_of(7, Frame.HANDSHAKE, (1, True, 2, b"", ()))
 
 
 async def with_three_frames_for_a_moved_peer():
@@ -66,20 +72,20 @@ async def with_three_frames_for_a_moved_peer():
 
 async def test_a_handshake_is_repeated_at_both_addresses_of_a_peer():
     _, sent = await with_three_frames_for_a_moved_peer()
-    assert [(to, len(content)) for to, _, _, content in sent] == [("b", 4), ("moved", 4)] * 2
+    assert [(to, len(content)) for to, _, _, content in sent] == [("b", 5), ("moved", 5)] * 2
 
 
 async def test_waiting_frames_follow_the_handshake_in_order():
     peers, sent = await with_three_frames_for_a_moved_peer()
     sent.clear()
-    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b""))
+    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b"", ()))
     peers.send("alias", Frame.ANSWER, 3, to=2)
     assert [frame[1:] for frame in sent] == [("a", Frame.ANSWER, n) for n in range(4)]
 
 
 async def test_frames_count_as_unsent_until_a_flush():
     peers, _ = await with_three_frames_for_a_moved_peer()
-    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b""))
+    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b"", ()))
     peers.flush()
     assert peers._transport.flush.called and not peers.has_unsent
     peers.send("alias", Frame.ANSWER, 3, to=2)
@@ -88,7 +94,7 @@ async def test_frames_count_as_unsent_until_a_flush():
 
 async def test_large_appends_keep_their_own_entries():
     peers, sent = connected()
-    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b""))
+    peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, b"", ()))
     entries = tuple(Entry(index, 1, EntryKind.NORMAL, b"x") for index in range(1, 10))
     appends = [AppendEntries(2, 1, 1, 0, 0, 0, entries[:count], 3) for count in (8, 8, 9)]
     peers.send_messages((*appends, AppendEntries(9, 1, 1, 0, 0, 0, (), 0)))
@@ -99,7 +105,7 @@ async def test_large_appends_keep_their_own_entries():
 def with_a_replaced_disk():
     peers, sent = connected()
     for disk in (b"first", b"", b"second", b"second"):
-        peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, disk))
+        peers.sender_of("b", Frame.HANDSHAKE, (1, False, 2, disk, ()))
     return peers, sent
 
 
@@ -140,7 +146,7 @@ async def test_every_table_of_peers_is_limited(monkeypatch):
     for id, address in enumerate("abc"):
         known.should_ask(address, 0)
         known.hold(address, b"")
-        known.take(address, (1, False, id, b"disk"))
+        known.take(address, (1, False, id, b"disk", ()))
         known.take(address * 2, (2, False))
     assert {len(table) for table in vars(known).values() if isinstance(table, dict)} == {2}
 
@@ -148,6 +154,6 @@ async def test_every_table_of_peers_is_limited(monkeypatch):
 async def test_frames_for_a_peer_that_changes_to_another_version_are_dropped():
     known = Handshakes(1, b"own")
     known.hold("c", b"")
-    known.take("c", (1, False, 2, b"disk"))
+    known.take("c", (1, False, 2, b"disk", ()))
     known.take("c", (2, False))
     assert not list(known.release("c"))

@@ -41,7 +41,7 @@ async def test_only_unacknowledged_data_ends_a_connection():
     assert await lifetime(PeerQueue(), [0]) == 2
     assert await lifetime(PeerQueue(), [0], is_sending=False) == 40
     assert await lifetime(PeerQueue(), [1.9] * 30) == 40, "a slow link"
-    assert await lifetime(PeerQueue(), []) == 40, "a paused peer, or one of release 1.0"
+    assert await lifetime(PeerQueue(), []) == 40, "a paused peer"
 
 
 @pytest.mark.virtual_time

@@ -12,6 +12,7 @@ from pyswarm.raft.message import InstallSnapshot
 from pyswarm.raftnode import supplier
 from pyswarm.raftnode.copies import Workspace
 from pyswarm.raftnode.diskmachine import checkpoint_chunks
+from pyswarm.raftnode.handshake import Profile
 from pyswarm.raftnode.supplier import PIECE_BYTES_MAX, Piece, Request, Supplier
 
 pytestmark = pytest.mark.virtual_time
@@ -171,8 +172,8 @@ async def test_a_member_that_has_stopped_leaves_its_machines_files_alone():
 
 
 @pytest.mark.parametrize("has_met", [False, True])
-async def test_a_checkpoint_is_withheld_from_a_peer_without_a_profile(has_met, caplog):
-    peers = Mock(profile_of=lambda id: None, has_met=lambda id: has_met)
+async def test_a_checkpoint_is_withheld_from_a_plain_or_unknown_peer(has_met, caplog):
+    peers = Mock(profile_of=lambda id: Profile() if has_met else None)
     source = Supplier(Mock(), Mock(), peers, None)
     fields = dict.fromkeys(InstallSnapshot.__match_args__, 1) | {"chunks": 2}
     assert source.may_send(InstallSnapshot(**fields | {"data": b"a state"}))

@@ -271,7 +271,7 @@ async def test_a_transfer_begins_only_for_a_members_valid_request(id, request_, 
         group.add(await host.node.add_member("peer"), "peer")
         sent = []
         group.route = lambda source, target, frame: sent.append(msgpack.unpackb(frame)) or []
-        for frame in ((Frame.HANDSHAKE, (1, False, id, b"")), (Frame.FETCH, request_)):
+        for frame in ((Frame.HANDSHAKE, (1, False, id, b"", ())), (Frame.FETCH, request_)):
             host.node.receive([msgpack.packb(("peer", *frame))])
         await trio.sleep(0.1)
         assert [msgpack.unpackb(c[2])[0] for _, kind, c in sent if kind == Frame.PIECE] == answers

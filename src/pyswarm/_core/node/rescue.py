@@ -81,11 +81,6 @@ def choose_survivor(members: dict[str, PeerState]) -> str:
             "the swarm has a leader, so it needs no recovery",
             hint="`pyswarm status` lists its problems",
         )
-    if earlier := [addr for addr, peer in members.items() if peer.token and not peer.root]:
-        raise FailedPrecondition(
-            f"these replicas run a release that cannot take part: {', '.join(earlier)}",
-            hint="upgrade them, since they may have a leader or the most recent state",
-        )
     candidates = {
         addr: peer
         for addr, peer in members.items()

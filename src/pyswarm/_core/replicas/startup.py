@@ -30,6 +30,7 @@ from pyswarm._core.node.formation import (
     Survey,
     Wait,
     check_member,
+    check_releases,
     check_unique,
     find_run,
     is_outdated,
@@ -42,6 +43,7 @@ from pyswarm._core.node.formation import (
     unanswered_peers_error,
 )
 from pyswarm._core.node.manager import LEFT_OUT, RECOVERING, REMOVED, STRAY
+from pyswarm._core.node.members.releases import needs_migration
 from pyswarm._core.node.rescue import has_precedence, is_rival, recovering_state, was_left_out
 from pyswarm._core.replicas.requests import (
     Ask,
@@ -195,7 +197,8 @@ class Startup:
     ) -> SansIOCoroutine[Resume | str]:
         """Return the decision to restart the node, or the reason why its disk is refused.
 
-        Refuses to start beside another swarm, or from a copy of a running node's directory.
+        Refuses to start beside another swarm, from a copy of a running node's directory, or beside
+        older replicas that a migration would shut out.
         """
         self.own, self.survey = self.new_state(self.arguments.addr, record.identity), {}
         is_recovering = log is not None and log.hard_state.starts.refusal == RECOVERING
@@ -209,6 +212,8 @@ class Startup:
         if log is not None:
             self.own = restarting_state(self.own, log)
         self.survey = yield from self._ask_witnesses(listing, log, record.addr)
+        if needs_migration(log):
+            check_releases(self.survey)
         if log is not None:
             # A recovery has already decided to continue without the missing peers.
             waits = not is_recovering and self._missing_witnesses(record, log, listing) is not None

@@ -24,6 +24,7 @@ from pyswarm._core.node.formation import (
     Survey,
     check_caller_format,
     check_member,
+    check_releases,
     find_run,
     is_forming,
     is_unformed,
@@ -55,6 +56,7 @@ from pyswarm._core.replicas.requests import (
 )
 from pyswarm._core.replicas.startup import PAUSE_MAX_S, REPORT_EVERY_S, Startup
 from pyswarm.errors import FailedPrecondition, PeerUnreachable, SwarmError, Unavailable
+from pyswarm.model.formats import OLDEST_FORMAT
 from pyswarm.raft.disaster import succeeds
 from pyswarm.raft.starts import OUTDATED
 
@@ -105,8 +107,10 @@ class Supervisor:
         return attrs.evolve(state, is_unformed=True)
 
     def note_caller(self, caller: PeerState) -> None:
-        """Act on the state that came with a question. Raises ``NewerFormat`` for the caller."""
-        self.note_peer(caller)
+        """Act on the state that came with a question. Raises an error for a caller whose release
+        is too old."""
+        if caller.format >= OLDEST_FORMAT:
+            self.note_peer(caller)
         check_caller_format(self.machine, caller)
 
     def note_peer(self, peer: PeerState) -> None:
@@ -267,6 +271,7 @@ class Supervisor:
         deadline, epoch = self._env.now() + SETTLE_S, self.state().epoch
         while True:
             _, answers = yield from self._survey()
+            check_releases(answers)  # such a peer may have a leader, or the most recent state
             own = self.state()  # the replica may be unable to reach its own address
             if succeeds(own.epoch, epoch):
                 # The call concerns the former epoch. If this replica is cut off from the new one

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 import msgpack
 
 from pyswarm._core.node import NodeRecord
+from pyswarm._core.node.members.releases import format_of_log
 from pyswarm._runtime.backups.backup import Image
-from pyswarm._runtime.node_disk import format_of_log
 from pyswarm.errors import Unavailable
 from pyswarm.model.formats import FORMAT, needs_newer_release
 from pyswarm.raft import Entry, EntryKind, Snapshot

@@ -33,8 +33,7 @@ from pyswarm._runtime.tls.connection import PeerConnection, PeerRefused
 from pyswarm._runtime.tls.exchange import FormAnswer, FormChallenge, FormOpen, FormQuestion
 from pyswarm._runtime.tls.joining import connect_to_manager
 from pyswarm.errors import SwarmError, Unavailable, decode_error, encode_error
-
-UNREPORTED_FORMAT = 5  # that of the last release whose replicas do not report their format
+from pyswarm.model.formats import OLDEST_FORMAT
 
 
 def new_secret() -> str:
@@ -48,8 +47,7 @@ class PromotionRequest:
 
     node_id: str
     managers: int
-    """Until all managers accept spare replicas, the node is promoted only if the swarm has fewer
-    managers than this."""
+    """A node that cannot be a spare is promoted only if the swarm has fewer managers than this."""
 
 
 def _load(cls: Any, fields: dict[str, Any]) -> Any:
@@ -58,7 +56,7 @@ def _load(cls: Any, fields: dict[str, Any]) -> Any:
 
 
 def _load_state(fields: dict[str, Any]) -> PeerState:
-    state: PeerState = _load(PeerState, {"format": UNREPORTED_FORMAT, **fields})
+    state: PeerState = _load(PeerState, {"format": 0, **fields})  # a peer without one is refused
     return state
 
 
@@ -103,7 +101,9 @@ async def ask_peer(
     fields = json.loads(answer.body)
     if "error" in fields:
         raise decode_error(fields["error"])
-    return _load_state(fields)
+    if (state := _load_state(fields)).format < OLDEST_FORMAT:
+        return NoAnswer("older-release", is_member=bool(state.swarm_id))
+    return state
 
 
 @attrs.define(eq=False, repr=False)

@@ -20,6 +20,7 @@ from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.forming import ask_peer
 from pyswarm.errors import SwarmError
 from pyswarm.model import Identity, Role
+from pyswarm.model.formats import unsupported_release
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.session import OpenSession
 
@@ -85,6 +86,8 @@ def _explained(answer: PeerState | NoAnswer) -> tuple[str, str]:
             "the replica and this leader have no secret in common",
             "start that replica with the current secret, and give every manager that secret",
         )
+    if isinstance(answer, NoAnswer) and answer.cause == "older-release":
+        return unsupported_release("the replica").message, "upgrade that replica"
     is_silent = isinstance(answer, NoAnswer) and answer.cause == "unreachable"
     detail = answer.detail if isinstance(answer, NoAnswer) and is_silent else "another node answers"
     return (

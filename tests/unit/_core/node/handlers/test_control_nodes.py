@@ -31,6 +31,7 @@ from pyswarm.model import (
     TaskState,
     TaskStatus,
 )
+from pyswarm.model.formats import FORMAT_LABEL, introduced
 from pyswarm.model.requests import (
     JoinNode,
     LeaveNode,
@@ -60,9 +61,17 @@ def refused(harness: ControlHarness, body: Any, error: type[SwarmError], text: s
     ("token", "role"), [("worker token", Role.WORKER), ("manager token", Role.MANAGER)]
 )
 def test_the_token_alone_decides_the_role(token: str, role: Role) -> None:
-    node = ControlHarness().ask(JoinNode(token=token, addr="a:1"))
+    description = introduced(NodeDescription())
+    node = ControlHarness().ask(JoinNode(token=token, addr="a:1", description=description))
     assert node.spec.desired_role is role
     assert node.role is Role.WORKER, "it joins the Raft group later"
+
+
+@pytest.mark.parametrize("token", ["worker token", "manager token"])
+def test_a_node_before_1_5_cannot_join(token: str) -> None:
+    description = NodeDescription(engine_labels={FORMAT_LABEL: "11"})
+    with pytest.raises(FailedPrecondition, match=r"through 1\.5, or stop all nodes first"):
+        ControlHarness().ask(JoinNode(token=token, description=description))
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "worker toke", "wörker"])
