@@ -291,8 +291,8 @@ class NodeCalls:
 
     def _was_rejected_by_leader(self, error: SwarmError) -> bool:
         """Return whether the leader recorded this rejection, so that it applies to every attempt.
-        Other errors come from this node (after a demotion, or because the leader runs an older
-        version) or from a bug."""
+        Other errors come from this node (after a demotion, or because a request needs a newer
+        format than the leader has) or from a bug."""
         is_local = self._machine.manager is None or "format" in error.details
         return not (is_local or isinstance(error, Cancelled) or "outcome" in error.details)
 

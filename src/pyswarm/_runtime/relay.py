@@ -8,8 +8,7 @@ Messages may be lost, repeated or reordered. So each side sends one chunk at a t
 until the other side has read it. That also keeps a slow reader from filling anyone's memory.
 
 A large chunk may only be slow, so it is repeated without its data. If that empty copy arrives
-alone, the other side asks for the data with the negative sequence number. Nodes before 1.3 do not,
-and the task then connects again.
+alone, the other side asks for the data with the negative sequence number.
 """
 
 from __future__ import annotations

@@ -126,7 +126,7 @@ def mount_key(mount: Mount) -> str:
 
 
 def host_key(line: str) -> str:
-    """Return a host entry as a line. Earlier releases stored ``NAME:ADDRESS`` unconverted."""
+    """Return a host entry as a line. Before format 5, ``NAME:ADDRESS`` was stored as given."""
     try:
         return " ".join(parse_host(line).split())
     except InvalidArgument:
@@ -308,14 +308,6 @@ class ListOption:
             return tuple(self.parse(item))
         except (TypeError, ValueError, AttributeError):
             raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
-
-    def removal_key(self, item: Any) -> Any:
-        """Return the key for an argument of the remove option, which is either a key or an
-        entry."""
-        try:
-            return self.key(self.entries(item)[0])
-        except InvalidArgument:
-            return item
 
     def removals(self, item: Any, present: Present) -> list[tuple[str, list[Any]]]:
         """Return what an argument removes. Raises ``InvalidArgument`` if it is invalid."""

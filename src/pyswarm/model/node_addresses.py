@@ -1,4 +1,4 @@
-"""What a node reports about its addresses and ports, in labels that every version accepts."""
+"""What a node reports about its addresses and ports, in engine labels."""
 
 from __future__ import annotations
 
@@ -51,6 +51,7 @@ def sites_of(nodes: Iterable[Node]) -> list[str]:
             continue  # this swarm stays on one host, whose routes its tasks share
         if SITES_LABEL in labels:
             addresses |= dict.fromkeys(labels[SITES_LABEL].split(","))
-        elif OVERLAY_LABEL in labels and host.startswith("10."):  # it has an earlier release
+        elif OVERLAY_LABEL in labels and host.startswith("10."):
+            # Descriptions from before format 10 lack the label, as do some hosts behind a NAT.
             addresses[host] = None
     return sites_around(addresses)

@@ -1,7 +1,4 @@
-"""The settings of a replica of ``Cluster.form``, which its node reports in an engine label.
-
-A label reaches a leader of any version, so replicas can be upgraded in any order.
-"""
+"""The settings of a replica of ``Cluster.form``, which its node reports in an engine label."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ def size_label(size: int | str) -> str:
 
 def result_limit(labels: Labels) -> int:
     """Return the bytes that one result may have. It is 0 if the job keeps none, or if the label is
-    unreadable, as a manager of an older version may have accepted."""
+    unreadable, since it was an ordinary label before format 12."""
     if RESULT_LIMIT not in labels:
         return 0
     try:
@@ -55,8 +55,8 @@ def result_limit(labels: Labels) -> int:
 
 
 def without_result_limit(task: Task) -> Task:
-    """Return a task as a node runs it before the swarm has moved to the format of results. An older
-    manager may have stored the label, and a result would keep that release from the node's disk."""
+    """Return a task without the label. A task that a node stored before format 12 keeps no result,
+    since the label was an ordinary one when it started."""
     if RESULT_LIMIT not in task.service_labels:
         return task
     labels = {key: text for key, text in task.service_labels.items() if key != RESULT_LIMIT}

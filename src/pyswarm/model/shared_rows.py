@@ -40,7 +40,7 @@ class EncodedRows(CheckedTuple):
         return self
 
     def in_format(self, format: int, within: Callable[[Any, int], Any]) -> EncodedRows:
-        """Return the rows for nodes of an earlier release, which all share the result."""
+        """Return the rows for nodes of the previous release, which all share the result."""
         if format not in self._by_format:
             rows = [within(row, format) for row in self]
             encoded = [

@@ -2,7 +2,7 @@
 
 The part before the colon is the *step*, which is the message that Docker would report. Docker's
 clients get only the step. The *note* tells people what keeps the task from running, or what led to
-its failure. A manager of an older version stores both as one string.
+its failure. Both are stored as one string.
 """
 
 from __future__ import annotations

@@ -191,7 +191,7 @@ def is_ip_address(text: str) -> bool:
 
 def check_name_servers(spec: ServiceSpec, stored: ServiceSpec | None = None) -> None:
     """Raise ``InvalidArgument`` for a name server that is not an address. A name server that the
-    ``stored`` spec already has is accepted, so that a service from an earlier version can still be
+    ``stored`` spec already has is accepted, so that a service from before format 3 can still be
     updated."""
     for server in _name_servers(spec):
         if not is_ip_address(server) and (stored is None or server not in _name_servers(stored)):

@@ -33,7 +33,7 @@ records and a trailer of zeros. So a shorter file that ends in any other way has
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol
 from zlib import crc32
@@ -471,16 +471,6 @@ def snapshot_meta(snapshot: Snapshot, count: int) -> tuple[int, bytes]:
 def snapshot_end(count: int, checksum: int) -> tuple[int, bytes]:
     """Encode the last record of a snapshot's file. ``checksum`` is the CRC-32 of all chunks."""
     return RecordType.SNAPSHOT_END, msgpack.packb((count, checksum))
-
-
-def snapshot_records(snapshot: Snapshot) -> Iterator[tuple[int, bytes]]:
-    """Yield the records of a snapshot's file, which form one group."""
-    yield snapshot_meta(snapshot, len(snapshot.chunks))
-    checksum = 0
-    for chunk in snapshot.chunks:
-        checksum = crc32(chunk, checksum)
-        yield RecordType.SNAPSHOT_CHUNK, chunk
-    yield snapshot_end(len(snapshot.chunks), checksum)
 
 
 def verify_snapshot(records: Iterable[Record], name: str) -> Snapshot:

@@ -70,9 +70,7 @@ _VALUES: dict[type[Message], Callable[[Any], tuple[Any, ...]]] = {
 _KINDS = tuple(EntryKind)
 _STARTED = (True, True)
 """The last two fields of a :class:`Started`, which is encoded as a pre-vote for a leadership
-transfer. There is no such request otherwise, and members of versions that do not count starts
-refuse it without further effect. A new code would make their managers close the connection. So a
-member that gets an answer knows that the peer reads the newer codes."""
+transfer. There is no such request otherwise."""
 
 
 def to_form(message: Message) -> tuple[Any, ...]:

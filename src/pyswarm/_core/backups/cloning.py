@@ -29,7 +29,6 @@ from pyswarm._core.store import Store
 from pyswarm.model import KINDS, Predecessors, Resource, RootCAState, Sealed, Swarm, replace
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
-from pyswarm.model.formats import within
 from pyswarm.model.requests import Together
 from pyswarm.model.wire import packed, unpacked
 from pyswarm.raft import Configuration, Snapshot
@@ -50,7 +49,7 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
     swarm = _new_swarm(source.swarm, root, sealer, entropy)
     if resealer.has_kept_digests:
         keys = (*swarm.inherited_digest_keys, *map(digest_key, source.swarm.sealing_keys))
-        swarm = within(replace(swarm, inherited_digest_keys=keys), swarm.format)
+        swarm = replace(swarm, inherited_digest_keys=keys)
     store.add_restored("swarm", [swarm])
     store.restored(source.version, source.stamp)
     tx = store.begin(restored.state.index + 1, store.stamp, changes_max=2**62)

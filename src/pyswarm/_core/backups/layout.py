@@ -141,7 +141,7 @@ class Record:
     on. An old copy of a disk uses the same terms again, so a term does not identify a history."""
 
     format: int = 1
-    """The storage format of the swarm, so that an earlier release refuses the backup at once."""
+    """The storage format of the swarm, so that a release that lacks it refuses the backup."""
 
     earlier_keys: tuple[tuple[int, bytes], ...] = attrs.field(default=(), repr=False)
     """The earlier backup keys, oldest first, each after the number of the last record under it."""
@@ -210,8 +210,8 @@ def sequence_of(name: str) -> int | None:
 
 
 def backup_key(swarm: Swarm, seed: bytes = b"") -> bytes:
-    """Return the key of a swarm's backups, for a writer with this :attr:`Codec.seed`. Earlier
-    releases, and so all swarms before format 6, use no seed."""
+    """Return the key of a swarm's backups, for a writer with this :attr:`Codec.seed`. Before
+    format 6, the key has no seed."""
     material = b"".join(sealing_key.key for sealing_key in swarm.sealing_keys[:1])
     if seed and swarm.format >= STATED_FORMAT:
         material = b"".join((*(sealing_key.key for sealing_key in swarm.sealing_keys), seed))

@@ -19,7 +19,6 @@ from pyswarm.model.local_volumes import named_local_volumes
 from pyswarm.model.policies import NO_POLICY, Policy, policy_of
 from pyswarm.model.sickness import sickness
 
-RESERVATIONS_FORMAT = 4  # until all managers use this format, tasks store no kept or reserved room
 AWAITED_S = 600.0  # a reservation waits for a service's slot only while that is younger
 FAILURES_AVOIDED = 5  # a service avoids a node after this many recent failures there
 FAILURES_COUNT_S = 300.0  # how long a failure counts as recent
@@ -28,7 +27,7 @@ FAILURES_COUNT_S = 300.0  # how long a failure counts as recent
 def check_contention(view: Reader, commit: Commit) -> Iterator[Violation]:
     """Check the decisions of ``commit``. ``view`` is the store after it."""
     kinds = {change.kind for change in commit.changes}
-    if "task" in kinds and "swarm" not in kinds and view.swarm.format >= RESERVATIONS_FORMAT:
+    if "task" in kinds and "swarm" not in kinds:
         yield from _Decisions(view, commit).check()
 
 

@@ -43,7 +43,7 @@ class NetworkLeases:
             subnet = Subnet(config.subnet, config.gateway or None, config.range or None)
             self._families.setdefault(":" in config.subnet, []).append(subnet)
             for address in config.reserved.values():
-                # It may be the gateway, or invalid in a network that an older version stored.
+                # It may be the gateway, or invalid in a network from before format 3.
                 with suppress(AddressInUse, InvalidArgument):
                     self._reserved[subnet.with_prefix(subnet.allocate(address))] = None
         self._addresses: dict[str, tuple[str, ...]] = {}
@@ -61,7 +61,7 @@ class NetworkLeases:
         self._recent.set(holder, age, tuple(addresses))
         if leased and holder not in self._addresses:
             for address in addresses:
-                if address not in self._reserved:  # older versions allocated reserved addresses
+                if address not in self._reserved:  # these could be allocated before format 3
                     self._subnet_of(address).allocate(address)
             self._record(holder, addresses)
 

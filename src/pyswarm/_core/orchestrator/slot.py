@@ -138,7 +138,7 @@ class Slot:
 
     @property
     def surplus(self) -> list[Task]:
-        """The live tasks without a role. Only earlier releases have created such tasks."""
+        """The live tasks without a role. Only data from before format 7 has such tasks."""
         return [t for t in self.live if t is not self.incumbent and t is not self.candidate]
 
     @property

@@ -72,9 +72,9 @@ class Faults:
     wrong_year: float = 0.0
     """Share of the wall clocks that are off by years, when their host is added or they are set."""
     old: float = 0.0
-    """Share of the hosts that begin with an older version of pyswarm."""
+    """Share of the hosts that begin with the previous release of pyswarm."""
     upgrade_every_s: float = 5.0
-    """Mean time between the upgrades of two hosts that run the older version."""
+    """Mean time between the upgrades of two hosts that run the previous release."""
 
     @classmethod
     def none(cls) -> Faults:

@@ -329,7 +329,6 @@ def eager_indexes(kind: str) -> dict[str, Index]:
 
 LAZY_INDEXES: dict[tuple[str, str], Keys] = {
     ("task", "network"): _task_networks,
-    ("task", "desired"): lambda task: (task.desired_state,),
     ("service", "uses"): _service_uses,
     ("node", "hostname"): _hostname,
     ("resource", "kind"): lambda resource: (resource.spec.kind,),

@@ -12,7 +12,6 @@ from pyswarm._base.env import Rng
 from pyswarm._base.ids import new_id
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Config, Network, Node, Secret, Service, Swarm, Task
-from pyswarm.model.states import TaskState
 
 
 class Reader:
@@ -82,10 +81,6 @@ class Reader:
     def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> list[Task]:
         """Return all tasks of one slot; for slot 0, the service's tasks on ``node_id``."""
         return self.select("task", "slot", (service_id, slot or node_id))
-
-    def tasks_by_desired_state(self, state: TaskState) -> list[Task]:
-        """Return all tasks with the desired state ``state``."""
-        return self.select("task", "desired", state)
 
     def tasks_using_network(self, network_id: str) -> list[Task]:
         """Return the tasks that are attached to a network, or whose spec asks for it."""

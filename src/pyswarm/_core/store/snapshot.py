@@ -53,9 +53,6 @@ class SnapshotWriter:
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks in order, each encoded when it is requested."""
         counts = {kind: len(objects) for kind, objects in self._objects.items()}
-        if not counts.get("lock"):
-            # Older managers (formats 1 and 2 of pyswarm.model.formats) reject unknown kinds.
-            counts.pop("lock", None)
         format = max((swarm.format for swarm in self._objects["swarm"]), default=FORMAT)
         yield MAGIC + bytes([stated(format)]) + msgpack.packb([self.version, self.stamp, counts])
         writer = TaskWriter(self._services.get)

@@ -57,7 +57,7 @@ def signs_under(server: ExternalCA, root_pem: bytes) -> bool:
     """Return whether a server is configured for this root, or for no particular one."""
     try:
         return not server.ca_cert or load_bundle(server.ca_cert) == load_bundle(root_pem)
-    except InvalidCertificate:  # earlier releases stored the setting unchecked
+    except InvalidCertificate:  # releases before 1.1 stored the setting unchecked
         return False
 
 

@@ -95,7 +95,7 @@ class Signers:
         added = [server for server in ca.external_cas if server not in stored]
         names_keyless_root = ca.signing_ca_cert and not ca.signing_ca_key
         if names_keyless_root and swarm.root_ca.rotation is None and self._function is None:
-            added = added or matching  # which puts the servers of an earlier release to use
+            added = added or matching  # which puts servers from before 1.1 to use
         if added:
             self._check(added)
             if ca.signing_ca_cert:
@@ -105,7 +105,6 @@ class Signers:
                     "an external CA cannot be added until the running rotation has ended",
                     hint=OTHER_ROOT,
                 )
-            # A leader of 1.0, which could not sign afterwards, does not accept this field.
             root = attrs.evolve(root, is_delegated=True)
             return await self._adopt(ca, added, signer.cert, swarm.id), root
         if signer.key and ca.signing_ca_cert:  # the swarm signs by itself from now on

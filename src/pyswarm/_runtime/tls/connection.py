@@ -36,8 +36,7 @@ HANDSHAKE_S = 5.0
 
 KEEPALIVE_S = 6.0
 """The time without a message after which this side sends a ping. It exceeds the default period of
-an agent's heartbeats, so that a session needs no pings. Earlier releases end a connection after 10
-seconds of silence."""
+an agent's heartbeats, so that a session needs no pings."""
 
 CHECKS_PER_KEEPALIVE = 6
 TRANSFER_BYTES = 4096
@@ -179,7 +178,7 @@ class PeerConnection:
         return is_queued
 
     def probe(self) -> None:
-        """Ask for a sign of life, with the one request that every release's transport answers."""
+        """Ask for a sign of life, with a request that the peer's transport answers by itself."""
         self.put_bytes(wire.Lane.HEARTBEAT, wire.encode(RootRequest()))
 
     def wake(self) -> None:

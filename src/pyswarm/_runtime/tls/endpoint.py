@@ -63,7 +63,7 @@ from pyswarm._runtime.tls.exchange import (
     RootRequest,
     RootResponse,
 )
-from pyswarm._runtime.tls.external import ExternalCA
+from pyswarm._runtime.tls.external import SigningFunction
 from pyswarm._runtime.tls.frames import SendQueue
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Identity
@@ -138,7 +138,7 @@ class TlsEndpoint:
         self.present_root: Callable[[], bytes] = lambda: self.credentials.root_pem
         """Returns the root that join tokens name now; the registrar replaces this default, since a
         manager's store learns of a new root first."""
-        self.external_ca: ExternalCA | None = None
+        self.external_ca: SigningFunction | None = None
         """Signs certificates if the root key is kept outside the swarm."""
         self.on_tunnel: Callable[[Channel, str], None] = lambda channel, _: channel.close()
         """Called with each connection that carries traffic to tasks of this node, and the id of the
@@ -472,7 +472,7 @@ class TlsEndpoint:
                 if connection.is_removed:
                     raise PeerRefused(REMOVED.format(connection.identity.node_id))
                 if for_traffic and not connection.channel.protocol:
-                    raise PeerRefused("an older version answers there")
+                    raise PeerRefused("the node there has not agreed to carry traffic")
             except BaseException:
                 connection.close()
                 raise

@@ -40,10 +40,7 @@ class Ping:
 @value
 class RootRequest:
     """Asks for the swarm's root certificate, and also for the manager's time if ``with_time`` is
-    set.
-
-    Older managers do not know that field, and older joining nodes do not know ``RootResponse.at``.
-    """
+    set."""
 
     with_time: bool = False
 

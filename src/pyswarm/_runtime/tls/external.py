@@ -55,8 +55,8 @@ class SigningRequest:
 
     The certificate needs the public key of ``csr`` (PEM), the subject CN ``identity.node_id``, OU
     ``organizational_unit`` and O ``identity.swarm_id``, and these ``dns_names``. The manager has
-    checked that the CSR asks for exactly this, so the CA can sign it verbatim. Only the CSR of a
-    node with pyswarm 1.0 or older has no subject and no names.
+    checked that the CSR asks for exactly this, so the CA can sign it verbatim. The only exception
+    is a CSR that has nothing but a key.
 
     The certificate must allow both serverAuth and clientAuth, and chain to ``root_cert`` (PEM),
     which is the new root during a rotation. It should be valid for ``expiry_s`` seconds.
@@ -77,8 +77,6 @@ class SigningRequest:
 SigningFunction: TypeAlias = Callable[[SigningRequest], bytes | str | Awaitable[bytes | str]]
 """An external CA. It returns the certificate and its chain to the root, as PEM. A coroutine runs in
 the application's event loop, and a plain function in a thread."""
-
-ExternalCA = SigningFunction  # the released name, which `pyswarm.model` also uses for a setting
 
 
 async def issue(

@@ -25,7 +25,7 @@ from pyswarm._runtime.tls.wire import MESSAGE_BYTES_MAX, Lane
 from pyswarm.errors import InvalidArgument
 
 FRAME_VERSION = 1
-FRAGMENT_BYTES_MAX = 64 * 1024  # the largest content that is accepted, as earlier releases send it
+FRAGMENT_BYTES_MAX = 64 * 1024  # the largest content that the protocol allows
 
 QUEUE_BYTES_MAX = MESSAGE_BYTES_MAX + 16 * 1024 * 1024
 """The limit of queued bytes for one peer. Further messages are dropped."""

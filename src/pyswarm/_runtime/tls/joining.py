@@ -12,7 +12,6 @@ import ssl
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
-from itertools import cycle
 from typing import Any, TypeVar
 
 import attrs
@@ -131,16 +130,15 @@ async def connect_to_manager(
             yield ManagerConnection(connection, receive)
 
 
-async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -> tuple[bytes, str]:
+async def fetch_root(remote: str, token: JoinToken) -> tuple[bytes, str]:
     """Return the root certificate whose digest is in the token, and this host's address on the
     connection to ``remote``.
 
-    With ``with_time``, the manager is also asked for its time, so that the clocks can be compared.
-    Managers of older versions do not answer such a request, so the caller must also try without it.
-    Raises ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
+    The manager is also asked for its time, so that the clocks can be compared. Raises
+    ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
     """
     async with connect_to_manager(remote, unverified_context()) as manager:
-        response = await manager.ask(RootRequest(with_time), RootResponse)
+        response = await manager.ask(RootRequest(with_time=True), RootResponse)
         token.check_root(response.root)
         channel = manager.connection.channel
         leaf = channel.peer_certificate
@@ -155,10 +153,10 @@ async def pinned_root(remotes: Sequence[str], token: JoinToken) -> tuple[bytes, 
     """Call :func:`fetch_root` for the first of ``remotes`` that answers."""
     last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     with trio.move_on_after(JOIN_TIMEOUT_S):
-        for with_time in cycle((True, False)):
+        while True:
             for remote in remotes:
                 try:
-                    return await fetch_root(remote, token, with_time=with_time)
+                    return await fetch_root(remote, token)
                 except (FingerprintMismatch, ClockRefused, Unavailable) as problem:
                     last_error = problem
             if not isinstance(last_error, Unavailable):

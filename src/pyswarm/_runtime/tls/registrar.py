@@ -237,8 +237,7 @@ def _joining_identity(store: Any, request: JoinRequest) -> Identity:
     """Return the identity that a join grants. Raises a ``SwarmError`` if it grants none."""
     role, record = role_of(store, request.token), store.get("request", request.request_id)
     is_repeated = record is not None and bool(record.written)
-    # If the first attempt went through a manager of 1.0, the node has a random id.
-    node_id = record.written[0][1] if is_repeated else node_id_for(request.request_id)
+    node_id = node_id_for(request.request_id)
     node = store.node(node_id)
     if node is None:
         if is_repeated or any(revoked.node_id == node_id for revoked in store.swarm.revoked):

@@ -240,7 +240,7 @@ def _decode_request(content: Any) -> ForwardRequest:
 
 def _encode_raft(packet: RaftPacket) -> Any:
     data = raft_wire.encode(packet.message)
-    return (data, packet.position) if packet.position else data  # a position needs format 6
+    return (data, packet.position) if packet.position else data
 
 
 def _decode_raft(content: Any) -> RaftPacket:

@@ -125,7 +125,7 @@ def case_rule(view: Store | Transaction, kind: str) -> bool | None:
     if extension is None or extension.spec.name != kind:
         return None
     if extension.case_sensitive is None and view.count_selected("resource", "kind", kind):
-        return False  # an earlier release has stored them
+        return False  # they were stored before format 8
     return extension.case_sensitive
 
 
@@ -137,7 +137,7 @@ def check_case_rule(view: Store | Transaction, kind: str, case_sensitive: bool) 
     if rule:
         raise FailedPrecondition(
             f"the kind {kind} is case-sensitive, but the caller's class is not",
-            hint="declare the kind with case_sensitive=True, which needs pyswarm 1.1 or later",
+            hint="declare the kind with case_sensitive=True",
             details={"case_sensitive": True},
         )
     raise FailedPrecondition(
@@ -183,7 +183,7 @@ def _newest_controller_rank(view: Reader, kind: str) -> int:
 
 def object_problem(resource: Resource, now: float) -> str:
     """Describe an object that has been stuck for ``STUCK_S``; return "" for any other object."""
-    # Earlier releases do not set `unsettled_since`.
+    # Objects from before format 5 lack `unsettled_since`.
     since = resource.unsettled_since or resource.updated_at
     if resource.pending_delete and now - since >= STUCK_S:
         problem = "has been waiting for its finalizer"

@@ -34,7 +34,7 @@ cannot keep a full swarm from being emptied."""
 
 
 def first_quota(store: Store) -> int:
-    """Return the quota of a swarm that an earlier release ran without one."""
+    """Return the quota of a swarm that was stored without one, before format 12."""
     return max(DEFAULT_BYTES, 2 * store.state_bytes)
 
 

@@ -2,7 +2,7 @@
 
 The reconcilers' part of a turn *fails* if a reconciler raises, if they find no fixed point, or if
 their writes cannot be stored as one entry. The cause may be a bug of pyswarm or of a plug-in, or an
-object that an earlier release stored. Repeating the turn would fail again, on every leader.
+object in the store. Repeating the turn would fail again, on every leader.
 
 The supervisor therefore searches for the cause. A *trial* repeats the writes of the turn's requests
 on a new transaction, and runs rebuilt reconcilers on it with some suspects hidden. Bisection finds

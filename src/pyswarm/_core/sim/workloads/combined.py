@@ -96,10 +96,9 @@ class CombinedWorkload(Workload):
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
-        """Add wrong clocks to the usual faults. All hosts run the current version."""
+        """Add wrong clocks to the usual faults."""
         faults = attrs.evolve(
             Faults.none() if rng.chance(CALM_SHARE) else Faults.drawn(rng),
-            old=0.0,
             log_entries=rng.choice((20, 60, 60, 200)),
             clock_skew_max_s=rng.choice((2.0, 60.0, 6 * HOUR_S, 6 * HOUR_S)),
             clock_jump_every_s=rng.choice((0.0, 5.0, 15.0)),

@@ -33,9 +33,9 @@ class ExpiryWorkload(Workload):
 
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
-        """Add wrong clocks to the usual faults. A swarm with older managers refuses a ``ttl``."""
+        """Add wrong clocks to the usual faults."""
         skew_s, faults = rng.choice((2.0, 3600.0)), Faults.drawn(rng)
-        faults = attrs.evolve(faults, old=0.0, clock_skew_max_s=skew_s, clock_jump_every_s=3.0)
+        faults = attrs.evolve(faults, clock_skew_max_s=skew_s, clock_jump_every_s=3.0)
         return Setting(faults=faults)
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.25) -> None:

@@ -16,8 +16,7 @@ from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.locks import LOCK_LABEL, TOKEN_LABEL, LockHistory
 from pyswarm._core.node import Published
 from pyswarm._core.node.coordination.locks import HOLD_FRACTION, RENEW_FRACTION
-from pyswarm._core.sim.faults import Faults
-from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload
+from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import Done, SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import LeaseLost, SwarmError
@@ -102,12 +101,6 @@ class LocksWorkload(Workload):
     names: tuple[str, ...] = NAMES
     """The names of the locks."""
     ttls: tuple[float, ...] = (1.0, 3.0, 8.0)
-
-    @classmethod
-    def setting(cls, rng: Rng) -> Setting:
-        """Return the usual faults, but without older versions, because a swarm with older managers
-        refuses locks."""
-        return Setting(faults=attrs.evolve(Faults.drawn(rng), old=0.0))
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.4) -> None:
         super().__init__(world, rng, every_s=every_s)

@@ -61,7 +61,7 @@ class ReplicaWorkload(Workload):
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
         """Half of the histories have no faults other than the platform's own steps."""
-        faults = Faults.none() if rng.chance(0.5) else attrs.evolve(Faults.drawn(rng), old=0.0)
+        faults = Faults.none() if rng.chance(0.5) else Faults.drawn(rng)
         return Setting(lasts_s=60.0, faults=faults)
 
     def __init__(self, world: World, rng: Rng) -> None:
