@@ -115,9 +115,7 @@ def a_gang_outgrows_its_node(swarm: Swarm) -> None:
 @planted(a_gang_outgrows_its_node, finds="gang updates")
 def stops_a_gangs_task_before_its_successor_has_room(patch: Patch) -> None:
     """A gang is updated like any other service."""
-    patch.setattr(
-        "pyswarm._core.orchestrator.update._stops_only_with_room", lambda view, service: False
-    )
+    patch.setattr("pyswarm._core.orchestrator.update._stops_only_with_room", lambda service: False)
 
 
 @scenario("contention", workers=1)

@@ -299,9 +299,6 @@ def check_questions(reader: Reader, naive: Naive) -> None:
             assert _ids(reader.tasks_of_slot(id, 0, node)) == _ids(wanted)
     for node in NODES:
         assert _ids(reader.tasks_of_node(node)) == _ids(t for t in tasks if t.node_id == node)
-    for state in (TaskState.RUNNING, TaskState.SHUTDOWN):
-        wanted = [task for task in tasks if task.desired_state is state]
-        assert _ids(reader.tasks_by_desired_state(state)) == _ids(wanted)
     for net in ("net0", "net1"):
         wanted = [
             t

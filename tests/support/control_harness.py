@@ -23,6 +23,7 @@ from pyswarm.model import (
     Swarm,
     SwarmSpec,
 )
+from pyswarm.model.formats import FORMAT, introduced
 from pyswarm.model.objects import RootCAState
 from pyswarm.model.requests import Together
 
@@ -32,13 +33,13 @@ WHY = Reason("test")
 class ControlHarness:
     """``ask`` runs one request in its own turn. A rejected request leaves the store unchanged."""
 
-    def __init__(self, **swarm: Any) -> None:
+    def __init__(self, *, format: int = FORMAT, **swarm: Any) -> None:
         self.store = Store()
         self.now = 1000.0
         self.admission = Admission()
         self._rng = Rng("desk")
         root = RootCAState(key=b"key", worker_token="worker token", manager_token="manager token")
-        self.put(Swarm(id="swarm", root_ca=root, spec=SwarmSpec(), **swarm))
+        self.put(Swarm(id="swarm", root_ca=root, spec=SwarmSpec(), format=format, **swarm))
         tx = self.store.begin(self.store.version + 1, self.now)
         create_predefined(tx, self._context(tx))
         self.store.install(tx)
@@ -74,7 +75,7 @@ class ControlHarness:
                 spec=NodeSpec(desired_role=role),
                 role=role,
                 state=state,
-                description=NodeDescription(hostname=f"host-{id}"),
+                description=introduced(NodeDescription(hostname=f"host-{id}")),
                 manager=ManagerStatus(manager, f"{id}:2377", 1) if manager else None,
             )
         )

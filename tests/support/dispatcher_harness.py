@@ -10,6 +10,7 @@ from pyswarm._core.dispatch import Dispatcher
 from pyswarm._core.dispatch.dispatcher import PERIOD_JITTER
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import Node, NodeState, Swarm
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.session import Assignments, ManagerAddress, SessionOpened
 
 WHY = Reason("test")
@@ -25,7 +26,7 @@ class DispatcherHarness:
     def __init__(self, *nodes: str, state: NodeState = NodeState.READY) -> None:
         self.store = Store()
         self.now = 100.0
-        self.write(Swarm(id="swarm"))
+        self.write(Swarm(id="swarm", format=FORMAT))
         self.write(*(Node(id=id, state=state) for id in nodes))
         self.dispatcher = Dispatcher(self.store, self.now, Rng(1), period=PERIOD)
 

@@ -8,7 +8,6 @@ from pyswarm._base.machine import Caller
 from pyswarm._core.node.coordination.access import Access, find_access, run_limited
 from pyswarm._core.node.handlers import control
 from pyswarm.model import Config, ConfigSpec, Grants, Resource, ResourceSpec
-from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateCredential, RequestScope, Together
 from support.control_harness import ControlHarness
 
@@ -37,8 +36,8 @@ def finish(result):
 
 
 class State(ControlHarness):
-    def __init__(self, *objects, format=FORMAT, **swarm):
-        super().__init__(format=format, **swarm)
+    def __init__(self, *objects, **swarm):
+        super().__init__(**swarm)
         for one in objects:
             self.put(one)
 

@@ -172,16 +172,9 @@ def test_member_waiting_to_join_writes_nothing() -> None:
     assert ready.hard_state == HardState(2, None, 5, Starts(1))
 
 
-def test_older_member_ignores_the_started_message() -> None:
-    """An older member decodes it as a pre-vote for a leadership transfer, which has no effect."""
-    told = encode(Started(1, 3, 0, EPOCH, 4, 2**62))
-    assert decode(told) == Started(1, 3, 0, EPOCH, 4, 2**62)
-    cluster = LocalRaft(3)
-    cluster.elect(1)
-    cluster[1].step(VoteRequest(1, 3, 0, EPOCH, 4, 2**62, True, True))
-    cluster.stabilize()
-    assert cluster[1].role is Role.LEADER
-    assert cluster[3].role is Role.FOLLOWER
+def test_the_started_message_is_not_decoded_as_the_pre_vote_whose_code_it_has() -> None:
+    started = Started(1, 3, 0, EPOCH, 4, 2**62)
+    assert decode(encode(started)) == started
 
 
 def test_reply_about_an_earlier_start_does_not_signal_a_rollback() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from zlib import crc32
 
 import attrs
 import msgpack
@@ -33,7 +34,8 @@ from pyswarm.raft.records import (
     encode_hard_state,
     encode_mark,
     encode_state,
-    snapshot_records,
+    snapshot_end,
+    snapshot_meta,
 )
 
 HEADER = FileHeader(SEGMENT, 7, 41, b"swarm", b"node", salt=b"s" * 16)
@@ -170,6 +172,12 @@ def test_entries_are_gathered_up_to_a_size() -> None:
     runs = [read_back(pair) for pair in encode_entries(log)]
     assert [len(run) for run in runs] == [2, 1, 1, 2]
     assert [entry for run in runs for entry in run] == log
+
+
+def snapshot_records(snapshot: Snapshot) -> list[tuple[int, bytes]]:
+    count, checksum = len(snapshot.chunks), crc32(b"".join(snapshot.chunks))
+    chunks = [(RecordType.SNAPSHOT_CHUNK, chunk) for chunk in snapshot.chunks]
+    return [snapshot_meta(snapshot, count), *chunks, snapshot_end(count, checksum)]
 
 
 def test_snapshot_round_trips_and_damage_is_detected() -> None:

@@ -105,10 +105,10 @@ def test_a_peer_that_has_not_accepted_the_start_gets_announcements_instead_of_en
     assert only(Started, member.wait(TIMEOUT), 3)
 
 
-def test_a_candidate_announces_nothing_because_older_versions_would_refuse_a_pre_vote():
+def test_a_candidate_goes_on_announcing_its_start():
     member = restarted()
     member.wait(2 * TIMEOUT)
-    assert member.role is Role.PRE_CANDIDATE and only(Started, member.wait(4 * TIMEOUT)) == []
+    assert member.role is Role.PRE_CANDIDATE and only(Started, member.wait(4 * TIMEOUT))
 
 
 def test_announcements_to_a_silent_peer_back_off_after_an_election_timeout(monkeypatch):

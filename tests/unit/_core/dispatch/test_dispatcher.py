@@ -31,6 +31,7 @@ from pyswarm.model import (
     TaskStatus,
     replace,
 )
+from pyswarm.model.formats import FORMAT, OLDEST_FORMAT
 from pyswarm.model.session import (
     Assignments,
     HeartbeatAnswer,
@@ -114,7 +115,7 @@ def test_registrations_that_are_seconds_apart_are_never_limited() -> None:
     [
         ({"root_ca": RootCAState(rotation=RootRotation(b"next root"))}, True),
         ({"root_ca": RootCAState(cert=b"next root")}, True),
-        ({"format": 1}, False),
+        ({"format": FORMAT}, False),
     ],
     ids=["rotation begins", "rotation ends", "same roots"],
 )
@@ -122,7 +123,7 @@ def test_a_change_of_the_roots_lets_nodes_register_again(
     changes: dict[str, Any], is_admitted: bool
 ) -> None:
     harness = DispatcherHarness("n")
-    harness.commit(replace(harness.store.swarm, format=6))
+    harness.commit(replace(harness.store.swarm, format=OLDEST_FORMAT))
     for _ in range(RATE_COUNT + 1):
         harness.open("n")
     assert harness.commit(replace(harness.store.swarm, **changes))
@@ -344,10 +345,10 @@ def test_trust_roots_are_sent_with_their_timestamp_and_version() -> None:
     harness.open("n")
     changed = replace(harness.store.swarm, root_ca=RootCAState(cert=b"new root"))
     [message] = harness.commit(changed)
-    assert message.trust == Trust(b"new root", as_of=(200.0, harness.store.version))
+    assert (message.trust.root, message.trust.as_of) == (b"new root", (200.0, 3))
     harness.write(task("t", "other"))
     harness.dispatcher.opened(harness.store.node("n"), "n", harness.store, MANAGERS, harness.now)
-    assert harness.said()[0].trust == Trust(b"new root", as_of=(200.0, harness.store.version))
+    assert harness.said()[0].trust == Trust(b"new root", as_of=(200.0, 4), format=FORMAT)
 
 
 def test_node_is_sent_its_networks() -> None:
@@ -358,7 +359,7 @@ def test_node_is_sent_its_networks() -> None:
     harness.dispatcher.opened(node, "n", harness.store, MANAGERS, harness.now)
     known = {one.id: one for one in harness.store.networks()}
     assert harness.said()[0].networks == (known["ingress"],)
-    [update] = harness.commit(replace(node, attachments=on("ingress", "private")))
+    update, _ = harness.commit(replace(node, attachments=on("ingress", "private")))
     assert update.networks == (known["ingress"], known["private"])
     harness.commit(replace(harness.store.node("n"), attachments=on("private")))
     harness.commit(replace(harness.store.node("other"), attachments=on("ingress")))

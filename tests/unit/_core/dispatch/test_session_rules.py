@@ -131,7 +131,7 @@ def test_a_task_is_sent_again_if_anything_but_its_status_changes(change):
 
 
 def test_a_part_waits_until_the_one_before_it_is_confirmed():
-    session = Session("s", "n", "n:1", period=5, deadline=15, format=2)
+    session = Session("s", "n", "n:1", period=5, deadline=15)
     first, second = (Assignments("s", sequence, False, more=True) for sequence in (1, 2))
     session.queue(first)
     session.queue(second)

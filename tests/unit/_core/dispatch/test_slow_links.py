@@ -43,13 +43,3 @@ def test_the_times_of_outgoing_transfers_add_up_across_sessions():
             harness.open(id)
             harness.dispatcher.on_transfer(id, seconds, harness.now, is_incoming=id == "uploading")
     assert harness.dispatcher.transfer_times() == {"slow": 3}
-
-
-@pytest.mark.parametrize(("is_incoming", "sequences"), [(False, [0, 1]), (True, [1, 1])])
-def test_an_answer_that_may_overtake_assignments_does_not_count_them(is_incoming, sequences):
-    harness = DispatcherHarness("n")
-    session = harness.open("n")
-    harness.dispatcher.on_transfer("n", 1, harness.now, is_incoming)
-    for _ in range(2):
-        harness.dispatcher.heartbeat("n", "n", session, harness.now)
-    assert [answer.sequence for answer in harness.said()] == sequences

@@ -87,10 +87,11 @@ def test_a_cursor_reads_a_long_backlog_in_parts_and_reaches_the_last_change():
     churn(store, 1)
     parts = [cursor.take(store)]
     churn(store, 1100)
-    target = finish(ObjectCursor("Note", after=parts[0][-1][1]).last_change(store))
+    _, target = finish(ObjectCursor("Note", after=parts[0][-1][1]).last_change(store))
     parts += iter(lambda: cursor.take(store), [])
     changes = [change for part in parts for update in part for change in mirror.apply(update)]
-    assert (len(parts), len(changes), parts[-1][-1]) == (3, 1101, ("at", target))
+    action, (_, reached) = parts[-1][-1]
+    assert (len(parts), len(changes), action, reached) == (3, 1101, "at", target)
 
 
 def test_a_busy_store_compresses_little():

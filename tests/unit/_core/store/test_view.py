@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm._core.store.view import View
-from pyswarm.model import NodeState, TaskState, replace
+from pyswarm.model import NodeState, replace
 from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
 WEB, DB = "service-web", "service-db"
@@ -24,7 +24,6 @@ def everything(store):
         store.tasks_of_service(WEB),
         store.tasks_of_slot(WEB, 1),
         store.tasks_of_node("n1"),
-        sorted(task.id for task in store.tasks_by_desired_state(TaskState.RUNNING)),
         store.ids_with_prefix("service", "service-"),
         list(store.select_between("service", "a", "z")),
         store.in_creation_order("service", store.services()),

@@ -27,7 +27,7 @@ class Shop(ControlHarness):
     """A stack without reconcilers, whose services mount a version of the secret "key"."""
 
     def __init__(self):
-        super().__init__(format=10)
+        super().__init__()
         self.ask(CreateSecret(SecretSpec("key"), sealed()))
 
     def __getitem__(self, name):
