@@ -13,7 +13,7 @@ from pyswarm._core.orchestrator.slot import Slot
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import Task, replace
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
-from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.tracking.state import ClusterState
 
 
 @scenario("planned")
@@ -86,7 +86,7 @@ def a_service_outgrows_its_zone(swarm: Swarm) -> None:
 @planted(a_service_outgrows_its_zone, finds="limits per label")
 def ignores_the_limit_per_zone(patch: Patch) -> None:
     """No value of a label is ever full."""
-    patch.setattr(Scheduler, "note_full_labels", lambda *_: None)
+    patch.setattr(ClusterState, "note_full_labels", lambda *_: None)
 
 
 @scenario("planned", workers=1)
