@@ -118,7 +118,8 @@ class FormationSimulation:
         if (addr, peer) in self._cuts:
             return UNREACHABLE
         if swarm_id := self._disks[peer]:
-            return PeerState(f"{peer} in {swarm_id}", peer, swarm_id=swarm_id, token=swarm_id)
+            run = f"{peer} in {swarm_id}"
+            return PeerState(run, peer, swarm_id=swarm_id, token=swarm_id, has_leader=True)
         startup = self._answering.get(peer)
         return UNREACHABLE if startup is None else startup.own
 

@@ -26,6 +26,7 @@ from pyswarm.errors import (
 )
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription
+from pyswarm.model.formats import introduced
 from support.swarms import WAIT_S, executor, sleeper, until
 
 
@@ -114,7 +115,9 @@ async def joins_meanwhile(founder: Cluster, root: bytes, coming: bytes) -> None:
     """
     token = await founder.join_token("worker")
     key, csr = joining.new_key_and_csr()
-    wanted = JoinRequest("late", token, "127.0.0.3:1", NodeDescription(hostname="late"), csr)
+    wanted = JoinRequest(
+        "late", token, "127.0.0.3:1", introduced(NodeDescription(hostname="late")), csr
+    )
     given, made = await joining.join([founder.addr], root, wanted, key)
     assert (made.root_pem, made.coming_pem) == (root, coming)
     await (await founder.nodes.get(given.node_id)).remove(force=True)

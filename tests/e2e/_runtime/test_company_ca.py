@@ -25,6 +25,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import NodeDescription
+from pyswarm.model.formats import introduced
 from support.credentials import limited_to
 from support.pki import CLIENT, Authority, path_length, purposes
 from support.swarms import WAIT_S, executor, until
@@ -192,7 +193,9 @@ async def test_only_the_swarm_decides_whether_a_renewing_node_is_a_member(event)
 
     node_id = None
     async with Cluster.init(root_cert=ROOT.pem, **options(sign)) as manager:
-        request = JoinRequest("r", await manager.join_token(), "", NodeDescription("worker"))
+        request = JoinRequest(
+            "r", await manager.join_token(), "", introduced(NodeDescription("worker"))
+        )
         reply, credentials = await joining.join([manager.addr], ROOT.pem, request, create_key())
         node_id = reply.node_id
         with pytest.raises(Unavailable, match="token" if event == "refusal" else "changed while"):

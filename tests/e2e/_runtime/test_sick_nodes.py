@@ -10,7 +10,7 @@ import trio
 from pyswarm import CallableExecutor
 from pyswarm.errors import FailedPrecondition, TaskRejected
 from pyswarm.model import Node, NodeDescription
-from pyswarm.model.faults import fault_labels
+from pyswarm.model.faults import fault_labels, subject_labels
 from pyswarm.model.sickness import sickness
 from pyswarm.testing import LocalSwarm
 
@@ -246,20 +246,21 @@ async def test_a_node_stays_sick_when_the_report_of_its_failing_executor_expires
 
 
 @pytest.mark.parametrize(
-    ("code", "message", "is_sick"),
+    ("code", "subjects", "is_sick"),
     [
-        ("disk", "its state cannot be saved", True),
-        ("disk-full", "it has run out of space", True),
-        ("disk-filling", "it is running out of space", False),
-        ("plugin", "the executor is failing: start() raised OSError", True),
-        ("plugin", "IPAM driver netbox is failing: timeout", False),
-        ("task-stuck", "task a.1.x is failing; task a.2.y is failing", False),
-        ("task-stuck", "task a.1.x is failing; task b.1.y is failing", True),
+        ("disk", [], True),
+        ("disk-full", [], True),
+        ("disk-filling", [], False),
+        ("plugin", ["the executor"], True),
+        ("plugin", ["IPAM driver netbox"], False),
+        ("task-stuck", ["a.1.x", "a.2.y"], False),
+        ("task-stuck", ["a.1.x", "b.1.y"], True),
     ],
 )
-def test_only_faults_of_the_disk_or_the_executor_make_a_node_sick(code, message, is_sick):
-    description = NodeDescription(engine_labels=fault_labels({code: message}))
-    assert sickness(Node("n", description=description)) == (message if is_sick else "")
+def test_only_faults_of_the_disk_or_the_executor_make_a_node_sick(code, subjects, is_sick):
+    labels = fault_labels({code: "it fails"}) | subject_labels({code: subjects})
+    node = Node("n", description=NodeDescription(engine_labels=labels))
+    assert sickness(node) == ("it fails" if is_sick else "")
 
 
 async def test_a_job_that_starts_nowhere_leaves_no_node_sick():

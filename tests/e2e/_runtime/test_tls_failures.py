@@ -28,6 +28,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import NodeDescription, Role
+from pyswarm.model.formats import introduced
 from support.swarms import WAIT_S, executor, until
 
 pytestmark = pytest.mark.long
@@ -139,7 +140,7 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
     async with founded() as founder:
         token = await founder.join_token("worker")
         root, _ = await joining.pinned_root([founder.addr], JoinToken.parse(token))
-        described = NodeDescription(hostname="twice")
+        described = introduced(NodeDescription(hostname="twice"))
 
         async def ask(id: str) -> Any:
             key, csr = joining.new_key_and_csr()

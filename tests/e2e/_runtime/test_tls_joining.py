@@ -19,6 +19,7 @@ from pyswarm._runtime.tls.exchange import CertificateRequest
 from pyswarm.ca import JoinToken, renewal
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeDescription, Role
+from pyswarm.model.formats import introduced
 from pyswarm.storage import MemoryDirectory
 from support.swarms import WAIT_S, executor, until
 
@@ -120,7 +121,7 @@ async def test_a_rotated_token_is_refused_and_members_stay() -> None:
 async def asking(founder: Cluster, token: str) -> AsyncIterator[tuple[bytes, JoinRequest, bytes]]:
     root, _ = await joining.pinned_root([founder.addr], JoinToken.parse(token))
     key, csr = joining.new_key_and_csr()
-    described = NodeDescription(hostname="again")
+    described = introduced(NodeDescription(hostname="again"))
     yield root, JoinRequest("the-same-id", token, "127.0.0.3:1", described, csr), key
 
 
