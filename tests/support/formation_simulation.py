@@ -119,7 +119,7 @@ class FormationSimulation:
             return UNREACHABLE
         if swarm_id := self._disks[peer]:
             run = f"{peer} in {swarm_id}"
-            return PeerState(run, peer, swarm_id=swarm_id, token=swarm_id, has_leader=True)
+            return PeerState(run, peer, swarm_id=swarm_id, token=swarm_id, leadership="1 1 1")
         startup = self._answering.get(peer)
         return UNREACHABLE if startup is None else startup.own
 
