@@ -126,7 +126,9 @@ async def main(state_dir: str, addr: str, *join: str) -> None:
     if join[:1] == ("--form",):
         if hasattr(Cluster, "health"):  # the same release introduced continuous backups
             given["backup"] = Path(state_dir).with_name("backup")
-        entered = Cluster.form(peers=join[1:], managers=3, secret=FORM_SECRET, **given)
+        entered = Cluster.form(
+            peers=join[1:], managers=min(len(join[1:]), 3), secret=FORM_SECRET, **given
+        )
     elif (Path(state_dir) / "state").exists():
         entered = Cluster.open(**given)
     elif join:

@@ -185,7 +185,7 @@ trio.run(main)
 async def test_a_raft_member_of_1_0_is_refused(tmp_path, tmp_path_factory):
     package, ports = package_of("1741a440", tmp_path_factory), free_ports(3)
     async with program(package, "-c", OLD_MEMBER, *ports), raft_member(1, ports, tmp_path) as node:
-        await until(lambda: node.refused)
+        await until(lambda: bool(node.refused))
         with pytest.raises(FailedPrecondition, match=REFUSAL):
             raise node.refused[f"127.0.0.1:{ports[1]}"]
         assert node.leader is None

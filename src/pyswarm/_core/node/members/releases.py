@@ -50,8 +50,19 @@ class PeerReleases:
 
     def __init__(self, log: RecoveredLog | None) -> None:
         self._started_with_old_log = needs_migration(log)
-        self.is_supported: dict[str, bool] = {}
-        """By node id, for the managers that have reported a release, and for refused workers."""
+        self._is_supported: dict[str, bool] = {}  # by node id
+
+    def note_supported(self, node_id: str, *, is_manager: bool) -> None:
+        """Record that a peer has reported a supported release. Before a log is applied, a replica
+        of ``Cluster.form`` takes the other managers for workers."""
+        if is_manager or self._started_with_old_log or node_id in self._is_supported:
+            self._is_supported[node_id] = True
+
+    def note_unsupported(self, node_id: str) -> bool:
+        """Record that a peer is too old, and return whether that was unknown."""
+        was_unknown = self._is_supported.get(node_id, True)
+        self._is_supported[node_id] = False
+        return was_unknown
 
     def awaits_migration(self, store: Store) -> bool:
         """Return whether the release that wrote this manager's disk can still open it."""
@@ -61,10 +72,10 @@ class PeerReleases:
 
     def admits(self, node_id: str, store: Store) -> bool:
         """Return whether to accept the Raft messages of a peer."""
-        is_supported = self.is_supported.get(node_id)
+        is_supported = self._is_supported.get(node_id)
         return not self.awaits_migration(store) if is_supported is None else is_supported
 
     def may_replicate_to(self, node: Node) -> bool:
         """Return whether a manager may be sent entries. An older one would store them without
         being able to read them, and could then no longer open its disk."""
-        return self.is_supported.get(node.id, format_of(node.description) >= OLDEST_FORMAT)
+        return self._is_supported.get(node.id, format_of(node.description) >= OLDEST_FORMAT)

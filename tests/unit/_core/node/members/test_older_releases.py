@@ -16,7 +16,7 @@ from pyswarm._core.replicas.requests import Ask, Listing, Resolve
 from pyswarm._core.replicas.startup import Arguments, Resume, Startup
 from pyswarm._core.replicas.supervisor import Supervisor
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model import NodeState
+from pyswarm.model import NodeState, Role
 from pyswarm.model.formats import FORMAT_LABEL, OLDEST_FORMAT
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.session import OpenSession, SessionOpened
@@ -118,6 +118,19 @@ def test_a_majority_migrates_after_a_full_stop_and_a_late_manager_follows(cluste
     cluster.settle()
     assert cluster["m3"].store.swarm.format == OLDEST_FORMAT
     cluster.check()
+
+
+def test_managers_that_take_each_other_for_workers_in_sessions_still_elect_a_leader(cluster):
+    step = cluster.step
+
+    def as_worker(name, input):  # as the runtime does for replicas that the store lacks
+        if type(getattr(input, "message", None)) is OpenSession:
+            input = attrs.evolve(input, identity=attrs.evolve(input.identity, role=Role.WORKER))
+        step(name, input)
+
+    cluster.step = as_worker
+    cluster.migrate_without_m3()
+    assert cluster.disk_format(cluster.leader().name) == OLDEST_FORMAT
 
 
 def test_a_late_manager_restores_the_quorum_before_its_release_is_stored(cluster):
