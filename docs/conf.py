@@ -158,20 +158,12 @@ def hide_constructor(app: Any, what: str, name: str, thing: Any, *_: object) -> 
     return ("", None) if is_internal and not name.endswith(".LocalSwarm") else None
 
 
-# What api.md describes once, by class. Sphinx shows an inherited member under each subclass.
-SHORT_FORMS = ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
-OTHER_SPELLINGS = {
-    "ServiceOptions": {"dir", "force_update"},
-    "ServiceChanges": {*ServiceOptions.__annotations__, *SHORT_FORMS},
-    "ServiceHandle": {"force_update"},
-}
-
-
 def skip_repetition(app: Any, what: str, name: str, *_: object) -> bool | None:
-    """Leave out ``to_dict``, and the other spellings of a keyword or method."""
+    """Leave out inherited members that Sphinx would show again under each subclass."""
     owner = app.env.temp_data.get("autodoc:class")
     is_repeated = name == "to_dict" and owner != "Serializable"
-    is_skipped = is_repeated or name in OTHER_SPELLINGS.get(owner, ()) or owner == "FrozenDict"
+    is_inherited = owner == "ServiceChanges" and name in ServiceOptions.__annotations__
+    is_skipped = is_repeated or is_inherited or owner == "FrozenDict"
     return True if what != "module" and is_skipped else None
 
 

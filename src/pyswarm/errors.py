@@ -109,7 +109,6 @@ __all__ = [
 
 WriteOutcome = Literal["not_applied", "unknown"]
 """Whether a failed write certainly changed nothing, or may still take effect."""
-Outcome = WriteOutcome  # the released name; it is unrelated to ``pyswarm.Outcome``
 
 SHOWN_MAX = 80  # characters of a wrong value in an error
 SHOWN_ITEMS = 10

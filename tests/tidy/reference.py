@@ -40,8 +40,7 @@ def check(built: Path) -> None:
     }
 
     keywords = [f"pyswarm.model.ServiceOptions.{name}" for name in ServiceOptions.__annotations__]
-    others = [name.rpartition(".")[2] for name in keywords if name not in documented]
-    assert others == ["dir", "force_update"], "api.md lists the other spellings"
+    assert all(name in documented for name in keywords)
     text = pickle.loads((built / "api/pyswarm.model.doctree").read_bytes()).astext()
     assert "Supplementary groups of the user." in text, "keywords have their docstrings"
     assert " at 0x" not in text

@@ -39,7 +39,7 @@ async def correct(cluster: Cluster) -> None:
     )
     assert_type(web.spec, ServiceSpec)
     assert_type(await web.scale(3).wait_converged(), Converged | Failed | Blocked)
-    await web.update(image="v2", parallelism=2, env_add={"A": "b"}, secret_rm=[key])
+    await web.update(image="v2", update_parallelism=2, env_add={"A": "b"}, secret_rm=[key])
     assert_type(await cluster.services.list(mode="global", label=["a", "b"]), list[ServiceHandle])
     (task,) = await web.tasks(desired_state="running", slot=1)
     assert_type(task, TaskHandle)

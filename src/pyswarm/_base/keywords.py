@@ -22,6 +22,7 @@ from pyswarm.errors import UnknownKeyword
 F = TypeVar("F", bound=Callable[..., object])
 
 LISTED_MAX = 48  # only services have more keywords, and a page of the manual describes those
+SUGGESTED_MAX = 3
 SERVICE_KEYWORDS_PAGE = "docs/reference/service-keywords.md"
 
 
@@ -72,16 +73,22 @@ def check_keywords(
 def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> UnknownKeyword:
     """Return the error for a call of ``function`` with a ``keyword`` that it does not accept."""
     message = f"{function}() got an unexpected keyword argument {keyword!r}"
-    containing = [name for name in accepted if keyword in name.split("_")]
     if counterpart := keyword_hint(function, keyword, accepted):
         message += f". {counterpart}."
-    elif nearest := closest_match(keyword, accepted) or containing:
-        message += f". Did you mean {nearest[0]!r}?"
+    elif similar := _similar_keywords(keyword, accepted):
+        message += f". Did you mean {' or '.join(map(repr, similar))}?"
     if len(accepted) > LISTED_MAX:
         hint = f"help() lists its keywords, and {SERVICE_KEYWORDS_PAGE} describes them."
     else:
         hint = f"It accepts {', '.join(accepted) or 'no keywords'}."
     return UnknownKeyword(message, hint=hint, details={"keyword": keyword})
+
+
+def _similar_keywords(keyword: str, accepted: Collection[str]) -> list[str]:
+    """Return the keywords of which ``keyword`` is a short form, or else the most similar one."""
+    longer = [name for name in accepted if name.endswith(f"_{keyword}")]
+    containing = [name for name in accepted if keyword in name.split("_") or name.endswith(keyword)]
+    return longer[:SUGGESTED_MAX] or closest_match(keyword, accepted) or containing[:1]
 
 
 def explain_extra_arguments(error: TypeError, function: Callable[..., object], count: int) -> None:

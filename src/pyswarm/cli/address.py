@@ -100,7 +100,7 @@ def _address_options(*names: str, **settings: Any) -> Callable[[Any], Any]:
 ON = _address_options("--on", callback=partial(_remember, TYPED_ADDRESS))
 """The options of a group, which apply to its commands."""
 
-CONTROL = _address_options("--on", "--control", "control", callback=_choose_address)
+CONTROL = _address_options("--on", callback=_choose_address)
 """The options of a command, which choose the address for :func:`connected`."""
 
 STALE = click.option(

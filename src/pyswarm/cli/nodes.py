@@ -196,8 +196,6 @@ def drain(
     """
     from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, show_progress
 
-    # A daemon of an earlier release knows neither keyword.
-    pace: dict[str, Any] = {k: True for k, on in (("graceful", graceful), ("force", force)) if on}
     with connected(write=True) as cluster:
         nodes = [_get(cluster, name) for name in names]
         drained = [node.name for node in nodes]
@@ -205,11 +203,17 @@ def drain(
         moves = MoveProgress(cluster, [task.value for node in nodes for task in node.tasks()])
         # All are drained before the first wait, so that no task moves to one of the others.
         for node in nodes if waiting.detach or len(nodes) > 1 else ():
-            node.drain(order=order, **pace)
+            node.drain(order=order, graceful=graceful, force=force)
         if not waiting.detach:
             with show_progress(moves, quiet=waiting.quiet):
                 for node in nodes:
-                    node.drain(order=order, wait=True, timeout=deadline.remaining(), **pace)
+                    node.drain(
+                        order=order,
+                        wait=True,
+                        timeout=deadline.remaining(),
+                        graceful=graceful,
+                        force=force,
+                    )
                 outcomes = [deadline.wait_converged(service) for service in moves.replicated()]
             verb = "is" if len(nodes) == 1 else "are"
             check_outcomes(outcomes, f"{', '.join(drained)} {verb} drained, but ")

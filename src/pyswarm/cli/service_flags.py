@@ -27,17 +27,9 @@ from pyswarm.cli import docker_syntax
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.options import counts, pairs
 from pyswarm.errors import InvalidArgument
-from pyswarm.model import (
-    ContainerSpec,
-    Healthcheck,
-    ServiceOptions,
-    ServiceSpec,
-    TaskSpec,
-    service_spec,
-)
+from pyswarm.model import ContainerSpec, Healthcheck, ServiceOptions, ServiceSpec, service_spec
 from pyswarm.model.build import KEYWORDS, Duration, Size
 from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
-from pyswarm.model.keyword_rules import CAPABILITIES
 from pyswarm.model.label_settings import parse_exit_codes
 from pyswarm.model.parse import expand_mount, parse_duration, parse_healthcheck, short_port
 from pyswarm.model.spec_paths import value_at
@@ -53,8 +45,8 @@ RENAMED = {
     "affinities": "affinity",
 }
 SHORT = {"env": "-e", "label": "-l", "publish": "-p", "tty": "-t", "user": "-u", "workdir": "-w"}
-WITHOUT_FLAG = ("dir", "force_update", "registry_auth")
-"""Keywords that get no flag of their own, because ``--workdir``, ``--force`` and
+WITHOUT_FLAG = ("dir", "registry_auth")
+"""Keywords that get no flag of their own, because ``--workdir`` and
 ``--with-registry-auth`` cover them."""
 WITH_OWN_FLAG = ("env_secrets",)
 """Lists that have a flag for all entries. An update has their add and remove options as well."""
@@ -208,7 +200,7 @@ def _as_help(docstring: str) -> str:
 def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) -> dict[str, Any]:
     """Return the keywords of ``service.update`` for the flags that were given.
 
-    As in Docker, health checks and capabilities are merged with the ``current`` ones.
+    As in Docker, a health check is merged with the ``current`` one.
     """
     changes = {
         keyword: _converted(keyword, value)
@@ -221,12 +213,7 @@ def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) 
         changes["env_add"] = list(
             {variable.partition("=")[0]: variable for variable in variables}.values()
         )
-    current = current or ContainerSpec("")
-    _merge_health(changes, current.healthcheck or Healthcheck())
-    if capabilities := {key: names for key, names in changes.items() if key.startswith("cap_")}:
-        # A daemon of an earlier release would replace the lists, so they are sent merged.
-        spec = ServiceSpec("", TaskSpec(current))
-        changes["cap_add"], changes["cap_drop"] = CAPABILITIES.compute(spec, capabilities, "")
+    _merge_health(changes, (current and current.healthcheck) or Healthcheck())
     return changes
 
 

@@ -53,9 +53,6 @@ def service_or_task(cluster: Cluster, reference: str) -> ServiceHandle | TaskHan
         return cluster.services.get(reference)
     with suppress(NotFound):
         return cluster.tasks.get(reference)
-    service, _, slot = reference.rpartition(".")  # older daemons do not find tasks by name
-    if service and slot.isdecimal() and (tasks := cluster.tasks.list(service=service, slot=slot)):
-        return max(tasks, key=lambda task: task.created_at)
     raise NotFound(f"service or task {reference} not found", hint="`pyswarm ls` lists the services")
 
 
@@ -185,10 +182,8 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     since = node_status.stale_since
     no_leader = f"no leader; the state shown is from {format_time(since)}" if since else "no leader"
     awaited = [] if is_stale else _awaited_by_rotation(cluster, nodes)
-    # A manager of an older release may not report the format, and does not know of newer ones.
+    # A manager of 1.5 does not know of newer formats.
     format, delay = node_status.format, node_status.format_delay or describe_upgrade(nodes)
-    if not format and node_status.log is not None and not is_stale:  # Docker has neither
-        format = cluster.swarm().format
     keys = ("running", "wanted", "error", "reason")
     fields = {
         "managers": [

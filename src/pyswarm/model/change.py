@@ -26,7 +26,6 @@ from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model.build import (
     KEYWORDS,
     ConfigLike,
-    Duration,
     Environment,
     HandleOf,
     NetworkLike,
@@ -82,7 +81,6 @@ from pyswarm.model.specs import (
     ServiceSpec,
     Ulimit,
 )
-from pyswarm.model.states import FailureAction, UpdateOrder
 
 Names: TypeAlias = Sequence[str] | str
 Pairs: TypeAlias = Mapping[str, str] | Sequence[str] | str
@@ -253,20 +251,8 @@ class ListEdits(TypedDict, total=False):
 @exported_by("pyswarm.model")
 class ServiceChanges(ServiceOptions, ListEdits, total=False):
     """The keywords of ``service.update``: the keywords of a new service, the add and remove
-    options, and short names for the settings of the rolling update."""
+    options, and ``force``."""
 
-    parallelism: int
-    """Short for ``update_parallelism``."""
-    delay: Duration
-    """Short for ``update_delay``."""
-    failure_action: FailureAction | str
-    """Short for ``update_failure_action``."""
-    monitor: Duration
-    """Short for ``update_monitor``."""
-    max_failure_ratio: float
-    """Short for ``update_max_failure_ratio``."""
-    order: UpdateOrder | str
-    """Short for ``update_order``."""
     force: bool
     """Replace every task even if nothing else changes, which also spreads the tasks again."""
 
@@ -291,15 +277,10 @@ def changed(
     for key in changes:
         if key not in ServiceChanges.__annotations__:
             raise unknown_keyword("update", key, ServiceChanges.__annotations__)
-    plain, edits = split_list_edits(changes)
-    force = plain.pop("force", False)
+    options, edits = split_list_edits(changes)
+    force = options.pop("force", False)
     if not isinstance(force, bool):
         raise InvalidArgument(f"force must be True or False, not {force!r}")
-    options: dict[str, Any] = {}
-    for key, argument in plain.items():
-        if key not in KEYWORDS and plain.get(f"update_{key}", argument) != argument:
-            raise contradiction(key, f"update_{key}")
-        options[key if key in KEYWORDS else f"update_{key}"] = argument
     edited = apply_list_edits(spec, edits, network_id=network_id, endpoint=endpoint)
     result = with_options(edited, options)
     _check_settings(spec, edited, result, options, edits)
@@ -310,7 +291,7 @@ def changed(
             "secrets", "the change of secret variables", "list only files in secrets"
         )
     if force:
-        return with_options(result, {"force_update": result.task.force_update + 1})
+        return with_values(result, {("task", "force_update"): result.task.force_update + 1})
     return result
 
 

@@ -139,7 +139,7 @@ def test_command_line_options_override_environment_variables(folder: Path) -> No
     good = f"unix://{folder}/control.sock"
     assert run("ls", PYSWARM_CONTROL=good).exit_code == 0
     assert run(f"--on {good} ls", PYSWARM_CONTROL="/nowhere").exit_code == 0
-    assert run(f"--on /nowhere ls --control {good}").exit_code == 0
+    assert run(f"--on /nowhere ls --on {good}").exit_code == 0
     assert run(f"ls --on {folder}", PYSWARM_ON="/nowhere").exit_code == 0
     assert "no daemon listens" in run("ls", PYSWARM_ON="/nowhere/x").output
 

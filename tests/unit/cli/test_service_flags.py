@@ -39,7 +39,6 @@ def test_every_keyword_has_a_flag_with_help() -> None:
     names |= {form.keyword for name, form in LIST_OPTIONS.items() if f"{name}_add" in names}
     without = {
         "dir",
-        "force_update",
         "plugin",
         "privileges",
         "registry_auth",

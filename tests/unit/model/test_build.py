@@ -80,7 +80,6 @@ def test_all_keywords_together_build_the_expected_spec() -> None:
         update_order="start-first",
         rollback=UpdateConfig(3),
         rollback_monitor="4s",
-        force_update=1,
     )
     container = ContainerSpec(
         "nginx:1",
@@ -106,7 +105,6 @@ def test_all_keywords_together_build_the_expected_spec() -> None:
         placement=Placement(("node.role==worker",), (Preference("node.labels.zone"),), 2),
         log_driver=LogDriver("json-file", {"max-size": "1m"}),
         networks=(NetworkAttachmentConfig("front"), NetworkAttachmentConfig("n1")),
-        force_update=1,
     )
     assert spec == ServiceSpec(
         "web",

@@ -52,14 +52,22 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
     ({"max_replicas_per_node": 2}, "task.placement.max_replicas", 2),
     ({"reserve_memory": "8M"}, "task.resources.reservations.memory_bytes", 8 << 20),
     ({"limit_cpu": 2}, "task.resources.limits.nano_cpus", 2_000_000_000),
-    ({"force_update": 1}, "task.force_update", 1),
-    ({"parallelism": 9}, "update.parallelism", 9),
+    ({"force": True}, "task.force_update", 1),
+    ({"update_parallelism": 9}, "update.parallelism", 9),
     ({"update_delay": "1m"}, "update.delay", 60.0),
-    ({"monitor": 1}, "update.monitor", 1.0),
+    ({"update_monitor": 1}, "update.monitor", 1.0),
     ({"rollback_parallelism": 0}, "rollback.parallelism", 0),
     ({"restart_window": "10s"}, "task.restart.window", 10.0),
     ({"stop_grace_period": 2}, "task.container.stop_grace_period", 2.0),
 ]
+
+
+@pytest.mark.parametrize(
+    "name", ["parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order"]
+)
+def test_the_name_of_a_field_leads_to_its_keyword(name: str) -> None:
+    with pytest.raises(TypeError, match=f"Did you mean .*'update_{name}' or 'rollback_{name}'"):
+        changed(FULL, {name: 1})
 
 
 @pytest.mark.parametrize(("changes", "path", "value"), CASES, ids=lambda case: str(case)[:40])

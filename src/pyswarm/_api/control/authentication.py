@@ -68,7 +68,7 @@ class Description:
 
     @classmethod
     def from_fields(cls, fields: list[Any]) -> Description:
-        """Read what :meth:`fields` returns in any release."""
+        """Read what :meth:`fields` returns. A newer peer may append fields."""
         return cls(*fields[: len(attrs.fields(cls))])
 
 

@@ -21,11 +21,11 @@ which tells the client that another server may succeed. ``[END, 0, error]`` is t
 client whose credential has ended. On any socket, ``[DONE, 0, None, None, about]`` tells an idle
 client that the swarm's time has jumped.
 
-A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. From
-format 7 on, a limited number of ``[ITEMS, n, items]`` may precede the answer, which spares most of
-these requests. A frame that is too large, stalls or is not an array ends the connection.
+A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. A
+limited number of ``[ITEMS, n, items]`` may precede the answer, which spares most of these
+requests. A frame that is too large, stalls or is not an array ends the connection.
 
-From format 10 on, a large frame is sent in pieces, so that urgent frames need not wait for its end.
+After the handshake, a large frame is sent in pieces, so that urgent ones need not wait for its end.
 Its length has the bit ``IN_PIECES``, and each piece but the first begins with that bit alone. Small
 frames may stand between two pieces. ``WANTS_RECEIPT`` may precede a frame or a piece, and the peer
 answers it with ``RECEIPT`` (:mod:`.send_window`). Both take the place of a length.
@@ -131,7 +131,7 @@ class Frames:
         self._sending_at = inf  # when the piece that is being sent began
         self.advanced_at: float = -inf  # when a large frame last advanced, in either direction
         self.transfer_s: float = 0.0  # how long the last frame took from its first byte to its last
-        self.sends_pieces: bool = False  # whether the peer knows pieces and receipts
+        self.sends_pieces: bool = False  # set once the handshake is over
         self._window = SendWindow()
         self._is_reading = True  # otherwise receipts cannot arrive
         self._owed_receipts, self._owes_receipts = 0, Wakeup()

@@ -272,7 +272,7 @@ def _manager_metrics(status: Status) -> Iterator[Metric]:
     for kind, count in status.objects.items():
         name = f"swarm_manager_{kind}s_total"
         yield _gauge(name, f"{kind.capitalize()}s of the swarm.", count)
-    if status.state_bytes or status.state_quota:  # Docker and earlier releases report neither
+    if status.state_bytes or status.state_quota:  # Docker reports neither
         yield _gauge("pyswarm_state_bytes", "The size of the swarm's state.", status.state_bytes)
     if status.state_quota:
         text = "The size beyond which the state cannot grow."

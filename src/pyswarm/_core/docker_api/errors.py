@@ -99,9 +99,6 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
     return status, f"rpc error: code = {name} desc = {text}" if relayed else text
 
 
-told = status_and_text  # the former name
-
-
 def failure(status: int, text: str) -> Response:
     """Return an error response with a body like Docker's."""
     return Response(status, document({"message": text}))

@@ -38,7 +38,6 @@ class Kind:
     upgrade: Upgrade | None = None
     downgrade: Callable[[StoredSpec], StoredSpec] | None = None
     case_sensitive: bool = False
-    copy_spec: bool | None = None
 
 
 def kind(
@@ -48,7 +47,6 @@ def kind(
     upgrade: Upgrade | None = None,
     downgrade: Downgrade | None = None,
     case_sensitive: bool = False,
-    copy_spec: bool | None = None,
 ) -> Callable[[C], C]:
     """Return a decorator that gives a class of objects its stored name and its version.
 
@@ -66,10 +64,6 @@ def kind(
     With ``case_sensitive``, a name is any text and is compared exactly. Otherwise names are
     printable, and ignore letter case and surrounding white space. The kind's first object fixes
     this choice, and calls with a class that disagrees then raise ``FailedPrecondition``.
-
-    With ``copy_spec=True``, each read of ``handle.spec`` returns a new instance, as up to pyswarm
-    1.0. Otherwise a handle keeps one instance. Unless you choose, a warning is logged once if that
-    instance is edited and then stored in another object, or submitted again after a failure.
     """
     if isinstance(name, type):
         raise InvalidArgument(
@@ -86,10 +80,8 @@ def kind(
         _check_function("downgrade", downgrade, version, 1, 2)
     if not isinstance(case_sensitive, bool):
         raise InvalidArgument(f"case_sensitive must be True or False, not {shown(case_sensitive)}")
-    if not isinstance(copy_spec, bool | None):
-        raise InvalidArgument(f"copy_spec must be True or False, not {shown(copy_spec)}")
     to_previous = downgrade and _to_version(downgrade, version - 1)
-    description = Kind(name, version, upgrade, to_previous, case_sensitive, copy_spec)
+    description = Kind(name, version, upgrade, to_previous, case_sensitive)
 
     def decorate(cls: C) -> C:
         setattr(cls, _ATTRIBUTE, description)

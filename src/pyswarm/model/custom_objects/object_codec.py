@@ -5,9 +5,9 @@ lacks gets its default, and a field that the class lacks is ignored, and kept by
 (:mod:`pyswarm.model.custom_objects.unknown_fields`). Other changes need a new version of the class,
 with functions that convert the JSON (:mod:`pyswarm.model.custom_objects.kinds`).
 
-Type tags, if there are any, are stored under the key ``$types``. Earlier releases keep that key as
-an unknown field when they change the data, so the tags come with a checksum of the data that they
-describe.
+Type tags, if there are any, are stored under the key ``$types``. A writer that did not know them
+may have kept that key while it changed the data, so the tags come with a checksum of the data that
+they describe.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ async def test_a_service_keeps_its_digest_until_its_image_is_set(tmp_path: Path)
         second = await push(host, "app", "1", "two")
         assert second != first
         await web.update(env=["A=1"])
-        await web.force_update()
+        await web.update(force=True)
         assert web.spec.task.container.image == f"{name}@{first}"
         again = await cluster.services.apply("web", image=name, env=["A=1"])
         assert again.spec.task.container.image == f"{name}@{first}"

@@ -20,7 +20,6 @@ from pyswarm import ChangeService, Cluster, Drain, Grants, Rebalance
 from pyswarm._api.control import server
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._api.sdk.admin.rescue import Rescue
-from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._api.sdk.operations import all_targets, remote_methods
 from pyswarm._api.sdk.workloads import deployment
@@ -36,7 +35,7 @@ from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, indexes, snapshot, transaction, watch
 from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
-from pyswarm.model import Resource, replace
+from pyswarm.model import replace
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, manager_and_task
@@ -448,10 +447,7 @@ async def test_a_read_that_is_cancelled_within_a_large_commit_loses_no_event(mon
         assert attempts > 1 and [event.name for event in batches[0]] == names
 
 
-@pytest.mark.parametrize(("format", "sent"), [(11, str), (10, Resource)])
-async def test_only_a_server_of_an_earlier_release_sends_objects_to_name_their_kinds(
-    monkeypatch, format, sent
-):
+async def test_a_server_sends_no_objects_to_name_their_kinds(monkeypatch):
     answers, encode = [], server._ClientSession._encode
 
     async def noting(session, value):
@@ -461,10 +457,9 @@ async def test_only_a_server_of_an_earlier_release_sends_objects_to_name_their_k
     async with manager_and_task() as (_, cluster, connected):
         await cluster.objects(Report).create("eu-1", Report())
         await cluster.objects(Key).create("hidden", Key())
-        monkeypatch.setattr(RemoteBackend, "peer_format", format)
         monkeypatch.setattr(server._ClientSession, "_encode", noting)
         assert await connected.object_kinds() == ["Report"]
-        assert [type(item) for item in answers[-1]] == [sent]
+        assert answers[-1] == ["Report"]
 
 
 async def test_pauses_do_not_change_the_prediction_of_a_drain(monkeypatch):

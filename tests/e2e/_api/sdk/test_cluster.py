@@ -62,7 +62,7 @@ async def test_service_is_created_scaled_updated_rolled_back_and_removed() -> No
         assert len((await converged(web)).tasks) == 1
         assert len(await web.running()) == 1
 
-        await web.update(env=["MODE=fast"], parallelism=2, monitor=0.2)
+        await web.update(env=["MODE=fast"], update_parallelism=2, update_monitor=0.2)
         assert web.value.spec.update.parallelism == 2
         assert web.value.spec.task.container.image == "sleeper"
         [task] = (await converged(web)).tasks
@@ -97,7 +97,7 @@ async def test_an_update_waits_for_its_monitor_period_if_asked() -> None:
         web = await cluster.services.create("web", image="sleeper", update_monitor=0.3)
         for service in (watched, web):
             await converged(service)
-            await service.force_update()
+            await service.update(force=True)
             await converged(service)
         assert watched.value.update_status.state is UpdateState.UPDATING
         with pytest.raises(DeadlineExceeded):
@@ -118,7 +118,7 @@ async def test_an_update_that_fails_is_paused_or_rolled_back() -> None:
         outcome = await web.wait_converged(timeout=WAIT_S, monitored=True)
         assert isinstance(outcome, Failed)
         assert "update paused" in outcome.reason
-        await web.update(image="sleeper", failure_action="rollback")
+        await web.update(image="sleeper", update_failure_action="rollback")
         await converged(web)
         await web.update(image="failer")
         outcome = await web.wait_converged(timeout=WAIT_S, monitored=True)

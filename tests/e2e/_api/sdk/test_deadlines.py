@@ -66,7 +66,6 @@ WRITES = {
     "ServiceHandle.update": lambda w: w.service.update(label_add={"a": "b"}),
     "ServiceHandle.rollback": lambda w: w.service.rollback(),
     "ServiceHandle.resume": lambda w: w.service.resume(),
-    "ServiceHandle.force_update": lambda w: w.service.force_update(),
     "ServiceHandle.cancel": lambda w: w.service.cancel(),
     "ServiceHandle.remove": lambda w, **t: w.service.remove(wait=True, **t),
     "TaskHandle.remove": lambda w: w.task.remove(),

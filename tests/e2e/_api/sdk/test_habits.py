@@ -80,7 +80,7 @@ async def test_hints_are_given_for_missing_attributes_and_name_existing_ones() -
 
 def test_keyword_hints_name_only_keywords_that_the_function_accepts() -> None:
     functions = [pyswarm.service_spec, pyswarm.Services.list, pyswarm.ServiceHandle.logs]
-    functions += [pyswarm.Cluster.connect, pyswarm.Cluster.lock]
+    functions += [pyswarm.Cluster.connect, pyswarm.Cluster.lock, pyswarm.ServiceHandle.update]
     for names, hint in HINTS[KEYWORD].items():
         for name in names.split():
             candidates = [one for one in map(_accepted_keywords, functions) if name not in one]

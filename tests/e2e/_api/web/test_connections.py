@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 import pytest
 
 from pyswarm import Cluster, Daemon, Grants
-from released.releases import FORMATS
 from support.browser import browser, needs_chromium, shows
 from support.engines import IMAGE, engine
 from support.mixed_versions import PEER, program, release as release
@@ -52,20 +51,18 @@ async def test_a_limited_credential_shows_what_it_is_granted() -> None:
                     await shows(tab, "#trouble", "needs the grant 'monitor'")
 
 
-async def test_an_older_daemon_shows_what_it_has(release, tmp_path) -> None:
-    format = FORMATS[release.name]
+async def test_a_daemon_of_the_previous_release_has_every_view(release, tmp_path) -> None:
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"
         async with Daemon.connect(tmp_path / "control.sock") as daemon:
             await daemon.init()
             web = await daemon.cluster.services.create("web", image="greeter")
             async with dashboard(daemon.cluster) as tab:
-                lacks = "runs an earlier release"
-                await view(tab, "locks", "There are no locks" if format >= 3 else lacks)
-                await view(tab, "credentials", "There are no credentials" if format >= 6 else lacks)
+                await view(tab, "locks", "There are no locks")
+                await view(tab, "credentials", "There are no credentials")
                 await view(tab, "networks", "ingress")
                 text = await view(tab, f"service/{web.id}", "Constraints")
-                assert ("Grants" in text, "budget" in text) == (format >= 6, format >= 5)
+                assert "Grants" in text and "budget" in text
 
 
 async def test_a_docker_swarm_shows_no_budget_that_it_would_ignore() -> None:

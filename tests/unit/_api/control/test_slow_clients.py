@@ -186,7 +186,7 @@ async def test_uploaded_code_is_not_downloaded_again(tmp_path):
         assert up.sent_bytes > len(LARGE) > 20 * down.sent_bytes
 
 
-async def test_a_peer_of_an_earlier_release_gets_whole_frames_however_long_they_take():
+async def test_frames_before_the_handshake_are_sent_whole_however_long_they_take():
     near, far = trio.testing.memory_stream_pair()
     frames = Frames(SlowStream(near), bytes_max=0)
     async with trio.open_nursery() as nursery:

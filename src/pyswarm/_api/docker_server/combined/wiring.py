@@ -33,7 +33,7 @@ from pyswarm._io.docker_client.engine import (
     items,
 )
 from pyswarm._runtime.node import RunningNode
-from pyswarm.errors import DeadlineExceeded, SwarmError
+from pyswarm.errors import SwarmError
 from pyswarm.executors.container import networks as local_networks
 from pyswarm.executors.container.mutations import delete
 from pyswarm.executors.container.namespaces import Holders, network_namespace, read_network_file
@@ -295,8 +295,6 @@ def _with_names(
 
 def _refusal(error: SwarmError, overlays: Iterable[str]) -> Refused:
     _, text = status_and_text(error, relayed=True)
-    if isinstance(error, DeadlineExceeded) or error.details.get("outcome") == "unknown":
-        text += " (a leader that runs an older version of pyswarm does not attach containers)"
     named = [name for name in overlays if f"network {name} " in f"{text} "]
     if names := ", ".join(named or overlays):
         return Refused(500, f"Could not attach to network {names}: {text}")

@@ -6,8 +6,6 @@ import os
 from collections import deque
 from functools import partial
 
-import attrs
-
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.admin.recovery_plan import Recovery
 from pyswarm._api.sdk.backends.protocols import Backend, NodeBackend, require_node
@@ -34,7 +32,7 @@ class Rescue(ApiObject, target="rescue"):
 
     @streams
     def _backup_parts(self, stale: bool, client_format: int = FORMAT) -> Stream[bytes]:
-        """The control server passes ``client_format``, since older clients do not."""
+        """The control server passes ``client_format``, from the client's handshake."""
         backend = require_node(self._store_backend, "backup")
         return Stream(backend.loop, _BackupParts(backend, stale, client_format))
 
@@ -64,8 +62,7 @@ async def recover(backend: Backend, *, dry_run: bool) -> Recovery:
     """See ``cluster.recover``."""
     plan = await Rescue(backend)._plan()
     if not dry_run:
-        # After a fail-over, a replica of an earlier release may serve this step.
-        await Rescue(backend)._carry_out(attrs.evolve(plan, backup_warning=""))
+        await Rescue(backend)._carry_out(plan)
     return plan
 
 

@@ -1,7 +1,4 @@
-"""Operations on the swarm as a whole: readiness, tokens, settings, what-if, explanations, checks.
-
-The backend's parameter is called ``member``, because early releases offered it under that name.
-"""
+"""Operations on the whole swarm: readiness, tokens, settings, what-if, explanations, checks."""
 
 from __future__ import annotations
 

@@ -179,12 +179,6 @@ class Backend(Protocol):
         """The node's name, by which all its log records identify it."""
         return self.own_node.hostname or self.node_id
 
-    @property
-    def peer_format(self) -> int:
-        """The data format version (``FORMAT``) of the process that runs the methods. It is lower
-        than this process's version if that process runs an earlier release."""
-        return core.FORMAT
-
     def cluster_time(self) -> float:
         """Return the best estimate of the leader's clock, which stamps the objects."""
         return wall_time()

@@ -124,6 +124,7 @@ class RemoteBackend(ForwardingBackend):
             if self.peer_format < wire.peer_format:  # the call has failed over to an older server
                 self._encode_call(operation, target, bound)
             raise
+        wire = self.wire  # that of the server which has answered
         if state is not None:
             _refresh(target, wire.decode(state), is_write=operation.kind == "writes")
         result = wire.decode(value)
@@ -147,13 +148,8 @@ class RemoteBackend(ForwardingBackend):
         adapt_call(target._target, operation.name, bound, self.peer_format)
         encode = self.wire.encode
         state = encode(target) if has_state(type(target)) else None
-        return (
-            target._target,
-            operation.name,
-            state,
-            encode([*bound.args[1:]]),
-            encode(bound.kwargs),
-        )
+        args, kwargs = encode([*bound.args[1:]]), encode(bound.kwargs)
+        return target._target, operation.name, state, args, kwargs
 
 
 @asynccontextmanager

@@ -22,12 +22,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
 from pyswarm._api.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
 from pyswarm._api.sdk.leases.locks import RELEASE_TIMEOUT_S, RETRY_MAX_S, RETRY_S, Lease, hold_lock
-from pyswarm._api.sdk.object_requests import (
-    ObjectRequests,
-    ObjectUpdates,
-    case_option,
-    register_finalizers,
-)
+from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error
 from pyswarm._io.ioutil.stop_signal import StopSignal
@@ -277,8 +272,8 @@ class _Session:
         while not self._version or self.is_ending:
             await self._wait_changed()
         while not await self._try_create(claim, creation):
-            rule = case_option(self._case_sensitive)
-            other = await ObjectRequests(self.backend)._find(self.kind, claim.name, **rule)
+            requests = ObjectRequests(self.backend)
+            other = await requests._find(self.kind, claim.name, False, self._case_sensitive)
             if other is None:
                 continue
             if await ObjectRequests(self.backend)._is_permanent(other.id):

@@ -25,7 +25,6 @@ from zipimport import zipimporter
 import attrs
 
 from pyswarm._api.sdk.workloads.code_exclusions import (
-    BUNDLED_LIBRARIES,
     ENVIRONMENT_MARKERS,
     IGNORE_FILE,
     Rule,
@@ -69,6 +68,8 @@ class _File(NamedTuple):
     changed_at: float
     member: str = ""
     """The file's name in the wheel at ``path``, if it comes from one."""
+    companion_of: str = ""
+    """The path of the module whose distribution has brought the file along, if that is so."""
 
 
 def list_code(code: Sequence[ModuleType | str | os.PathLike[str]]) -> list[tuple[str, int]]:
@@ -160,7 +161,8 @@ def _list_files(code: Sequence[object]) -> dict[str, _File]:
                         _check_size(files)
                 if isinstance(item, ModuleType):
                     for path, name in distribution_files(root, root_name):
-                        implied.update(_walk(os.path.realpath(path), name))
+                        for companion, file in _walk(os.path.realpath(path), name):
+                            implied[companion] = file._replace(companion_of=root)
                 elif root_name.lower().endswith(".whl") and root_name in files:
                     implied.update(_wheel_members(files[root_name]))
         if is_empty:
@@ -169,33 +171,7 @@ def _list_files(code: Sequence[object]) -> dict[str, _File]:
                 hint="hidden files, __pycache__, virtual environments, state directories, backups "
                 f"and whatever {IGNORE_FILE} lists are left out",
             )
-    return _within_limit(implied | files, files)
-
-
-def _within_limit(files: dict[str, _File], named: dict[str, _File]) -> dict[str, _File]:
-    """Leave out the other modules of distributions if only they make the code too large.
-
-    Release 1.0 did not ship them, so a program may rely on the nodes to have them.
-    """
-    if _estimated_bytes(files) <= CODE_BYTES.maximum:
-        return files
-    tops = {name: name.partition("/")[0] for name in files}
-    needed = {top for name, top in tops.items() if name in named or files[name].member}
-    suffixes = (*BUNDLED_LIBRARIES, ".dist-info", ".egg-info")
-    others = {top for top in tops.values() if top not in needed and not top.endswith(suffixes)}
-    kept = {name: file for name, file in files.items() if tops[name] not in others}
-    if not others or sum(file.size for file in kept.values()) > CODE_BYTES.maximum:
-        return files
-    _warn_once(
-        f"code leaves out {', '.join(map(repr, sorted(others)))}, because whole distributions "
-        f"would exceed {CODE_BYTES.maximum // MIB} MiB. Install them on the nodes that need them."
-    )
-    return kept
-
-
-def _estimated_bytes(files: dict[str, _File]) -> int:
-    """Return the archive's size, with an allowance for padding and directories."""
-    return sum(file.size + 2 * HEADER_BYTES for file in files.values())
+    return implied | files
 
 
 def _roots(item: object) -> list[tuple[str, str]]:
@@ -266,7 +242,11 @@ def _check_size(files: dict[str, _File], archive_bytes: int = 0) -> None:
             path = os.path.dirname(path)
     half = max(sizes.values()) / 2
     largest = max((path for path in sizes if sizes[path] > half), key=len)
-    hint = f"{largest} takes {sizes[largest] / MIB:.1f} MiB; {CODE_BYTES.hint}"
+    within = (file for file in files.values() if Path(file.path).is_relative_to(largest))
+    advice = CODE_BYTES.hint
+    if (module := min(file.companion_of for file in within)) != "":
+        advice = f"it was installed with {module}; pass that path to ship the module alone"
+    hint = f"{largest} takes {sizes[largest] / MIB:.1f} MiB; {advice}"
     raise attrs.evolve(CODE_BYTES, hint=hint).error(size)
 
 

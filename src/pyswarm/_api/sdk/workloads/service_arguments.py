@@ -11,9 +11,9 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._api.sdk.sources import resolved_in_caller
 from pyswarm.errors import InvalidArgument
-from pyswarm.model import ServiceSpec
+from pyswarm.model import Service, ServiceSpec
 from pyswarm.model.build import service_spec
-from pyswarm.model.change import REFERENCE_REMOVALS, edited_networks
+from pyswarm.model.change import REFERENCE_REMOVALS, changed, edited_networks
 from pyswarm.model.references import (
     Reference,
     reference_parts,
@@ -64,7 +64,20 @@ async def resolve_references(backend: StoreBackend, spec: ServiceSpec) -> Servic
     return await backend.read(look_up)
 
 
-async def network_ids(backend: StoreBackend, changes: Mapping[str, Any]) -> dict[str, str]:
+async def changed_spec(
+    backend: StoreBackend, service: Service, changes: Mapping[str, Any]
+) -> ServiceSpec:
+    """Return the service's spec as the keywords of ``update`` change it."""
+    ids = await _network_ids(backend, changes)
+    return changed(
+        service.spec,
+        await _with_current_removals(backend, changes, service.spec),
+        network_id=lambda name: ids.get(name, name),
+        endpoint=service.endpoint,
+    )
+
+
+async def _network_ids(backend: StoreBackend, changes: Mapping[str, Any]) -> dict[str, str]:
     """Return the ids of the networks that ``network_add`` and ``network_rm`` name.
 
     Raises ``NotFound`` for one that does not exist.
@@ -77,7 +90,7 @@ async def network_ids(backend: StoreBackend, changes: Mapping[str, Any]) -> dict
     )
 
 
-async def with_current_removals(
+async def _with_current_removals(
     backend: StoreBackend, changes: Mapping[str, Any], spec: ServiceSpec
 ) -> Mapping[str, Any]:
     """Return ``changes``, in which the removal of a rotated secret or config names the version that

@@ -341,7 +341,7 @@ def test_a_caller_that_stands_still_does_not_blame_its_node(answer_s, codes):
         return Health(True, ())
 
     clock = MockClock(autojump_threshold=0)
-    cluster = SimpleNamespace(_health=ask, _backend=Mock(peer_format=FORMAT))
+    cluster = SimpleNamespace(_health=ask, _backend=Mock())
     health = trio.run(health_queries._health_within, cluster, 1.5, clock=clock)
     assert [problem.code for problem in health.problems] == codes
     assert clock.current_time() < 62

@@ -1,12 +1,11 @@
 """Specs that an application changes in place, or whose class it defines again."""
 
-from contextlib import suppress
 from dataclasses import field, make_dataclass
 from itertools import count
 
 import pytest
 
-from pyswarm import InvalidArgument, kind
+from pyswarm import InvalidArgument
 from support.held_objects import Member, one_node
 
 
@@ -62,47 +61,12 @@ async def test_the_error_for_a_redefined_class_names_the_cause():
             await members.apply("a", make_dataclass("Member", [])())
 
 
-def counter_class(copy_spec):
-    return kind("Counter", copy_spec=copy_spec)(make_dataclass("Counter", [("value", int)]))
-
-
-@pytest.mark.parametrize(
-    ("copy_spec", "use"),
-    [(True, "create"), (False, "create"), (True, "retry"), (False, "retry")]
-    + [(None, use) for use in ("create", "apply", "update", "retry")],
-)
-async def test_a_reused_spec_follows_copy_spec_and_warns_once_without_it(copy_spec, use, caplog):
-    cls = counter_class(copy_spec)
+async def test_a_handle_keeps_the_edits_of_a_spec_that_is_stored_in_other_objects():
+    cls = make_dataclass("Counter", [("value", int)])
     async with one_node() as (_, cluster, _):
         counters = cluster.objects(cls)
-        source = await counters.create("c" if use == "retry" else "template", cls(0))
+        template = await counters.create("template", cls(0))
         for name in "abc":
-            spec = source.spec
-            spec.value += 1
-            if use == "retry":
-                with suppress(ZeroDivisionError):
-                    async with cluster.transaction() as tx:
-                        tx.objects(cls).update(source, spec)
-                        assert 1 / (name == "c")
-            elif use == "update":
-                await (await counters.create(name, cls(0))).update(spec)
-            else:
-                await getattr(counters, use)(name, spec)
-        assert (await counters.get("c")).spec == cls(1 if copy_spec else 3)
-    assert caplog.text.count("object.spec-shared") == (copy_spec is None)
-
-
-async def test_ordinary_edits_and_unedited_copies_do_not_warn(caplog):
-    cls = counter_class(None)
-    async with one_node() as (_, cluster, _):
-        counters = cluster.objects(cls)
-        one = await counters.create("one", cls(0))
-        await counters.create("copy", one.spec)
-        for _ in range(2):
-            one.spec.value += 1
-            await one.update(one.spec)
-        one.spec.value += 1
-        await counters.apply("ONE", one.spec)
-    assert "object.spec-shared" not in caplog.text
-    with pytest.raises(InvalidArgument, match="copy_spec must be"):
-        counter_class("yes")
+            template.spec.value += 1
+            await counters.create(name, template.spec)
+        assert [one.spec.value for one in await counters.list()] == [0, 1, 2, 3]

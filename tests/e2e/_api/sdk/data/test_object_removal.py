@@ -4,9 +4,11 @@ import pytest
 import trio
 
 from pyswarm import DeadlineExceeded, InvalidArgument, ResourceExhausted, Unavailable
+from pyswarm._api.control.permissions import CONDITIONS_MAX
 from pyswarm._api.sdk.data import object_removal
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._core.node.turns import quota
+from support import credentials
 from support.held_objects import Member, names, one_node
 from support.state_quota import Report, fill, small_swarm
 
@@ -22,15 +24,24 @@ def before_second_step(monkeypatch):
     hooks, write = [], ObjectRequests._remove_together
     steps = []
 
-    async def remove(self, objects, **conditions):
+    async def remove(self, objects, labels):
         steps.append(objects)
         if len(steps) == 2:
             await hooks.pop()()
-        await write(self, objects, **conditions)
+        await write(self, objects, labels)
 
     monkeypatch.setattr(object_removal, "REMOVALS_PER_STEP", 3)
     monkeypatch.setattr(ObjectRequests, "_remove_together", remove)
     return hooks
+
+
+async def test_a_selector_that_the_manager_skips_for_a_credential_still_selects():
+    cls = credentials.Report
+    selector = ",".join(["stage=test", *(f"k{number}!=v" for number in range(CONDITIONS_MAX))])
+    async with credentials.manager_and_task() as (_, cluster, limited):
+        for name, stage in ("eu-1", "test"), ("eu-2", "live"):
+            await cluster.objects(cls).create(name, cls(), labels={"stage": stage})
+        assert [one.name for one in await limited.objects(cls).list(label=selector)] == ["eu-1"]
 
 
 async def test_remove_all_spares_an_object_that_stops_matching(before_second_step):

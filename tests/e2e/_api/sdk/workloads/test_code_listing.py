@@ -14,6 +14,7 @@ import pytest
 from pyswarm import InvalidArgument, blocking, list_code
 from pyswarm._api.daemon import paths
 from pyswarm._api.daemon.process import DASHBOARD_URL_FILE
+from pyswarm._api.sdk.workloads.code_files import pack
 from pyswarm._core.backups import layout
 
 
@@ -147,12 +148,17 @@ def test_an_installed_package_brings_the_rest_of_its_distribution(tmp_path):
     assert listed(module("other", site / "other.py")) == "other.py"
 
 
-def test_other_modules_of_a_distribution_give_way_to_the_size_limit(tmp_path, caplog):
+def test_other_modules_of_a_distribution_are_never_left_out_for_their_size(tmp_path):
     create(tmp_path, names := "a.libs/z.so a.py models/large ")
     create(tmp_path, "a-1.dist-info/RECORD", names.replace(" ", ",,\n"))
     os.truncate(tmp_path / "models/large", 2**25)
-    assert listed(module("a", tmp_path / "a.py")) == "a.libs/z.so a.py"
-    assert "leaves out 'models'" in caplog.text
+    code = [module("a", tmp_path / "a.py")]
+    assert listed(*code) == "a.libs/z.so a.py models/large"
+    with pytest.raises(InvalidArgument, match="bytes of code") as refusal:
+        pack(code)
+    assert f"{tmp_path}/models/large takes 32.0 MiB" in refusal.value.hint
+    assert f"installed with {tmp_path}/a.py; pass that path" in refusal.value.hint
+    assert listed(tmp_path / "a.py") == "a.py"
 
 
 def test_an_editable_package_in_a_namespace_brings_its_metadata(tmp_path, monkeypatch):

@@ -41,7 +41,7 @@ def test_stopping_interrupts_the_function(cluster, name) -> None:
     (task,) = service.tasks()
     with task.logs(follow=True) as lines:
         assert next(lines).text == "started"
-        service.force_update()
+        service.update(force=True)
         assert [line.text for line in lines] == ["stopped"]
     service.remove()
 

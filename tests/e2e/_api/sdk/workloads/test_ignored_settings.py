@@ -50,7 +50,7 @@ async def test_the_same_spec_replaces_no_task_after_a_forced_update(
         await cluster.stacks.deploy("s", file)
         web = await cluster.services.get("s_web")
         spec = web.value.spec
-        before = (await web.force_update().wait_converged(timeout=20)).tasks
+        before = (await web.update(force=True).wait_converged(timeout=20)).tasks
         if way == "stack":
             await cluster.stacks.deploy("s", file)
         else:

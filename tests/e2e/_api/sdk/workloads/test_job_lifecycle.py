@@ -267,7 +267,7 @@ async def test_the_failures_of_five_runs_are_kept():
         job = await jobs.submit(env={"SECONDS": "0", "CODE": "1"}, restart_max_attempts=1)
         for _ in range(5):
             await job.wait_converged()
-            await job.force_update()
+            await job.update(force=True)
         await job.wait_converged()
         assert sorted(task.job_iteration for task in await job.tasks()) == sorted(
             [*range(1, 6)] * 2
@@ -352,7 +352,7 @@ async def test_a_cancelled_job_stays_cancelled_until_it_is_updated(mode):
         with pytest.raises(NotConverged, match="job failed: the job was cancelled"):
             await job.wait_converged(check=True)
         assert jobs.started() == [0]
-        assert isinstance(await job.force_update().wait_converged(), Converged)
+        assert isinstance(await job.update(force=True).wait_converged(), Converged)
 
 
 @pytest.mark.parametrize("code", ["0", "1"])
@@ -412,7 +412,7 @@ async def test_a_cancelled_job_releases_no_dependents(tmp_path, ordered):
         assert sorted(type(outcome).__name__ for outcome in outcomes) == ["Blocked", "Failed"]
         await jobs.advance(60)
         assert (jobs.started("site_prepare"), jobs.started("site_app")) == ([0], [])
-        await job.force_update()
+        await job.update(force=True)
         await stack.wait_converged(check=True)
 
 
@@ -503,7 +503,7 @@ async def test_more_replicas_of_a_scheduled_job_apply_to_its_next_run(before):
         job = await jobs.submit(
             schedule="@yearly", replicas=before, max_concurrent=5, env={"SECONDS": "1"}
         )
-        await job.force_update().wait_converged(check=True)
+        await job.update(force=True).wait_converged(check=True)
         await job.update(replicas=2)
         await job.scale(3)
         await job.update(labels={"seen": "yes"}, rerun=False)
@@ -512,7 +512,7 @@ async def test_more_replicas_of_a_scheduled_job_apply_to_its_next_run(before):
         await job.update(replicas=4, rerun=False).wait_converged(check=True)
         assert jobs.started() == [0, 1, 2, 3]
         await job.update(replicas=5)
-        await job.force_update().wait_converged(check=True)
+        await job.update(force=True).wait_converged(check=True)
         assert len(jobs.started()) == 4 + 5
 
 
@@ -564,7 +564,7 @@ async def test_a_job_that_waits_or_runs_again_is_not_removed():
         job = await jobs.submit(remove_after="10s")
         await job.wait_converged()
         await jobs.advance(5)
-        await job.force_update().wait_converged(check=True)
+        await job.update(force=True).wait_converged(check=True)
         await job.update(remove_after=None, rerun=False)
         await jobs.advance(100)
         assert len(await jobs.cluster.services.list()) == 2

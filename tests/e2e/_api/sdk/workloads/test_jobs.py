@@ -31,7 +31,6 @@ from pyswarm import (
     Unavailable,
     blocking,
 )
-from pyswarm.model.formats import FORMAT
 from support import remote_functions as remote
 from support.swarms import WAIT_S, until
 
@@ -105,8 +104,11 @@ def test_a_job_that_is_refused_leaves_neither_a_lock_nor_its_arguments() -> None
         assert cluster.secrets.list() == cluster.locks.list() == []
 
 
-def test_jobs_run_in_a_swarm_that_cannot_start_them_in_one_commit(cluster, monkeypatch) -> None:
-    monkeypatch.setattr("pyswarm._api.sdk.workloads.jobs.ONE_COMMIT_FORMAT", FORMAT + 1)
+def test_a_job_waits_for_a_manager_of_1_5_that_has_no_state_yet(cluster, monkeypatch) -> None:
+    async def not_yet(*_) -> None:
+        monkeypatch.undo()
+
+    monkeypatch.setattr("pyswarm._api.sdk.workloads.jobs.JobRequests._start", not_yet)
     assert cluster.call(math.sqrt, 4) == 2
 
 

@@ -6,7 +6,6 @@ import trio
 from pyswarm import Blocked, Drain, NodeHandle
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import Availability, TaskState
-from pyswarm.model.formats import needs_newer_release
 from pyswarm.testing import LocalSwarm
 from support.planned_work import CHECK, converged, running
 
@@ -364,19 +363,6 @@ async def test_a_maintenance_begins_and_ends_with_one_write_each(monkeypatch):
         async with node.maintenance():
             assert [spec.availability for spec in specs] == [Availability.DRAIN]
         assert specs[1:] == [before]
-
-
-async def test_a_maintenance_works_through_a_daemon_of_an_earlier_release(monkeypatch):
-    async def refuse(self, id, is_open):
-        raise needs_newer_release("node._set_maintenance", 6, "server")
-
-    monkeypatch.setattr(NodeHandle, "_set_maintenance", refuse)
-    async with running("a1", "b1") as world:
-        await world.create(replicas=2)
-        before = world.nodes["a1"].spec
-        async with world.nodes["a1"].maintenance() as node:
-            assert "a1" not in world.alive.values()
-        assert node.spec == before
 
 
 async def test_a_gang_keeps_a_starting_member_until_there_is_room_for_it():

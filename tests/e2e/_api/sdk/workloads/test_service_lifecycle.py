@@ -166,7 +166,7 @@ async def test_forced_update_redistributes_tasks() -> None:
         await settled(web)
         for node in nodes[1:]:
             await node.activate()
-        await web.update(force=True, parallelism=0)
+        await web.update(force=True, update_parallelism=0)
         await settled(web)
         assert len({task.node_id for task in await web.running()}) == 3
 
@@ -362,7 +362,7 @@ async def test_update_waits_for_health_checks_and_rolls_back_if_they_fail() -> N
         )  # fmt: skip
         await settled(web)
         assert all(task.value.takes_traffic for task in await web.running())
-        await web.update(env_add="ILL=1", order="start-first")
+        await web.update(env_add="ILL=1", update_order="start-first")
         with trio.fail_after(WAIT_S):
             steps = [step async for step in web.update_progress()]
         assert isinstance(steps[-1].outcome, Failed)
@@ -464,10 +464,10 @@ async def test_a_job_runs_on_its_schedule_as_a_process(monkeypatch: pytest.Monke
         await shows_log(report, ["done"])
         status = (await report.refresh()).job_status
         assert (status.iteration, status.missed) == (1, 0)
-        await report.update(timezone="UTC")  # keeps to its schedule; force_update() runs it now
+        await report.update(timezone="UTC")  # keeps to its schedule; force=True runs it now
         assert service_note(report.value) == "runs next at 2026-03-02 00:00 UTC"
         assert report.value.job_status.iteration == 1
-        await report.force_update()
+        await report.update(force=True)
         assert report.value.job_status.iteration == 2
 
 

@@ -146,7 +146,7 @@ async def test_a_command_ends_when_its_caller_goes(is_cut_off):
         assert runs[0].is_closed
 
 
-async def test_a_refused_command_does_not_start(monkeypatch):
+async def test_a_refused_command_does_not_start():
     async with remote_task() as (swarm, task, runs):
         for command in ([], ["a\0"], ["\udcff"], ["x" * 200_000]):
             with pytest.raises(InvalidArgument):
@@ -155,12 +155,6 @@ async def test_a_refused_command_does_not_start(monkeypatch):
             fenced = await lease.cluster.tasks.get(task.id)
         with pytest.raises(LeaseLost):
             await fenced.run("sleep 1")
-        with monkeypatch.context() as patch:
-            patch.setattr(
-                "pyswarm._api.sdk.workloads.task_commands.format_of", lambda description: 8
-            )
-            with pytest.raises(FailedPrecondition, match="node node-2 needs pyswarm 1"):
-                await task.run("sleep 1")
         await (await swarm["node-1"].services.get("web")).update(force=True)
         await swarm.advance(5)
         with pytest.raises(FailedPrecondition, match="is shutdown"):

@@ -100,8 +100,7 @@ async def test_a_failure_is_reported_to_the_swarm_and_in_the_log(count, caplog):
     assert line.levelname == "ERROR"
 
 
-async def test_the_failure_of_a_partition_is_reported_from_format_7_on(monkeypatch):
-    monkeypatch.setattr(Backend, "peer_format", 7)
+async def test_the_failure_of_a_partition_is_reported(monkeypatch):
     releases = intercept(monkeypatch, Locks, "_release_partitions")
     async with running(Work(fail), count=1):
         assert releases[0][-1] == ((0, "KeyError: 'bug'"),)

@@ -115,7 +115,7 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
 
 def _warn_of_temporary_logs(prepared: PreparedNode) -> None:
     """The default executor keeps its files in the node's state directory, but a given one does not.
-    Moving it there would also make the volumes persistent, which would change released programs."""
+    Moving it there would also make the volumes persistent, which its owner has not chosen."""
     state_dir = prepared.settings.state_dir
     is_temporary = getattr(prepared.executor, "_has_temporary_state", False)
     if is_temporary and isinstance(state_dir, str | os.PathLike):

@@ -1,0 +1,112 @@
+"""Translates the parts of the control protocol that only pyswarm 1.5 has, for a peer of its format.
+
+Calls are translated only in the server. A client may repeat an encoded call on a server of either
+release, so it sends only what both accept. A client of 1.5 also leaves out trailing arguments, for
+which the methods have defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import StoreBackend
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import Service, ServiceSpec
+from pyswarm.model.spec_paths import with_values
+
+FORMAT_12 = 12
+
+_UPDATE_FIELDS = ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
+_KEYWORDS = {"dir": "workdir", **{name: f"update_{name}" for name in _UPDATE_FIELDS}}
+
+_INEFFECTIVE_OPTIONS = 29  # the position of that field of `Status`, which is always empty
+
+
+def fields_to_peer(name: str, fields: list[Any]) -> list[Any]:
+    """Return the fields of a value of the class ``name`` as the peer expects them."""
+    if name != "Status":
+        return fields
+    return [*fields[:_INEFFECTIVE_OPTIONS], (), *fields[_INEFFECTIVE_OPTIONS:]]
+
+
+def fields_from_peer(name: str, fields: list[Any]) -> list[Any]:
+    """Undo :func:`fields_to_peer`."""
+    if name != "Status":
+        return fields
+    return [*fields[:_INEFFECTIVE_OPTIONS], *fields[_INEFFECTIVE_OPTIONS + 1 :]]
+
+
+def method_from_client(target: object, method: object) -> object:
+    """Return the name of the method that serves a client's call."""
+    return "update" if (target, method) == ("service", "force_update") else method
+
+
+async def arguments_from_client(
+    api_object: Any, method: str, args: Sequence[Any], kwargs: dict[str, Any]
+) -> tuple[Sequence[Any], dict[str, Any]]:
+    """Return the arguments with which :func:`method_from_client` does what the client means."""
+    match api_object._target, method, args:
+        case "service", "force_update", _:
+            return args, {"force": True}
+        case "service", "update", [] | [None] if "force_update" in kwargs:
+            changes = _renamed(kwargs)
+            rerun = changes.pop("rerun", True)
+            spec = await _changed(api_object._store_backend, await api_object.refresh(), changes)
+            return [spec], {"rerun": rerun}
+        case "services", "create" | "apply", [] | [None | str()] if "force_update" in kwargs:
+            options = _renamed(kwargs)
+            owner = options.pop("owner", None)
+            spec = await _new_spec(api_object._store_backend, args[0] if args else None, options)
+            return [spec], {"owner": owner}
+        case ("service", "update", _) | ("services", "create" | "apply", _):
+            return args, _renamed(kwargs)
+        case "transactions", "_commit", [writes]:
+            return [[await _write(api_object, write) for write in writes]], kwargs
+    return args, kwargs
+
+
+def _renamed(keywords: Mapping[str, Any]) -> dict[str, Any]:
+    renamed = {key: value for key, value in keywords.items() if key not in _KEYWORDS}
+    for key, name in _KEYWORDS.items():
+        if key in keywords and renamed.setdefault(name, keywords[key]) != keywords[key]:
+            raise InvalidArgument(
+                f"{key} and {name} contradict each other", hint="pass only one of them"
+            )
+    return renamed
+
+
+async def _write(requests: Any, write: Any) -> Any:
+    match write:
+        case ("update" | "continue") as action, "service", seen, Mapping() as keywords:
+            changes = _renamed(keywords)
+            if "force_update" in changes:
+                spec = await _changed(requests._store_backend, seen, changes)
+                return action, "service", seen, spec
+            return action, "service", seen, changes
+    return write
+
+
+# -- The keyword `force_update` sets a counter, for which a call now needs a whole spec.
+
+
+async def _changed(backend: StoreBackend, service: Service, changes: dict[str, Any]) -> ServiceSpec:
+    from pyswarm._api.sdk.workloads.service_arguments import changed_spec  # only a server needs it
+
+    counted = with_values(service, {("spec", "task", "force_update"): changes.pop("force_update")})
+    return await changed_spec(backend, counted, changes)
+
+
+async def _new_spec(
+    backend: StoreBackend, name: str | None, options: dict[str, Any]
+) -> ServiceSpec:
+    from pyswarm._api.sdk.workloads.service_arguments import spec_from_arguments
+
+    count = options.pop("force_update")
+    spec = spec_from_arguments(name, options.pop("name", ""), options)
+    spec = with_values(spec, {("task", "force_update"): count})
+    current = await backend.read(lambda store: store.by_name("service", spec.name))
+    if current is None or "replicas" in options or not isinstance(options.get("mode", ""), str):
+        return spec
+    return core.stacks.with_autoscaled_replicas(spec, current)
