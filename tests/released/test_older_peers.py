@@ -36,7 +36,7 @@ async def run_until_refused(opening):
             await cluster.wait_ready(timeout=WAIT_S)
 
 
-@releases()
+@releases(first_format=5)  # the earlier ones cannot read the start that a manager records
 async def test_a_node_that_starts_beside_older_managers_stops_and_can_go_back(
     commit, tmp_path, tmp_path_factory
 ):
@@ -94,7 +94,7 @@ async def test_a_manager_that_was_not_upgraded_is_kept_out_and_keeps_its_disk(
         await lives.end_all()
 
 
-@releases()
+@releases(first_format=2)  # the first release does not answer a join
 @pytest.mark.parametrize("role", ["worker", "manager"])
 async def test_a_new_node_cannot_join_an_older_swarm(commit, role, tmp_path, tmp_path_factory):
     async with trio.open_nursery() as nursery:

@@ -4,7 +4,7 @@
 code without its floor, and reports an earlier format.
 """
 
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from unittest.mock import Mock, patch
 
 import attrs
@@ -38,7 +38,8 @@ class MixedCluster(SteppedCluster):
         super().__init__()
         self.formats = dict.fromkeys(("m1", "m2", "m3", "w1"), OLD)
 
-    def step(self, name, input):
+    @contextmanager
+    def release_of(self, name):
         with ExitStack() as patches:
             if name in self.formats:
                 for module in WITH_FLOOR:
@@ -46,6 +47,10 @@ class MixedCluster(SteppedCluster):
                 patches.enter_context(patch("pyswarm._core.node.machine.FORMAT", 1))
                 own = self.formats[name]
                 patches.enter_context(patch("pyswarm._core.dispatch.dispatcher.FORMAT", own))
+            yield
+
+    def step(self, name, input):
+        with self.release_of(name):
             super().step(name, input)
 
     def start(self, name, bootstrap=None):
@@ -53,7 +58,10 @@ class MixedCluster(SteppedCluster):
         if name in self.formats:
             labels = {FORMAT_LABEL: str(self.formats[name])}
             description = attrs.evolve(description, engine_labels=labels)
-        with patch.object(stepped_cluster, "description", lambda name: description):
+        with (
+            patch.object(stepped_cluster, "description", lambda name: description),
+            self.release_of(name),
+        ):
             super().start(name, bootstrap and attrs.evolve(bootstrap, format=OLD))
 
     def upgrade(self, *names, to=None):
@@ -154,7 +162,7 @@ def test_an_older_node_is_told_why_and_does_not_disturb_a_migrated_swarm(cluster
     leader = cluster.leader()
     cluster.start(name)
     cluster.wait(10)
-    assert BOTH_WAYS in cluster[name].node.agent.reason
+    assert BOTH_WAYS in str(cluster[name].node.agent._session.outage.reason_at(leader.name))
     assert leader.leads and not cluster[name].halted
     assert leader.store.node(cluster[name].identity.node_id).state is not NodeState.READY
     assert [event.event for event in leader.events].count("peer.refused") == 1
