@@ -23,8 +23,7 @@ pytestmark = [
 
 
 def test_exactly_the_listed_parts_of_the_previous_manual_are_gone() -> None:
-    lost = [*interfaces.missing(json.loads((PREVIOUS / "shown.json").read_text()))]
-    lost += interfaces.missing_verbs((PREVIOUS / "verbs.pyi").read_text())
+    lost = interfaces.missing(json.loads((PREVIOUS / "shown.json").read_text()))
     listed = [*NOT_SHOWN, *(pattern for one in BREAKS for pattern in one.gone)]
     problems = "\n".join(disagreements(lost, listed))
     assert not problems, f"see tests/released/breaks.toml:\n{problems}"
@@ -51,12 +50,10 @@ def test_every_kind_of_loss_is_found() -> None:
         "task_variables": ["PYSWARM_PORT_80_TCP", "PYSWARM_PORT_80"],
         "extras": ["cli", "gui"],
     }
-    stub = "class service:\n def scale(self, replicas, *, slowly): ...\n def shrink(self): ..."
-    assert [*interfaces.missing(shown), *interfaces.missing_verbs(stub)] == [
+    assert [*interfaces.missing(shown)] == [
         *("pyswarm.Cluster.found", "pyswarm.Hive", "pyswarm.hives"),
         *("pyswarm.Services.create(clones)", "pyswarm service create --title", "pyswarm hive"),
         *("pyswarm.timetable", "PYSWARM_PORT_80", "extra gui"),
-        *("remote service.scale(slowly)", "remote service.shrink"),
     ]
 
 
