@@ -103,7 +103,7 @@ async def test_add_and_remove_keywords_change_only_the_named_fields() -> None:
             ({"network_rm": "nowhere"}, NotFound),
             ({"env": {}, "env_add": {"C": "3"}}, InvalidArgument),
             ({"max_failure_ratio": 1.5}, InvalidArgument),
-            ({"delay": -1}, InvalidArgument),
+            ({"update_delay": -1}, InvalidArgument),
             ({"rollback_delay": "-1s"}, InvalidArgument),
             ({"secret_add": "nobody"}, NotFound),
         ):
