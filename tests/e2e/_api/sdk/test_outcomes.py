@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from math import inf
 
 import pytest
 import trio
@@ -42,7 +41,7 @@ class Text:
 def answers_are_messages(monkeypatch):
     """Keep followers from taking their results from the log, so that one lost reply leaves a call
     without an answer, as a broken connection does."""
-    monkeypatch.setattr(held_replies, "RESULTS_IN_LOG_FORMAT", inf)
+    monkeypatch.setattr(held_replies, "has_result", lambda *_: False)
     monkeypatch.setattr(RequestForwarder, "on_applied", lambda *_: None)
 
 

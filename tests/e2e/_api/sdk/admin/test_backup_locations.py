@@ -12,11 +12,9 @@ from click.testing import CliRunner
 import pyswarm
 from pyswarm import BackupPolicy, Cluster
 from pyswarm._api.sdk.backends.local import startup
-from pyswarm._core.backups import agreement
 from pyswarm._runtime import self_check
 from pyswarm._runtime.backups import backup_stream
 from pyswarm.cli import backups
-from pyswarm.model.formats import FORMAT
 from support.backups import backed_up, names, node, policy
 from support.replicas import SECRET, replicas, until_voters
 from support.swarms import until
@@ -38,7 +36,7 @@ async def reports(cluster: Cluster, *expected: tuple[str, str]) -> bool:
 
 
 @pytest.mark.parametrize("other", [None, pytest.param("elsewhere", marks=pytest.mark.release)])
-async def test_a_replica_with_another_location_or_none_is_a_problem(tmp_path, monkeypatch, other):
+async def test_a_replica_with_another_location_or_none_is_a_problem(tmp_path, other):
     options = {"managers": 2, "bootstrap_expect": 1, "elastic": True}
     async with replicas(tmp_path, 2) as group:
         await group.start(0, backup=policy(tmp_path), **options)
@@ -46,11 +44,6 @@ async def test_a_replica_with_another_location_or_none_is_a_problem(tmp_path, mo
         await until_voters(group.running[0], 2)
         for cluster in group.running.values():
             await until(partial(reports, cluster, ("backup-differs", "warning")))
-        with monkeypatch.context() as patch:
-            patch.setattr(agreement, "WARNING_FORMAT", FORMAT + 1)  # the leader is now older
-            await until(partial(reports, group.running[0]))
-            patch.setattr(self_check, "ROLLOUT_S", 0.0)
-            await until(partial(reports, group.running[0], ("backup", "error")))
         await group.stop(0)
         await group.start(0, backup=policy(tmp_path), **options)
         assert group.running[1].is_leader

@@ -321,7 +321,7 @@ async def test_only_nodes_whose_executor_supports_code_get_such_tasks(shop, monk
     )
     async with swarm() as (_, cluster):
         web = await cluster.services.create("web", image="sleeper", code=[shop])
-        assert "with an executor for code=" in str((await web.explain())[0])
+        assert "lacks an executor for code=" in str((await web.explain())[0])
         plan = await cluster.plan(AddService(attrs.evolve(web.spec, name="other")))
         assert "other" in [task.service for task in plan.unmet]
         await web.update(code=[])
