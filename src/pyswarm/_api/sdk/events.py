@@ -391,17 +391,17 @@ class _EventSource:
             self._watch.close()
 
 
-def events(member: StoreBackend, after: After, kinds: Collection[str] | None) -> Stream[Event]:
+def events(backend: StoreBackend, after: After, kinds: Collection[str] | None) -> Stream[Event]:
     """Yield every change after ``after`` (None: after this call) of objects of ``kinds``."""
     check_type("after", after, After, "an event's position, a version or None")
     if isinstance(after, str):
         after = Position.parse(after)
     called_at = None
-    if after is None and member.is_manager:
-        called_at = member.cluster_time() if member.is_catching_up else None
-        after = member.store.version
+    if after is None and backend.is_manager:
+        called_at = backend.cluster_time() if backend.is_catching_up else None
+        after = backend.store.version
     wanted = EVENT_KINDS if kinds is None else as_strings("kinds", kinds)
     for kind in wanted:
         if kind not in EVENT_KINDS:
             raise InvalidArgument(f"unknown kind of event: '{kind}'", hint=", ".join(EVENT_KINDS))
-    return Stream(member.loop, _EventSource(member, after, wanted, called_at))
+    return Stream(backend.loop, _EventSource(backend, after, wanted, called_at))

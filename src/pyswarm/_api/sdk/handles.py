@@ -110,9 +110,9 @@ class Handle(ApiObject, Generic[T]):
     _written: tuple[Any, ...] = ()
     """Plain data about the handle's last write, which reading the object again does not change."""
 
-    def __init__(self, member: Backend, value: T) -> None:
+    def __init__(self, backend: Backend, value: T) -> None:
         attributes = self.__dict__  # `__setattr__` would slow down long lists
-        attributes["_backend"], attributes["value"] = member, value
+        attributes["_backend"], attributes["value"] = backend, value
 
     @property
     def _state(self) -> T:

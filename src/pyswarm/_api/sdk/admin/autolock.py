@@ -37,18 +37,18 @@ def with_fresh_key(request: UpdateSwarm, swarm: Swarm) -> UpdateSwarm:
     return request
 
 
-async def unlock_key(member: StoreBackend) -> str:
+async def unlock_key(backend: StoreBackend) -> str:
     """Return the unlock key as a string, or "" while autolock is off."""
-    return await member.unlock_key_of(await member.read(lambda store: store.swarm))
+    return await backend.unlock_key_of(await backend.read(lambda store: store.swarm))
 
 
-async def rotate_unlock_key(member: StoreBackend) -> str:
+async def rotate_unlock_key(backend: StoreBackend) -> str:
     """Create a new unlock key for all running managers. Returns "" while autolock is off."""
 
     def make_request(swarm: Swarm) -> UpdateSwarm:
         fresh = core.UnlockKey.generate().key if swarm.spec.autolock else None
         return UpdateSwarm(swarm.version, swarm.spec, rotate_unlock_key=fresh)
 
-    written = await change_swarm(member, make_request)
-    await member.wait_unlock_key_in_use(written)
-    return await member.unlock_key_of(written)
+    written = await change_swarm(backend, make_request)
+    await backend.wait_unlock_key_in_use(written)
+    return await backend.unlock_key_of(written)

@@ -41,38 +41,40 @@ if TYPE_CHECKING:
     from pyswarm._core.store import Store
 
 
-def own_node(member: Backend) -> NodeHandle:
+def own_node(backend: Backend) -> NodeHandle:
     """Return this node as last seen here: by a manager in its store, by a worker in its session."""
-    return NodeHandle(member, member.own_node)
+    return NodeHandle(backend, backend.own_node)
 
 
-async def swarm_object(member: StoreBackend) -> Swarm:
+async def swarm_object(backend: StoreBackend) -> Swarm:
     """Return the swarm object without its secret fields."""
-    swarm: Swarm = without_secrets(await member.read(lambda store: store.swarm))
+    swarm: Swarm = without_secrets(await backend.read(lambda store: store.swarm))
     return swarm
 
 
 # -- this node
 
 
-async def status(member: StoreBackend) -> Status:
+async def status(backend: StoreBackend) -> Status:
     """Return this node's current status, without waiting for a leader."""
-    return await member.status()
+    return await backend.status()
 
 
-async def wait_ready(member: StoreBackend, timeout: float | None) -> None:
+async def wait_ready(backend: StoreBackend, timeout: float | None) -> None:
     """Wait until there is a leader and this node is ready."""
-    await member.wait_ready(timeout)
+    await backend.wait_ready(timeout)
 
 
-async def leave(member: StoreBackend, *, force: bool) -> None:
+async def leave(backend: StoreBackend, *, force: bool) -> None:
     """Leave the swarm: stop the node and delete the swarm's state from its disk."""
-    await require_node(member, "leave").leave(force=force)
+    await require_node(backend, "leave").leave(force=force)
 
 
-async def backup(member: StoreBackend, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
+async def backup(
+    backend: StoreBackend, path: str | os.PathLike[str], *, stale: bool
+) -> core.Backup:
     """Write a backup to ``path`` with everything that was committed before this call."""
-    return await require_node(member, "backup").backup(path, stale=stale)
+    return await require_node(backend, "backup").backup(path, stale=stale)
 
 
 # -- tokens and settings
@@ -91,16 +93,16 @@ def _token_of(swarm: Swarm, role: Role) -> str:
     return swarm.root_ca.manager_token if role is Role.MANAGER else swarm.root_ca.worker_token
 
 
-async def join_token(member: StoreBackend, role: Role | str) -> str:
+async def join_token(backend: StoreBackend, role: Role | str) -> str:
     """Return the token with which a node joins as ``role``."""
     wanted = _role(role)
-    return await member.read(lambda store: _token_of(store.swarm, wanted))
+    return await backend.read(lambda store: _token_of(store.swarm, wanted))
 
 
-async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
+async def rotate_join_token(backend: StoreBackend, role: Role | str) -> str:
     """Replace the join token for ``role``; the old one becomes invalid."""
     wanted = _role(role)
-    new_token = rotated_token(await join_token(member, wanted))
+    new_token = rotated_token(await join_token(backend, wanted))
 
     def make_request(swarm: Swarm) -> UpdateSwarm:
         if wanted is Role.MANAGER:
@@ -108,18 +110,18 @@ async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
         return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=new_token)
 
     # Docker's managers generate their own token.
-    return _token_of(await change_swarm(member, make_request), wanted)
+    return _token_of(await change_swarm(backend, make_request), wanted)
 
 
 RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slow_followers")
 """The keywords of ``update`` that are fields of ``RaftSettings``."""
 
 
-async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
+async def update(backend: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     """Change settings of the swarm. Returns the new swarm object, without its keys."""
     settings, quota = dict(settings), 0
     if "state_quota" in settings:
-        require(member, "state_quota")
+        require(backend, "state_quota")
         quota = _parse_quota(settings.pop("state_quota"))
     _with_settings(SwarmSpec(), settings)  # validates the settings before anything is read
 
@@ -127,18 +129,18 @@ async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
         spec = _with_settings(swarm.spec, settings)
         return with_fresh_key(UpdateSwarm(swarm.version, spec, state_quota=quota), swarm)
 
-    written = await change_swarm(member, make_request)
+    written = await change_swarm(backend, make_request)
     if "autolock" in settings:
-        await member.loop.run(member.wait_unlock_key_in_use, written)
+        await backend.loop.run(backend.wait_unlock_key_in_use, written)
     redacted: Swarm = without_secrets(written)
     return redacted
 
 
-async def reschedule(member: StoreBackend) -> None:
+async def reschedule(backend: StoreBackend) -> None:
     """Have the leader's scheduler try every waiting task again."""
-    require(member, "reschedule")
+    require(backend, "reschedule")
     await change_swarm(
-        member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
+        backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
     )
 
 
@@ -167,13 +169,13 @@ def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     return spec
 
 
-async def remove_plugin(member: StoreBackend, name: str) -> None:
+async def remove_plugin(backend: StoreBackend, name: str) -> None:
     """Remove a plug-in's name from the swarm."""
-    require(member, "plugins")
+    require(backend, "plugins")
     # Validate the name here, because the request would treat an empty name as "remove nothing".
-    await member.read(lambda store: core.without_plugin(store, name))
+    await backend.read(lambda store: core.without_plugin(store, name))
     await change_swarm(
-        member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name)
+        backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name)
     )
 
 
@@ -181,34 +183,34 @@ async def remove_plugin(member: StoreBackend, name: str) -> None:
 
 
 async def plan(
-    member: StoreBackend, changes: core.Hypothesis | Sequence[core.Hypothesis]
+    backend: StoreBackend, changes: core.Hypothesis | Sequence[core.Hypothesis]
 ) -> core.WhatIf:
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))
 
     def predict(store: Store) -> Steps[core.Prediction]:
-        now, make_scheduler = member.cluster_time(), member.make_scheduler
+        now, make_scheduler = backend.cluster_time(), backend.make_scheduler
         return core.predict(
             store,
             changes,
             now,
             rng,
             make_scheduler,
-            is_own=supports(member, "own_store"),
-            admission=member.admission,
+            is_own=supports(backend, "own_store"),
+            admission=backend.admission,
         )
 
-    prediction = await member.read_in_steps(predict)
-    return await member.run_steps(prediction.settled_result())
+    prediction = await backend.read_in_steps(predict)
+    return await backend.run_steps(prediction.settled_result())
 
 
 async def explain(
-    member: StoreBackend, what: Handle[Any] | Task | Service | str
+    backend: StoreBackend, what: Handle[Any] | Task | Service | str
 ) -> core.Explanation | tuple[core.Explanation, ...]:
     """Explain the placement of a task, or of each task of a service."""
     id: Any = getattr(what, "id", what)
     check_type("what", id, str, "a task, a service, or the name or id of one")
-    make_scheduler, now = member.make_scheduler, member.cluster_time()
+    make_scheduler, now = backend.make_scheduler, backend.cluster_time()
 
     def read_explanation(store: Store) -> Steps[core.Explanation | tuple[core.Explanation, ...]]:
         if (task := store.task(id) or core.lookup.task_named(store, id)) is not None:
@@ -217,21 +219,21 @@ async def explain(
             store, core.lookup.find(store, "service", id), make_scheduler, now
         )
 
-    result = await member.read_in_steps(read_explanation)
+    result = await backend.read_in_steps(read_explanation)
     if isinstance(result, core.Explanation):
-        return await with_last_lines(member, result)
-    return await all_with_last_lines(member, result)
+        return await with_last_lines(backend, result)
+    return await all_with_last_lines(backend, result)
 
 
-async def check(member: StoreBackend) -> list[Any]:
+async def check(backend: StoreBackend) -> list[Any]:
     """Return the violated invariants of the whole state; none if all is well."""
-    return await member.read_in_steps(
+    return await backend.read_in_steps(
         lambda store: compute(core.workload_size(store), core.check_view, store)
     )
 
 
 async def replace_settings(
-    member: NodeBackend,
+    backend: NodeBackend,
     version: int,
     spec: SwarmSpec,
     *,
@@ -246,11 +248,11 @@ async def replace_settings(
     Raises ``OutOfSequence`` if ``version`` is not the swarm's current version, and
     ``InvalidArgument``.
     """
-    current = await member.read(lambda store: store.swarm)
+    current = await backend.read(lambda store: store.swarm)
     if version != current.version:
         raise OutOfSequence(f"the swarm is at version {current.version}, not {version}")
     request = with_fresh_key(UpdateSwarm(version, spec), current)
-    request = await with_root(member, request, current)
+    request = await with_root(backend, request, current)
     root = current.root_ca
     if rotate_worker_token:
         request = attrs.evolve(request, rotate_worker_token=rotated_token(root.worker_token))
@@ -258,7 +260,7 @@ async def replace_settings(
         request = attrs.evolve(request, rotate_manager_token=rotated_token(root.manager_token))
     if rotate_unlock_key and spec.autolock:
         request = attrs.evolve(request, rotate_unlock_key=core.UnlockKey.generate().key)
-    written: Swarm = await member.request(request)
+    written: Swarm = await backend.request(request)
     if written.unlock_key != current.unlock_key:
-        await member.wait_unlock_key_in_use(written)
+        await backend.wait_unlock_key_in_use(written)
     return written

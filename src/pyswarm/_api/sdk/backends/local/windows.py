@@ -10,15 +10,15 @@ from pyswarm.model import Replicated, ServiceSpec
 from pyswarm.model.images import HOST_IMAGE
 
 
-def check_request(member: NodeBackend, request: object) -> None:
+def check_request(backend: NodeBackend, request: object) -> None:
     """Raise ``Unimplemented`` if a request, or one of its steps, has a service that needs Unix."""
     for step in (request, *getattr(request, "steps", ())):
         spec = getattr(step, "spec", None)
         if not isinstance(spec, ServiceSpec):
             continue
-        if member.mesh.is_on and spec.endpoint and spec.endpoint.ports:
+        if backend.mesh.is_on and spec.endpoint and spec.endpoint.ports:
             require_unix("publishing a port")
-        if _runs_processes(spec) and _is_alone_without_executor(member):
+        if _runs_processes(spec) and _is_alone_without_executor(backend):
             raise Unimplemented(
                 f"service {spec.name} runs processes, which needs Linux or macOS",
                 hint="use WSL, first join a node that runs on one of those systems, or run a "
@@ -33,9 +33,9 @@ def _runs_processes(spec: ServiceSpec) -> bool:
     return container.image.removesuffix(":latest") == HOST_IMAGE
 
 
-def _is_alone_without_executor(member: NodeBackend) -> bool:
+def _is_alone_without_executor(backend: NodeBackend) -> bool:
     return (
-        isinstance(member.executor, FallbackExecutor)
-        and member.is_manager
-        and all(node.id == member.node_id for node in member.store.nodes())
+        isinstance(backend.executor, FallbackExecutor)
+        and backend.is_manager
+        and all(node.id == backend.node_id for node in backend.store.nodes())
     )
