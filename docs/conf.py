@@ -182,6 +182,8 @@ SCHEDULER_MEMBERS = {
 
 
 def skip_internals(app: Any, what: str, name: str, *_: object) -> bool | None:
+    if name.startswith("pytest_"):  # hooks, which are exported only for pytest
+        return True
     if what == "module" or app.env.docname != "api/pyswarm.scheduler":
         return None
     shown = SCHEDULER_MEMBERS.get(app.env.temp_data.get("autodoc:class"))

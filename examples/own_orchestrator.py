@@ -17,7 +17,6 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from importlib import import_module
 
 from pyswarm import AlreadyExists, SwarmError, Unavailable, ca, service_spec, storage
 from pyswarm.ipam import Subnet
@@ -173,14 +172,6 @@ async def demo(directory: str) -> None:
     print("managers 2 and 3 restart from disk", flush=True)
     async with run_manager(2, directory, keys), run_manager(3, directory, keys) as third:
         await run_tasks(third, alpha)
-
-
-def __getattr__(name: str) -> object:
-    """Keep the names of ``own_scheduler.py`` importable from here, where programs expect them."""
-    if name not in ("Orchestrator", "REST_S", "main"):
-        raise AttributeError(name)
-    module = f"{__package__}.own_scheduler" if __package__ else "own_scheduler"
-    return getattr(import_module(module), name)
 
 
 if __name__ == "__main__":

@@ -26,8 +26,9 @@ from pyswarm._core.node import (
 )
 from pyswarm._core.node.turns.turn import Work
 from pyswarm._core.store import Transaction
-from pyswarm.model import Identity, NodeDescription, Platform, Request, Resources, Role, Swarm
+from pyswarm.model import Identity, NodeDescription, Platform, Resources, Role, Swarm
 from pyswarm.model.objects import RootCAState
+from pyswarm.model.requests import Request
 
 EPOCH_S = 1_700_000_000.0
 

@@ -104,7 +104,6 @@ __all__ = [
     "ScalingWarning",
     "CODES",
     "WriteOutcome",
-    "from_wire",
 ]
 
 WriteOutcome = Literal["not_applied", "unknown"]

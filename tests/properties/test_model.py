@@ -12,9 +12,7 @@ from hypothesis import HealthCheck, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import (
-    KINDS,
     Labels,
-    Request,
     SecretSpec,
     ServiceSpec,
     Task,
@@ -24,7 +22,9 @@ from pyswarm.model import (
     to_dict,
 )
 from pyswarm.model.grants import Grants
+from pyswarm.model.objects import KINDS
 from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
+from pyswarm.model.requests import Request
 from pyswarm.model.validate import is_image_reference, validate_name
 from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, patch
 

@@ -1,4 +1,5 @@
-"""Records a release, so that later commits can be checked against it.
+"""Records a release, so that later commits can be checked against it. Run it before the
+format is raised.
 
     PYTHONPATH=tests python -m released.record COMMIT
 
@@ -6,9 +7,10 @@ This creates a folder beside this script, named after the commit:
 
 * ``shown.json``, ``README.md``, ``docs`` and ``examples``: what the release's manual shows;
 * ``verbs.pyi`` and ``socket_values.txt``: its control protocol;
-* ``stored.tar.xz``, ``sources.tar.xz`` and ``fields.json``: what it stores, and its code.
+* ``stored.tar.xz``, ``parts.tar.xz`` and ``fields.json``: what it stores;
+* ``sources.tar.xz``: its code.
 
-Only the last three are needed once a release has a successor, so the rest is deleted from the other
+Only the last four are needed once a release has a successor, so the rest is deleted from the other
 folders. Afterwards, list the commit in ``releases.py``, and remove the entries of ``breaks.toml``.
 """
 
@@ -23,12 +25,13 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from pyswarm.model.formats import FORMAT
 from released import interfaces
 from released.manual import Manual
 from support.documented import BLOCK, CONTINUED, OWN_TESTS
 
 HERE = Path(__file__).parent
-KEPT = {"stored.tar.xz", "sources.tar.xz", "fields.json"}
+KEPT = {"stored.tar.xz", "parts.tar.xz", "sources.tar.xz", "fields.json"}
 
 
 def main(commit: str) -> None:
@@ -43,6 +46,7 @@ def main(commit: str) -> None:
         for arguments in (
             ["-c", record, tree, str(folder)],
             ["-m", "released.stored", str(folder / "stored.tar.xz")],
+            ["-m", "released.parts", str(FORMAT), str(folder / "parts.tar.xz")],
             ["-m", "released.sources", f"{tree}/src", str(folder / "sources.tar.xz")],
         ):
             subprocess.run([sys.executable, *arguments], env=env, check=True)

@@ -11,7 +11,7 @@ import trio.testing
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent import Agent, AgentStopped, Executor, FromManager, ManagersKnown, Perform
-from pyswarm.executors import open_bridge
+from pyswarm.executors.bridge import open_bridge
 from pyswarm.model.objects import Node, NodeDescription, Task
 from pyswarm.model.session import Assignments, Dependency, SessionOpened
 from pyswarm.model.states import TaskState

@@ -43,8 +43,8 @@ from pyswarm._runtime.tls.exchange import (
 )
 from pyswarm._runtime.usage import TaskUsage, UsageRequest, UsageResponse
 from pyswarm.errors import Unavailable
-from pyswarm.model import Identity, Node, NodeDescription, Request, Role, service_spec
-from pyswarm.model.requests import CreateService, SetAttachments
+from pyswarm.model import Identity, Node, NodeDescription, Role, service_spec
+from pyswarm.model.requests import CreateService, Request, SetAttachments
 from pyswarm.model.session import (
     Assignments,
     Heartbeat,

@@ -9,7 +9,6 @@ from pyswarm import service_spec
 from pyswarm.ca import (
     JoinToken,
     RootCA,
-    check_expiry,
     create_csr,
     create_key,
     lock_key,
@@ -17,6 +16,7 @@ from pyswarm.ca import (
     role_of_token,
     unlock_key,
 )
+from pyswarm.ca.renewal import check_expiry
 from pyswarm.errors import InvalidArgument, PortInUse
 from pyswarm.ipam import AddressPool, PortAllocator, Subnet, VxlanIds
 from pyswarm.model import Identity, Role, Task, TaskState

@@ -36,8 +36,7 @@ from pyswarm._runtime.callers import current_caller
 from pyswarm._runtime.driver import INBOX_MAX, Driver
 from pyswarm._runtime.request_ids import current_call, history_lost_error
 from pyswarm.errors import Cancelled, DeadlineExceeded, SwarmError, Unavailable
-from pyswarm.model import Request
-from pyswarm.model.requests import RequestScope
+from pyswarm.model.requests import Request, RequestScope
 
 T = TypeVar("T")
 

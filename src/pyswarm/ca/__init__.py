@@ -21,7 +21,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model.identity import Identity
 
-from .renewal import Renewal, check_expiry, renewal_time, retry_delay
+from .renewal import Renewal, renewal_time, retry_delay
 from .token import JoinToken, role_of_token
 
 if TYPE_CHECKING:
@@ -49,8 +49,8 @@ else:
 __all__ = [
     "CertificateRejected", "FingerprintMismatch", "HasDigest", "Identity", "InvalidCertificate",
     "InvalidJoinToken", "Issuer", "JoinToken", "NodeCertificate", "Renewal", "RootCA", "Rotation",
-    "WrongJoinToken", "check_expiry", "create_csr", "create_key", "decide_rotation", "lock_key",
-    "renewal_time", "retry_delay", "role_of_token", "unlock_key",
+    "WrongJoinToken", "create_csr", "create_key", "decide_rotation", "lock_key", "renewal_time",
+    "retry_delay", "role_of_token", "unlock_key",
 ]
 
 export_classes(globals())

@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     )
     from pyswarm._io.docker_client.addresses import EngineAddress
     from pyswarm.errors import TaskFailed, TaskGone, TaskRejected, TemporaryFailure
-    from pyswarm.executors.bridge import ExecutorBridge, open_bridge
     from pyswarm.executors.container.executor import ContainerExecutor
     from pyswarm.executors.field_support import Support
     from pyswarm.executors.function import CallableExecutor
@@ -55,12 +54,11 @@ if TYPE_CHECKING:
 __all__ = [
     "AdoptedTask", "AttachesToTasks", "Attachment", "CallableExecutor", "Command",
     "ContainerExecutor", "CopiesFiles", "DeclaresFields", "EngineAddress", "EntersUserNamespaces",
-    "Execution", "Executor", "ExecutorBridge", "Exited", "HasImageChecks", "HasImages",
-    "HasVolumes", "Image", "JoinsNetworks", "ListsProcesses", "LogLine", "OutlivesNodes",
-    "ProcessExecutor", "ReachesTasks", "RejoinsNetworks", "ReportsOutages", "RestoresTasks",
-    "RunsCommands", "Started", "Support", "TakesSignals", "TaskContext", "TaskFailed", "TaskFile",
-    "TaskGone", "TaskRejected", "TellsWhetherClosed", "TemporaryFailure", "Usage", "Volume",
-    "open_bridge", "task_context",
+    "Execution", "Executor", "Exited", "HasImageChecks", "HasImages", "HasVolumes", "Image",
+    "JoinsNetworks", "ListsProcesses", "LogLine", "OutlivesNodes", "ProcessExecutor",
+    "ReachesTasks", "RejoinsNetworks", "ReportsOutages", "RestoresTasks", "RunsCommands", "Started",
+    "Support", "TakesSignals", "TaskContext", "TaskFailed", "TaskFile", "TaskGone", "TaskRejected",
+    "TellsWhetherClosed", "TemporaryFailure", "Usage", "Volume", "task_context",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept every misspelt name
@@ -78,7 +76,6 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
     """,
             "pyswarm._io.docker_client.addresses": "EngineAddress",
             "pyswarm.errors": "TaskFailed TaskGone TaskRejected TemporaryFailure",
-            "pyswarm.executors.bridge": "ExecutorBridge open_bridge",
             "pyswarm.executors.container.executor": "ContainerExecutor",
             "pyswarm.executors.field_support": "Support",
             "pyswarm.executors.function": "CallableExecutor",

@@ -13,8 +13,8 @@ from pyswarm._core.agent.context import parse_environment
 from pyswarm.executors.env_secrets import secret_variables
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, reference_parts, target_path
-from pyswarm.templating import TemplateError, expand_payload, task_context
-from pyswarm.templating.task import without_source
+from pyswarm.templating import TemplateError
+from pyswarm.templating.task import expand_payload, task_context, without_source
 
 
 def expand_file(source: FileSource, data: bytes, context: TaskContext) -> bytes:

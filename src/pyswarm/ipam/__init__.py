@@ -20,10 +20,9 @@ from pyswarm.errors import (
     VxlanIdsExhausted,
 )
 
-from .cidr import check_ipam_config
 from .driver import IpamDriver, SubnetRequest
 from .journal import Journal
-from .pool import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, check_pools
+from .pool import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool
 from .ports import Holder, PortAllocator, PortLease
 from .subnet import Subnet
 from .vxlan import VxlanIds
@@ -32,8 +31,7 @@ __all__ = [
     "AddressInUse", "AddressOutOfRange", "AddressPool", "AddressesExhausted", "DEFAULT_POOLS",
     "DEFAULT_SUBNET_SIZE", "Holder", "InvalidPool", "Journal", "NotLeased", "PoolExhausted",
     "PoolOverlap", "PortAllocator", "PortInUse", "PortLease", "PortsExhausted", "Subnet",
-    "VxlanIds", "VxlanIdsExhausted", "check_ipam_config", "check_pools",
-    "IpamDriver", "SubnetRequest",
+    "VxlanIds", "VxlanIdsExhausted", "IpamDriver", "SubnetRequest",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -1,9 +1,7 @@
-"""The data model: specs that users write, objects in the store, and requests that change them.
+"""The data model: specs that users write, and objects in the store.
 
-``requests`` has the requests, ``session`` the messages between agents and managers. Specs and
-objects are imported at once. Most functions and modules are imported on first use, so
-that a program that only uses the scheduler or the address pool does not load two hundred classes of
-requests.
+Specs and objects are imported at once. Most functions are imported on first use, so that a program
+that only uses the scheduler or the address pool starts quickly.
 
 The main modules, by subject:
 
@@ -27,7 +25,7 @@ from pyswarm._base.exports import export_classes, on_first_use
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
     FailedStart,
-    JobStatus, JudgedSpec, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
+    JobStatus, JudgedSpec, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
     Demotion, NodeDescription, Plugin, Predecessors, RolledBackSpec,
     RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
     Secret, Service, SpecHistory, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus,
@@ -45,60 +43,54 @@ from pyswarm.model.specs import (AttachmentSpec, BindOptions, CAConfig, ConfigRe
     RestartPolicy, SELinuxContext, SecretReference, SecretSpec, ServiceMode, ServiceSpec,
     SwarmSpec, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, VolumeAccessMode, VolumeOptions,
     VolumeSpec)
-from pyswarm.model.states import (Availability, DESIRED_STATES, EndpointMode, FailureAction,
+from pyswarm.model.states import (Availability, EndpointMode, FailureAction,
     Membership, MountType, NodeState, Protocol, PublishMode, Reachability, RestartCondition, Role,
-    SpecVerdict, TaskOrigin, TaskState, UPDATE_TRANSITIONS, UpdateOrder, UpdateState)
+    SpecVerdict, TaskOrigin, TaskState, UpdateOrder, UpdateState)
 
 if TYPE_CHECKING:
-    from pyswarm.model import requests, session
     from pyswarm.model.build import HandleOf, ServiceOptions, service_spec
     from pyswarm.model.change import ServiceChanges
     from pyswarm.model.dictform import from_dict, to_dict
     from pyswarm.model.identity import Identity
     from pyswarm.model.images import ImageReference
     from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
-    from pyswarm.model.requests import Request
     from pyswarm.model.validate import validate_name, validate_service_spec
 else:
     __getattr__ = on_first_use(
         __name__,
         {
-            "pyswarm.model": "requests session",
             "pyswarm.model.build": "HandleOf ServiceOptions service_spec",
             "pyswarm.model.change": "ServiceChanges",
             "pyswarm.model.dictform": "from_dict to_dict",
             "pyswarm.model.identity": "Identity",
             "pyswarm.model.images": "ImageReference",
             "pyswarm.model.parse": "parse_bytes parse_duration parse_ports",
-            "pyswarm.model.requests": "Request",
             "pyswarm.model.validate": "validate_name validate_service_spec",
         },
     )
 
 __all__ = [
-    "DESIRED_STATES", "KINDS", "NANO", "UPDATE_TRANSITIONS", "AttachmentSpec", "Availability",
-    "BindOptions", "CAConfig", "CSINode", "Certificate", "Config", "ConfigReference", "ConfigSpec",
-    "ContainerSpec", "CredentialSpec", "DNSConfig", "Driver", "Endpoint", "EndpointMode",
-    "EndpointSpec", "Extension", "ExtensionSpec", "ExternalCA", "Failure", "FailureAction",
-    "FailedStart",
-    "FrozenDict", "GenericResource", "GenericSpec", "Global", "GlobalJob", "Grants", "HandleOf",
-    "Healthcheck", "IPAMConfig", "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json",
-    "KeptRoom", "Labels", "Limits", "Lock", "LogDriver", "Predecessors", "RolledBackSpec",
-    "Demotion", "JudgedSpec", "ManagerStatus", "Membership", "Mount", "MountType", "Network",
-    "NetworkAttachment", "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription",
-    "NodeSpec", "NodeState", "Placement", "Platform", "Plugin", "PortConfig", "Preference",
-    "Privileges", "Protocol", "PublishMode", "RaftSettings", "Reachability", "Replicated",
-    "ReplicatedJob", "Request", "RequestRecord", "Resource", "ResourceReference",
-    "ResourceRequirements", "ResourceSpec", "Resources", "RestartCondition", "RestartPolicy",
-    "RevokedCertificate", "Role", "RootCAState", "RootRotation", "SELinuxContext", "Sealed",
-    "SealingKey", "Secret", "SecretReference", "SecretSpec", "Serializable", "Service",
-    "ServiceChanges", "ServiceMode", "ServiceOptions", "ServiceSpec", "SpecHistory",
-    "SpecVerdict", "StoreObject", "Swarm",
-    "SwarmSpec", "TLSInfo", "Task", "TaskOrigin", "TaskSpec", "TaskState", "TaskStatus",
-    "TmpfsOptions", "Ulimit", "UpdateConfig", "UpdateOrder", "UpdateState", "UpdateStatus",
-    "VirtualIP", "Volume", "VolumeAccessMode", "VolumeOptions", "VolumePublishStatus", "VolumeSpec",
-    "from_dict", "parse_bytes", "parse_duration", "parse_ports", "replace", "requests",
-    "service_spec", "session", "to_dict", "validate_name", "validate_service_spec",
+    "NANO", "AttachmentSpec", "Availability", "BindOptions", "CAConfig", "CSINode", "Certificate",
+    "Config", "ConfigReference", "ConfigSpec", "ContainerSpec", "CredentialSpec", "DNSConfig",
+    "Driver", "Endpoint", "EndpointMode", "EndpointSpec", "Extension", "ExtensionSpec",
+    "ExternalCA", "Failure", "FailureAction", "FailedStart", "FrozenDict", "GenericResource",
+    "GenericSpec", "Global", "GlobalJob", "Grants", "HandleOf", "Healthcheck", "IPAMConfig",
+    "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json", "KeptRoom", "Labels",
+    "Limits", "Lock", "LogDriver", "Predecessors", "RolledBackSpec", "Demotion", "JudgedSpec",
+    "ManagerStatus", "Membership", "Mount", "MountType", "Network", "NetworkAttachment",
+    "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription", "NodeSpec", "NodeState",
+    "Placement", "Platform", "Plugin", "PortConfig", "Preference", "Privileges", "Protocol",
+    "PublishMode", "RaftSettings", "Reachability", "Replicated", "ReplicatedJob", "RequestRecord",
+    "Resource", "ResourceReference", "ResourceRequirements", "ResourceSpec", "Resources",
+    "RestartCondition", "RestartPolicy", "RevokedCertificate", "Role", "RootCAState",
+    "RootRotation", "SELinuxContext", "Sealed", "SealingKey", "Secret", "SecretReference",
+    "SecretSpec", "Serializable", "Service", "ServiceChanges", "ServiceMode", "ServiceOptions",
+    "ServiceSpec", "SpecHistory", "SpecVerdict", "StoreObject", "Swarm", "SwarmSpec", "TLSInfo",
+    "Task", "TaskOrigin", "TaskSpec", "TaskState", "TaskStatus", "TmpfsOptions", "Ulimit",
+    "UpdateConfig", "UpdateOrder", "UpdateState", "UpdateStatus", "VirtualIP", "Volume",
+    "VolumeAccessMode", "VolumeOptions", "VolumePublishStatus", "VolumeSpec", "from_dict",
+    "parse_bytes", "parse_duration", "parse_ports", "replace", "service_spec", "to_dict",
+    "validate_name", "validate_service_spec",
 ]
 
 export_classes(globals())

@@ -37,7 +37,7 @@ from .progress import ProgressState, Reachability
 from .ready import Ready
 from .replica import Replica
 from .role import Role
-from .snapshot import SNAPSHOT_CHUNK_BYTES_MAX, SlicePacker, Snapshot, split_chunks, unpack_slices
+from .snapshot import SNAPSHOT_CHUNK_BYTES_MAX, Snapshot, split_chunks
 from .status import FollowerStatus, Status
 from .wire import decode, encode
 
@@ -47,9 +47,8 @@ __all__ = [
     "DiskLost", "Entry", "EntryKind", "FollowerStatus", "ForcedCluster", "HardState", "Member",
     "MemberID", "MembershipChange", "Message", "Pipeline", "Probe", "ProgressState",
     "PromoteMember", "RaftConfig", "Reachability", "Ready", "RemoveMember", "Replica", "Rng",
-    "Role", "SlicePacker", "Snapshot", "Start", "Starts", "Status", "UpdateMember", "decode",
-    "encode", "force_new_cluster", "latest_configuration", "new_epoch", "split_chunks",
-    "unpack_slices",
+    "Role", "Snapshot", "Start", "Starts", "Status", "UpdateMember", "decode", "encode",
+    "force_new_cluster", "latest_configuration", "new_epoch", "split_chunks",
 ]
 
 export_classes(globals())

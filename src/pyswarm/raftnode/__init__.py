@@ -9,8 +9,6 @@ other members), with ``transport`` below them; then ``forwarder``, ``changes``, 
 
 from pyswarm._base.exports import export_classes
 from pyswarm.raft import DiskLost
-from pyswarm.raft.pipeline import RETRY_SECONDS as DISK_RETRY_SECONDS
-from pyswarm.raftnode.calls import RETRY_SECONDS
 from pyswarm.raftnode.diskmachine import DiskMachine
 from pyswarm.raftnode.node import PROPOSE_SECONDS, Leadership, RaftMetrics, RaftNode
 from pyswarm.raftnode.running import run_raft
@@ -20,9 +18,9 @@ from pyswarm.raftnode.tls import tls_contexts
 from pyswarm.raftnode.transport import MemoryTransport, RaftTransport, TcpTransport
 
 __all__ = [
-    "DISK_RETRY_SECONDS", "PROPOSE_SECONDS", "RETRY_SECONDS", "SNAPSHOT_ENTRIES", "DiskLost",
-    "DiskMachine", "Leadership", "MemoryTransport", "RaftMetrics", "RaftNode", "RaftTransport",
-    "SlicedStateMachine", "StateMachine", "TcpTransport", "run_raft", "tls_contexts",
+    "PROPOSE_SECONDS", "SNAPSHOT_ENTRIES", "DiskLost", "DiskMachine", "Leadership",
+    "MemoryTransport", "RaftMetrics", "RaftNode", "RaftTransport", "SlicedStateMachine",
+    "StateMachine", "TcpTransport", "run_raft", "tls_contexts",
 ]  # fmt: skip
 
 export_classes(globals())

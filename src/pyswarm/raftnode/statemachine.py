@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkabl
 
 from pyswarm._io.ioutil.outcomes import with_unknown_outcome
 from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable, exception_text
-from pyswarm.raft import MemberID, SlicePacker, split_chunks, unpack_slices
+from pyswarm.raft import MemberID, split_chunks
+from pyswarm.raft.snapshot import SlicePacker, unpack_slices
 from pyswarm.raftnode.calls import log_member_event
 
 if TYPE_CHECKING:  # type variables have defaults only since Python 3.13

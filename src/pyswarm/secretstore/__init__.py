@@ -10,28 +10,16 @@ from pyswarm._base.exports import export_classes
 from pyswarm.errors import InvalidUnlockKey, PayloadDamaged, UnknownSealingKey
 from pyswarm.model import Sealed, SealingKey
 
-from .files import TaskFile, config_path, files_for_task, secret_path
-from .references import check_references
-from .rules import (
-    DATA_BYTES_LIMIT,
-    Kind,
-    already_exists_error,
-    check_name,
-    check_only_labels_changed,
-    check_payload_size,
-    in_use_error,
-    version_of,
-)
+from .files import TaskFile, config_path, secret_path
+from .rules import DATA_BYTES_LIMIT, Kind
 from .sealer import Sealer, new_sealing_key
 from .store import SecretStore
 from .unlock_key import UnlockKey
 
 __all__ = [
     "DATA_BYTES_LIMIT", "InvalidUnlockKey", "Kind", "PayloadDamaged", "Sealed", "Sealer",
-    "SealingKey", "SecretStore", "TaskFile", "UnknownSealingKey", "UnlockKey",
-    "already_exists_error", "check_name", "check_only_labels_changed", "check_payload_size",
-    "check_references", "config_path", "files_for_task", "in_use_error", "new_sealing_key",
-    "secret_path", "version_of",
+    "SealingKey", "SecretStore", "TaskFile", "UnknownSealingKey", "UnlockKey", "config_path",
+    "new_sealing_key", "secret_path",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -11,23 +11,9 @@ from pyswarm.errors import TemplateError, TemplateFailure
 
 from .engine import STEPS_MAX, Lookup, check, expand
 from .formats import OUTPUT_MAX
-from .task import (
-    DRIVER,
-    check_container,
-    check_payload,
-    expand_container,
-    expand_payload,
-    expand_task,
-    task_context,
-)
-from .values import Struct
-
-Failure = TemplateFailure  # the released name
 
 __all__ = [
-    "DRIVER", "Failure", "Lookup", "OUTPUT_MAX", "STEPS_MAX", "Struct", "TemplateError", "check",
-    "check_container", "check_payload", "expand", "expand_container", "expand_payload",
-    "expand_task", "task_context",
+    "Lookup", "OUTPUT_MAX", "STEPS_MAX", "TemplateError", "TemplateFailure", "check", "expand",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -43,7 +43,7 @@ from pyswarm.model import Identity, IPAMConfig, IPAMOptions, NetworkSpec, Role
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.raft.message import AppendEntries
-from pyswarm.secretstore import check_payload_size
+from pyswarm.secretstore.rules import check_payload_size
 from pyswarm.storage import Storage
 from pyswarm.storage.bounded import BYTES_MAX, CHANGES_MAX
 from pyswarm.testing.expected_errors import expecting

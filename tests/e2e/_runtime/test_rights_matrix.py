@@ -24,8 +24,9 @@ from pyswarm._runtime.tls import Credentials, connection, wire
 from pyswarm._runtime.tls.exchange import Hello
 from pyswarm.ca import RootCA, create_csr, create_key
 from pyswarm.errors import PermissionDenied
-from pyswarm.model import Identity, NodeDescription, Request, Role, requests
+from pyswarm.model import Identity, NodeDescription, Role, requests
 from pyswarm.model.formats import introduced
+from pyswarm.model.requests import Request
 from pyswarm.model.session import SessionRefused
 from support.peer_messages import ANYONE, EVERYTHING, INSIDE, MEMBERS
 from support.swarms import executor, until

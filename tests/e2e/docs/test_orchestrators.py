@@ -58,10 +58,6 @@ def test_a_member_that_restores_snapshots_has_the_same_state(example):
     assert restored.secrets.open("web", restored.tasks["web.2"]) == b"hunter2"
 
 
-def test_the_former_names_of_the_example_can_be_imported(example):
-    assert example.Orchestrator({}, []).running == {}
-
-
 def contexts(signer, trusted, role=Role.MANAGER):
     key = ca.create_key()
     chain = signer.sign(ca.create_csr(key), ca.Identity("node", role, "shop"), time.time())
@@ -141,10 +137,3 @@ def test_a_pool_of_short_lived_workers_stays_healthy(hours, monkeypatch):
 
     with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
         runner.run(main())
-
-
-@pytest.mark.long
-def test_the_former_names_can_be_imported_through_the_folder():
-    code = "from examples.own_orchestrator import Orchestrator; print(Orchestrator.__module__)"
-    output = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True)
-    assert output == "examples.own_scheduler\n"

@@ -27,7 +27,8 @@ from pyswarm._core.agent import (
     Usage,
 )
 from pyswarm.errors import SwarmError
-from pyswarm.executors import CallableExecutor, open_bridge
+from pyswarm.executors import CallableExecutor
+from pyswarm.executors.bridge import open_bridge
 from pyswarm.executors.images import NOT_A_CONTAINER
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.model.objects import NodeDescription, Sealed, Task

@@ -11,8 +11,8 @@ import trio
 
 from pyswarm import Cluster, MemoryNetwork
 from pyswarm.errors import DeadlineExceeded, Unavailable
-from pyswarm.model import Request, TaskState, service_spec
-from pyswarm.model.requests import CreateService
+from pyswarm.model import TaskState, service_spec
+from pyswarm.model.requests import CreateService, Request
 from pyswarm.raft.starts import unanswered_peers
 from pyswarm.storage import directory
 from pyswarm.storage.files import SystemFiles

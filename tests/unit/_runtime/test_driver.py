@@ -13,8 +13,7 @@ from pyswarm._core.node import Call
 from pyswarm._core.node.base.calls import Barrier, HandOver
 from pyswarm._core.node.base.inputs import CALL_BATCH_MAX, CallBatch, take_next_input
 from pyswarm._runtime.driver import BATCH_MAX_S, INPUTS_PER_BATCH, Driver
-from pyswarm.model import Request
-from pyswarm.model.requests import RemoveService
+from pyswarm.model.requests import RemoveService, Request
 
 WAKE = "wake"
 

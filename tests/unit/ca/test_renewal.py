@@ -9,8 +9,8 @@ import pytest
 
 import pyswarm.ca
 from pyswarm._base.env import Rng
-from pyswarm.ca import Renewal, check_expiry, renewal_time, retry_delay
-from pyswarm.ca.renewal import longest_pause
+from pyswarm.ca import Renewal, renewal_time, retry_delay
+from pyswarm.ca.renewal import check_expiry, longest_pause
 from pyswarm.errors import InvalidArgument
 
 DAYS_90 = 90 * 86_400.0

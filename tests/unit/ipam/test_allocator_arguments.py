@@ -5,7 +5,8 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.ipam import AddressPool, PortAllocator, Subnet, VxlanIds, check_pools
+from pyswarm.ipam import AddressPool, PortAllocator, Subnet, VxlanIds
+from pyswarm.ipam.pool import check_pools
 
 
 @pytest.mark.parametrize(

@@ -5,15 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.errors import InvalidArgument, ResourceExhausted
-from pyswarm.ipam import (
-    AddressPool,
-    InvalidPool,
-    Journal,
-    NotLeased,
-    PoolExhausted,
-    PoolOverlap,
-    check_pools,
-)
+from pyswarm.ipam import AddressPool, InvalidPool, Journal, NotLeased, PoolExhausted, PoolOverlap
+from pyswarm.ipam.pool import check_pools
 
 
 def take(pool: AddressPool, count: int) -> list[str]:

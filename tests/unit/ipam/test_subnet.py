@@ -14,8 +14,8 @@ from pyswarm.ipam import (
     Journal,
     NotLeased,
     Subnet,
-    check_ipam_config,
 )
+from pyswarm.ipam.cidr import check_ipam_config
 
 
 def take(subnet: Subnet, count: int) -> list[str]:

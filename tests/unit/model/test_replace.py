@@ -9,7 +9,6 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
-    KINDS,
     Node,
     NodeDescription,
     Replicated,
@@ -22,6 +21,7 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
+from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import HOT_CLASSES, stamped, unchanged
 
 TASK = Task("t1", "s1", TaskSpec(), slot=3)

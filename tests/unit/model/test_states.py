@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pyswarm.model import DESIRED_STATES, UPDATE_TRANSITIONS, TaskState, UpdateState
+from pyswarm.model import TaskState, UpdateState
+from pyswarm.model.states import DESIRED_STATES, UPDATE_TRANSITIONS
 
 
 def test_task_states_are_in_dockers_order() -> None:

@@ -14,7 +14,6 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
-    KINDS,
     Availability,
     CAConfig,
     Config,
@@ -33,7 +32,6 @@ from pyswarm.model import (
     RaftSettings,
     Replicated,
     ReplicatedJob,
-    Request,
     RestartCondition,
     RestartPolicy,
     Role,
@@ -51,7 +49,8 @@ from pyswarm.model import (
     session,
     specs,
 )
-from pyswarm.model.requests import CreateService, JoinNode, UpdateSwarm
+from pyswarm.model.objects import KINDS
+from pyswarm.model.requests import CreateService, JoinNode, Request, UpdateSwarm
 from pyswarm.model.session import Plain
 
 NAN, INF = float("nan"), float("inf")

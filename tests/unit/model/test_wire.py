@@ -12,7 +12,6 @@ from pyswarm.model import (
     Identity,
     NodeState,
     Replicated,
-    Request,
     Role,
     ServiceSpec,
     Task,
@@ -20,7 +19,7 @@ from pyswarm.model import (
     TaskState,
     service_spec,
 )
-from pyswarm.model.requests import CreateService, SetNodeStates
+from pyswarm.model.requests import CreateService, Request, SetNodeStates
 from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, field_number, patch
 
 SPEC = service_spec("web", image="nginx", replicas=2, ports=["80:80/udp"])

@@ -3,7 +3,8 @@
 import pytest
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.raft import SNAPSHOT_CHUNK_BYTES_MAX, SlicePacker, unpack_slices
+from pyswarm.raft import SNAPSHOT_CHUNK_BYTES_MAX
+from pyswarm.raft.snapshot import SlicePacker, unpack_slices
 
 FULL = SNAPSHOT_CHUNK_BYTES_MAX - 4  # a slice that fills one chunk, together with its length
 

@@ -17,7 +17,9 @@ from pyswarm.model.specs import (
     SecretSpec,
     TaskSpec,
 )
-from pyswarm.secretstore import check_references, config_path, files_for_task, secret_path
+from pyswarm.secretstore import config_path, secret_path
+from pyswarm.secretstore.files import files_for_task
+from pyswarm.secretstore.references import check_references
 
 SECRETS = {id: Secret(id, SecretSpec(name)) for id, name in (("s1", "one"), ("s2", "two"))}
 CONFIGS = {id: Config(id, ConfigSpec(name)) for id, name in (("c1", "one"), ("c2", "two"))}

@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, shown
 from pyswarm.model.specs import ConfigSpec, Driver, SecretSpec
-from pyswarm.secretstore import (
+from pyswarm.secretstore.rules import (
     already_exists_error,
     check_name,
     check_only_labels_changed,

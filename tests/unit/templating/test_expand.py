@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.templating import OUTPUT_MAX, STEPS_MAX, Struct, TemplateError, check, expand
+from pyswarm.templating import OUTPUT_MAX, STEPS_MAX, TemplateError, check, expand
+from pyswarm.templating.values import Struct
 
 DATA = {
     "Service": {"ID": "s1", "Name": "web", "Labels": {"a.b": "x", "k": "v"}},

@@ -8,8 +8,8 @@ from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.resources import Platform
 from pyswarm.model.specs import VolumeOptions
-from pyswarm.templating import (
-    TemplateError,
+from pyswarm.templating import TemplateError
+from pyswarm.templating.task import (
     check_container,
     check_payload,
     expand_payload,

@@ -38,7 +38,7 @@ from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplement
 from pyswarm.executors.images import command_line, find_image
 from pyswarm.model import Task, TaskState, replace
 from pyswarm.model.engine import Image, Volume
-from pyswarm.templating import expand_task
+from pyswarm.templating.task import expand_task
 
 NAME_BYTES = 32  # the length of the random name of an unnamed volume, as in Docker
 SAMPLE_S = 1.0  # the interval between two samples of a task's usage, as in Docker

@@ -26,9 +26,10 @@ from pyswarm._core.node.handlers.nodes import drop_replica
 from pyswarm._core.node.snapshots import SnapshotTaker
 from pyswarm._core.orchestrator.retired import version_in
 from pyswarm._core.store import Store
-from pyswarm.model import KINDS, Predecessors, Resource, RootCAState, Sealed, Swarm, replace
+from pyswarm.model import Predecessors, Resource, RootCAState, Sealed, Swarm, replace
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
+from pyswarm.model.objects import KINDS
 from pyswarm.model.requests import Together
 from pyswarm.model.wire import packed, unpacked
 from pyswarm.raft import Configuration, Snapshot

@@ -40,8 +40,9 @@ from pyswarm._base.env import Entropy
 from pyswarm.errors import DamagedBackup, NewerFormat, WrongSecret
 from pyswarm.model import Swarm, formats
 from pyswarm.model.format_gates import CLOCKS_FORMAT, STATED_FORMAT
-from pyswarm.raft import Entry, SlicePacker, Snapshot, records
+from pyswarm.raft import Entry, Snapshot, records
 from pyswarm.raft.configuration import encode_configuration
+from pyswarm.raft.snapshot import SlicePacker
 
 MAGIC = b"PYSWMBAK"
 FORMAT = 2

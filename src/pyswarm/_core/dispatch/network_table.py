@@ -29,7 +29,8 @@ from pyswarm.model.session import (
     is_loopback,
 )
 from pyswarm.model.stored_texts import NODE_LEFT
-from pyswarm.templating import TemplateError, expand, task_context
+from pyswarm.templating import TemplateError, expand
+from pyswarm.templating.task import task_context
 
 LOCAL_PORTS = range(10_000, 30_000, 2)
 """UDP ports of nodes at loopback addresses. Several nodes share such a host, so each needs its own

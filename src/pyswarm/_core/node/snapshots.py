@@ -21,8 +21,8 @@ from pyswarm._core.node.base.config import RecoveredLog
 from pyswarm._core.node.base.effects import ReleaseMemory, SaveSnapshot
 from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.store import SnapshotReader, Store
-from pyswarm.raft import EntryKind, Replica, SlicePacker, Snapshot, unpack_slices
-from pyswarm.raft.snapshot import BeginSnapshot, StoredChunks
+from pyswarm.raft import EntryKind, Replica, Snapshot
+from pyswarm.raft.snapshot import BeginSnapshot, SlicePacker, StoredChunks, unpack_slices
 
 STEP_BYTES = 32 * 1024
 """Small slices share a step, up to this size. They are common, because each kind of object has its

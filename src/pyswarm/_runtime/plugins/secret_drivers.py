@@ -33,7 +33,7 @@ from pyswarm.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.model import TaskState
 from pyswarm.model.limits import Observe
 from pyswarm.model.session import Dependency, Driven, Plain
-from pyswarm.secretstore import check_payload_size
+from pyswarm.secretstore.rules import check_payload_size
 
 logger: logging.Logger = logging.getLogger("pyswarm.drivers")
 

@@ -106,7 +106,7 @@ def test_messages_from_non_members_are_ignored() -> None:
 
 
 def _request(host: SteppedHost):
-    from pyswarm.model import Request
+    from pyswarm.model.requests import Request
 
     return Request("forwarded", service("web"), host.identity)
 
@@ -126,7 +126,7 @@ def test_worker_rejects_control_requests(ask: Callable[[SteppedCluster], int]) -
 
 def test_worker_requests_through_a_manager_are_authorized() -> None:
     from pyswarm._core.node import Call
-    from pyswarm.model import Request
+    from pyswarm.model.requests import Request
 
     cluster = SteppedCluster.formed(1, 2)
     identity = cluster["w1"].identity
@@ -189,7 +189,7 @@ def test_a_forwarded_request_ends_when_nobody_answers() -> None:
 
 
 def test_a_callers_deadline_is_kept() -> None:
-    from pyswarm.model import Request
+    from pyswarm.model.requests import Request
 
     cluster = SteppedCluster.formed(3)
     cluster.is_lost = lambda packet: isinstance(packet.message, ForwardRequest)

@@ -183,7 +183,8 @@ async def remove_plugin(backend: StoreBackend, name: str) -> None:
 
 
 async def plan(
-    backend: StoreBackend, changes: core.Hypothesis | Sequence[core.Hypothesis]
+    backend: StoreBackend,
+    changes: core.Hypothesis | Sequence[core.Hypothesis] | core.requests.Together,
 ) -> core.WhatIf:
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))

@@ -20,7 +20,8 @@ from pyswarm._core.node.base.messages import ForwardReply
 from pyswarm._core.node.base.outbox import Outbox
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model import Request, RequestRecord
+from pyswarm.model import RequestRecord
+from pyswarm.model.requests import Request
 from pyswarm.model.session import ManagerAddress
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error

@@ -6,8 +6,8 @@ from hashlib import sha256
 
 from pyswarm._base.ids import ID_LENGTH, base36
 from pyswarm._core.node.base.messages import JoinRequest
-from pyswarm.model import Request, RootCAState, TLSInfo
-from pyswarm.model.requests import JoinNode
+from pyswarm.model import RootCAState, TLSInfo
+from pyswarm.model.requests import JoinNode, Request
 from pyswarm.model.session import SessionRefused
 
 REMOVED_CODE = "permission_denied"  # a manager's error code for a session of a removed node

@@ -23,7 +23,8 @@ from pyswarm.errors import (
     PermissionDenied,
     Unimplemented,
 )
-from pyswarm.ipam import Subnet, check_ipam_config
+from pyswarm.ipam import Subnet
+from pyswarm.ipam.cidr import check_ipam_config
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, TaskState, replace
 from pyswarm.model.limits import check_spec
 from pyswarm.model.objects import PREDEFINED_LABEL

@@ -28,8 +28,8 @@ from pyswarm.model.requests import (
     UpdateConfigMetadata,
     UpdateSecret,
 )
-from pyswarm.secretstore import (
-    Kind,
+from pyswarm.secretstore import Kind
+from pyswarm.secretstore.rules import (
     already_exists_error,
     check_name,
     check_payload_size,

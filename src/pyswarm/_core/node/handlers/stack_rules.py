@@ -17,9 +17,9 @@ from pyswarm.model import ContainerSpec, ServiceSpec
 from pyswarm.model.references import reference_parts, with_id_and_name, with_references
 from pyswarm.model.validate import spec_errors
 from pyswarm.scheduler import Constraint
-from pyswarm.secretstore import check_name, check_payload_size
-from pyswarm.templating import check as check_template, check_container
-from pyswarm.templating.task import check_payload_of, without_source
+from pyswarm.secretstore.rules import check_name, check_payload_size
+from pyswarm.templating import check as check_template
+from pyswarm.templating.task import check_container, check_payload_of, without_source
 
 _QUOTED_VALUE = re.compile(r'expanding env "([^=]*)=(?:[^"\\]|\\.)*"')
 

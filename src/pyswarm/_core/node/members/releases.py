@@ -21,7 +21,8 @@ from pyswarm._core.store.entry import stated_format
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Node, NodeState
 from pyswarm.model.formats import OLDEST_FORMAT, format_of
-from pyswarm.raft import Entry, EntryKind, Snapshot, unpack_slices
+from pyswarm.raft import Entry, EntryKind, Snapshot
+from pyswarm.raft.snapshot import unpack_slices
 
 
 def format_of_log(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:

@@ -22,9 +22,9 @@ from pyswarm._core.node.handlers.nodes import drop_replica, role_of
 from pyswarm._core.node.members.membership import node_of_member
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import Unavailable
-from pyswarm.model import Node, NodeState, Request, Role, replace
+from pyswarm.model import Node, NodeState, Role, replace
 from pyswarm.model.replicas import is_replica
-from pyswarm.model.requests import JoinNode, UpdateNode
+from pyswarm.model.requests import JoinNode, Request, UpdateNode
 from pyswarm.raft import Probe, Replica
 
 

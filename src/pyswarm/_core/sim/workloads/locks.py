@@ -20,7 +20,7 @@ from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import Done, SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import LeaseLost, SwarmError
-from pyswarm.model import Lock, Request
+from pyswarm.model import Lock
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.requests import (
     AcquireLock,
@@ -28,6 +28,7 @@ from pyswarm.model.requests import (
     Fence,
     ReleaseLock,
     RenewLock,
+    Request,
     RequestScope,
 )
 

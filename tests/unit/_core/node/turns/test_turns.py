@@ -13,13 +13,14 @@ from pyswarm._core.node.handlers import control
 from pyswarm._core.store import TURN_CHANGES_MAX, Transaction
 from pyswarm._core.store.records import REQUEST_SECONDS
 from pyswarm.errors import AlreadyExists, Internal, OutOfSequence, Unavailable
-from pyswarm.model import Availability, Request, TaskState, replace, service_spec
+from pyswarm.model import Availability, TaskState, replace, service_spec
 from pyswarm.model.formats import introduced
 from pyswarm.model.requests import (
     CreateNetwork,
     CreateService,
     RemoveService,
     RenewLock,
+    Request,
     UpdateNode,
     UpdateService,
 )
