@@ -45,9 +45,8 @@ RENAMED = {
     "affinities": "affinity",
 }
 SHORT = {"env": "-e", "label": "-l", "publish": "-p", "tty": "-t", "user": "-u", "workdir": "-w"}
-WITHOUT_FLAG = ("dir", "registry_auth")
-"""Keywords that get no flag of their own, because ``--workdir`` and
-``--with-registry-auth`` cover them."""
+WITHOUT_FLAG = ("registry_auth",)
+"""Keywords that get no flag of their own. ``--with-registry-auth`` covers this one."""
 WITH_OWN_FLAG = ("env_secrets",)
 """Lists that have a flag for all entries. An update has their add and remove options as well."""
 TRUE_BY_DEFAULT = ("affects_health",)

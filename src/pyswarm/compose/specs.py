@@ -110,7 +110,7 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackConte
         "env": sorted(environment(raw.get("environment", {}))),
         "labels": {**raw_deploy.get("labels", {}), **stack_label, IMAGE: raw["image"]},
         "container_labels": {**raw.get("labels", {}), **stack_label},
-        "dir": raw.get("working_dir"),
+        "workdir": raw.get("working_dir"),
         "ports": sorted(raw.get("ports", ()), key=lambda port: port.published_port),
         "groups": raw.get("group_add"),
         "open_stdin": raw.get("stdin_open"),

@@ -38,7 +38,6 @@ def test_every_keyword_has_a_flag_with_help() -> None:
     names = {one.name for one in create.params}
     names |= {form.keyword for name, form in LIST_OPTIONS.items() if f"{name}_add" in names}
     without = {
-        "dir",
         "plugin",
         "privileges",
         "registry_auth",

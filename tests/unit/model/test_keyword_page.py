@@ -33,7 +33,7 @@ SECTIONS = {  # by their first keyword
 }
 # To keep the page short, these are only named.
 ONLY_NAMED = re.compile(
-    r"rollback.*|cap_.*|.*labels|dir|user|groups|hostname|stop_signal|tty|open_stdin|read_only|init"
+    r"rollback.*|cap_.*|.*labels|user|groups|hostname|stop_signal|tty|open_stdin|read_only|init"
     r"|hosts|sysctls|dns|ulimits|privileges|oom_score_adj|isolation"
     r"|update_max_failure_ratio|restart_window|update_delay|log_.*|args|plugin|timezone|platforms"
 )

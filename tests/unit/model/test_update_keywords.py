@@ -70,6 +70,11 @@ def test_the_name_of_a_field_leads_to_its_keyword(name: str) -> None:
         changed(FULL, {name: 1})
 
 
+def test_the_field_dir_leads_to_its_keyword() -> None:
+    with pytest.raises(TypeError, match="Did you mean 'workdir'"):
+        changed(FULL, {"dir": "/"})
+
+
 @pytest.mark.parametrize(("changes", "path", "value"), CASES, ids=lambda case: str(case)[:40])
 def test_a_keyword_changes_its_field_alone(changes: dict[str, Any], path: str, value: Any) -> None:
     """Restoring the old value restores the original spec."""

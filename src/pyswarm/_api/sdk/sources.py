@@ -129,7 +129,7 @@ def _resolved_keyword(key: str, value: Any, image: object) -> object:
         return [*map(_with_absolute_source, value)] if isinstance(value, (list, tuple)) else value
     if key in ("env", "env_add", "env_rm") and isinstance(value, Mapping):
         return text_variables(value)
-    if key in ("workdir", "dir") and isinstance(value, (str, os.PathLike)):
+    if key == "workdir" and isinstance(value, (str, os.PathLike)):
         return _absolute_workdir(os.fsdecode(value), image)
     if key == "command":
         return program_words(value)

@@ -66,9 +66,9 @@ def test_start_first_that_would_deadlock_is_rejected_with_a_hint(service: dict[s
     [
         pytest.param({"replicas": 2}, 3, 2, {"image": "two"}, id="a node is free"),
         pytest.param({"replicas": 2}, 2, 0, {"image": "two"}, id="nothing runs"),
-        pytest.param({"replicas": 2}, 2, 2, {"parallelism": 2}, id="no task is replaced"),
-        pytest.param({}, 2, 2, {"image": "two", "order": "stop-first"}, id="stop-first"),
-        pytest.param({}, 2, 2, {"image": "two", "order": "auto"}, id="auto"),
+        pytest.param({"replicas": 2}, 2, 2, {"update_parallelism": 2}, id="no task is replaced"),
+        pytest.param({}, 2, 2, {"image": "two", "update_order": "stop-first"}, id="stop-first"),
+        pytest.param({}, 2, 2, {"image": "two", "update_order": "auto"}, id="auto"),
         pytest.param({}, 2, 2, {"ports": ["8081:80@host"]}, id="another port"),
         pytest.param({"ports": ["8080:80"]}, 2, 2, {"image": "two"}, id="an ingress port"),
         pytest.param({"ports": ["80@host"]}, 2, 2, {"image": "two"}, id="a chosen port"),
@@ -95,7 +95,7 @@ def test_rollback_order_is_checked_too() -> None:
         {"replicas": 2, "update_order": "stop-first", "rollback_order": "start-first"}
     )
     with pytest.raises(FailedPrecondition, match="rollback order start-first cannot work"):
-        update(harness, created, image="two", failure_action="rollback")
+        update(harness, created, image="two", update_failure_action="rollback")
     update(harness, created, image="two")
     current = harness.store.service(created.id)
     assert current is not None
@@ -116,10 +116,12 @@ def test_auto_order_is_resolved_from_the_spec(ports: list[str], order: UpdateOrd
     spec = service_spec("web", ports=ports, update_order="auto")
     assert spec.update is not None
     assert spec.update.order is order
-    spec = changed(service_spec("web", ports=[]), {"ports": ports, "order": "auto"})
+    spec = changed(service_spec("web", ports=[]), {"ports": ports, "update_order": "auto"})
     assert spec.update is not None
     assert spec.update.order is order
-    spec = changed(service_spec("web"), {"publish_add": ports, "order": "auto", "force": True})
+    spec = changed(
+        service_spec("web"), {"publish_add": ports, "update_order": "auto", "force": True}
+    )
     assert spec.update is not None
     assert (spec.update.order, spec.task.force_update) == (order, 1)
     assert service_spec("web").update is None, "where nothing is said, Swarm's stop-first"
@@ -129,5 +131,5 @@ def test_auto_stops_first_if_the_replicas_per_node_are_limited() -> None:
     limited = service_spec("web", max_replicas_per_node=1, update_order="auto")
     assert limited.update.order is UpdateOrder.STOP_FIRST
     assert changed(limited, {"rollback_order": "auto"}).rollback.order is UpdateOrder.STOP_FIRST
-    unlimited = changed(limited, {"max_replicas_per_node": 0, "order": "auto"})
+    unlimited = changed(limited, {"max_replicas_per_node": 0, "update_order": "auto"})
     assert unlimited.update.order is UpdateOrder.START_FIRST
