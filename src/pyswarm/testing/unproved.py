@@ -1,9 +1,8 @@
 """Reports placement results that are neither proved nor refuted for every order of events.
 
-Such a result may well be true, and tests written for earlier releases must not begin to fail. So it
-is a warning, and the pytest plug-in does not count the test as passed. A result that the test
-accepts is counted as a *simulated* pass. The plug-in imports this module in every pytest run, which
-is why it is not part of :mod:`pyswarm.testing.placement`.
+Such a result may well be true. So it is a warning, and the pytest plug-in does not count the test
+as passed. A result that the test accepts is counted as a *simulated* pass. The plug-in imports this
+module in every pytest run, which is why it is not part of :mod:`pyswarm.testing.placement`.
 """
 
 from __future__ import annotations

@@ -213,7 +213,6 @@ class JsonFormatter(logging.Formatter):
     * ``object.other-spelling``: ``kind``, ``object``, ``given``
     * ``object.resumed``: ``kind``, ``id``, ``name``
     * ``object.set-aside``: ``kind``, ``id``, ``name``, ``error``
-    * ``object.spec-shared``: ``kind``, ``hint``
     * ``object.unread``: ``object``, ``reason``
     * ``observer.failed``: ``method``, ``error``
     * ``partitions.assigned``: ``singleton``, ``held``
