@@ -97,6 +97,8 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
         case "fill":
             await (await cluster.nodes.get(argument)).label(zone="a")
             return await fill_for_release(cluster)
+        case "state":
+            return str((await cluster.nodes.get(argument)).value.state)
         case "addr":
             return cluster.addr
         case "ready":

@@ -84,6 +84,12 @@ async def test_a_manager_that_was_not_upgraded_is_kept_out_and_keeps_its_disk(
         await swarm.start("c")
         await until(lambda: "node c runs a release before pyswarm 1.5" in caplog.text)
         await swarm.managers["a"].create("beside")
+
+        async def names_the_remedy():
+            return "so upgrade or remove it" in str((await cluster.health()).problems)
+
+        if FORMATS[commit] >= 4:  # earlier releases report no version
+            await until(names_the_remedy)
         await swarm.stop("c")
         await swarm.start("c")  # its release still opens the disk
         await swarm.stop("c")
@@ -104,6 +110,7 @@ async def test_a_new_node_cannot_join_an_older_swarm(commit, role, tmp_path, tmp
         token = await swarm.managers["a"].ask(f"token {role}")
         await run_until_refused(Cluster.join([remote], token, **options("127.0.0.1:0", "new")))
         await swarm.all_work()
+        assert await swarm.managers["a"].ask("state new") != "ready" or FORMATS[commit] < 4
         await lives.end_all()
 
 

@@ -197,6 +197,8 @@ async def test_unavailable_address_is_reported_and_retried(
     with socket.create_server((addr, int(port)), reuse_port=False) as other:
         async with hosted(tmp_path / "a", TlsNetwork()) as one:
             assert one.state().state is HostState.ERROR
+            with pytest.raises(SwarmError, match="The node has stopped: "):
+                one.member()
             assert "address already in use" in one.state().error
             other.close()
             await until(lambda: manages(one))

@@ -172,6 +172,8 @@ def test_a_worker_stops_under_an_older_leader(cluster):
     cluster.upgrade("w1")
     cluster.wait_until(lambda: cluster["w1"].halted)
     assert BOTH_WAYS in cluster["w1"].halt_error.message
+    cluster.wait(1)
+    assert cluster["m1"].store.node(cluster["w1"].identity.node_id).state is not NodeState.READY
 
 
 def upgrade_to_1_5(cluster, *names):
@@ -194,7 +196,8 @@ def test_an_upgrade_through_1_5_need_not_wait_for_its_format_or_for_a_dead_worke
     follower = upgrade_to_1_5(cluster, "m1", "m2", "m3")
     cluster.wait(40)
     for name in sorted(("m1", "m2", "m3"), key=lambda name: name != follower):
-        assert name != follower or cluster.leader().store.swarm.format == OLD
+        if name == follower:
+            assert "cannot be undone" in cluster[name].node.manager.undo_window.describe(0.0)
         cluster.upgrade(name)
         cluster.settle()
     assert not any(host.halted for host in cluster.hosts.values())
