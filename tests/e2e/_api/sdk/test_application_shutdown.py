@@ -42,7 +42,7 @@ async def scale(request: Request, name: str, replicas: int):
 TEST_ROUTES = """
 import anyio, asyncio, threading, trio
 from fastapi.responses import StreamingResponse
-from pyswarm import blocking
+from pyswarm._api.sdk.sync import to_blocking
 
 @app.post("/services/{name}")
 async def create(request: Request, name: str):
@@ -58,7 +58,7 @@ async def logs(request: Request, name: str):
 @app.get("/blocking/{name}/logs")
 def blocking_logs(request: Request, name: str):
     cluster = request.state.cluster
-    service = blocking.to_blocking(cluster._store_backend.loop, cluster).services.get(name)
+    service = to_blocking(cluster._store_backend.loop, cluster).services.get(name)
     return StreamingResponse(f"{line}\\n" for line in service.logs(follow=True))
 
 @app.post("/counts")
