@@ -212,7 +212,8 @@ class Startup:
         if log is not None:
             self.own = restarting_state(self.own, log)
         self.survey = yield from self._ask_witnesses(listing, log, record.addr)
-        if needs_migration(log):
+        members = members_of(self.own.swarm_id, self.survey).values()
+        if needs_migration(log) and not any(member.has_leader for member in members):
             check_releases(self.survey)
         if log is not None:
             # A recovery has already decided to continue without the missing peers.

@@ -205,6 +205,19 @@ def test_an_upgrade_through_1_5_need_not_wait_for_its_format_or_for_a_dead_worke
     cluster.check()
 
 
+def test_followers_that_have_caught_up_in_an_old_format_vote_for_each_other_at_once(cluster):
+    cluster.crash("w1")
+    upgrade_to_1_5(cluster, "m1", "m2", "m3")
+    cluster.wait(40)
+    followers = [host for host in cluster.managers() if not host.leads]
+    for host in followers:
+        cluster.upgrade(host.name)
+        cluster.settle()
+    for host, peer in (followers, followers[::-1]):
+        assert host.store.swarm.format == OLD
+        assert host.node._releases.admits(peer.identity.node_id, host.store)
+
+
 # -- Cluster.form
 
 OLDER_PEER = {"m3": NoAnswer("older-release", is_member=True)}
@@ -214,8 +227,8 @@ def new_startup():
     return Startup(Arguments(policy=ReplicaPolicy(3, 3)), Mock(now=lambda: 0.0, entropy=bytes))
 
 
-def run_beside_an_older_peer(coroutine):
-    answers = {Resolve: Listing(("m3",)), Ask: OLDER_PEER}
+def run_beside_an_older_peer(coroutine, **others):
+    answers = {Resolve: Listing(("m3", *others)), Ask: OLDER_PEER | others}
     try:
         request = next(coroutine)
         while True:
@@ -234,6 +247,13 @@ def test_a_replica_restarts_beside_an_older_one_only_after_the_migration(cluster
         restart()
     cluster.migrate_without_m3()
     assert isinstance(restart(), Resume)
+
+
+def test_a_late_replica_joins_its_upgraded_swarm_although_an_older_one_still_runs(cluster):
+    disk = cluster["m1"].disk
+    choice = new_startup().choose_node(disk.record, disk.log(disk.record.member_id))
+    leader = PeerState("other", swarm_id=disk.record.identity.swarm_id, is_leader=True)
+    assert isinstance(run_beside_an_older_peer(choice, m2=leader), Resume)
 
 
 def test_a_replica_without_state_is_stopped_by_an_older_one_unless_it_finds_an_upgraded_swarm():
