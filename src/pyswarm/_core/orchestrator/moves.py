@@ -36,7 +36,7 @@ from pyswarm._core.orchestrator.leaving import (
     holds_gang_together,
     is_paced,
     must_leave,
-    stays_for_successor,
+    waits_for_successor,
 )
 from pyswarm._core.orchestrator.loading import LoadsInSteps, SlicedWork
 from pyswarm._core.orchestrator.reasons import because
@@ -333,7 +333,7 @@ def _drain_step(view: Reader, service: Service, slot: Slot, node: Node) -> _Step
     assert old is not None
     if new is not None and slot.handover is Handover.GANG_MOVE:
         return _Step.RELEASE if has_room(new, view) else None
-    if node and stays_for_successor(old, service, node) and not _is_forced_out(slot, node):
+    if node and waits_for_successor(view, service, old, node) and not _is_forced_out(slot, node):
         return _Step.START if new is None else None
     if slot.is_moving or not holds_gang_together(view, service, old, node):
         return _Step.STOP

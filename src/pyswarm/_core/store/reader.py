@@ -103,6 +103,12 @@ class Reader:
         assert found is not None, "no swarm object yet"
         return found
 
+    @property
+    def mirrors_docker(self) -> bool:
+        """Whether this is a client's copy of a Docker swarm, on which changes are previewed. Docker
+        states no storage format, and no leader runs in the first one."""
+        return self.has_swarm and self.swarm.format == 1
+
     def node(self, id: str) -> Node | None:
         found: Node | None = self.get("node", id)
         return found

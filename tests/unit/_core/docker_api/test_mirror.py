@@ -7,6 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
+from pyswarm import service_spec
 from pyswarm._base.env import Rng
 from pyswarm._base.steps import finish
 from pyswarm._core.docker_api.client import (
@@ -24,7 +25,7 @@ from pyswarm._core.docker_api.client import (
 from pyswarm._core.docker_api.client.patch import merge_change
 from pyswarm._core.docker_api.client.task_variables import with_variables
 from pyswarm._core.invariants.state import check_view
-from pyswarm._core.node.queries.whatif import Scale, predict
+from pyswarm._core.node.queries.whatif import AddService, ChangeService, Drain, Scale, predict
 from pyswarm.errors import (
     FailedPrecondition,
     Locked,
@@ -33,7 +34,7 @@ from pyswarm.errors import (
     Unavailable,
     Unimplemented,
 )
-from pyswarm.model import Replicated
+from pyswarm.model import Replicated, TaskState, UpdateConfig, UpdateOrder
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.requests import RemoveTask, UpdateNode, UpdateSecret, UpdateService
 from unit._core.docker_api.golden_objects import answers, recorded
@@ -90,6 +91,28 @@ def test_planning_tells_the_consequences_of_the_change_alone(mirror: Mirror) -> 
         ).immediate_result()
     )
     assert [change.kind for change in plan.changes] == ["service", "task"]
+
+
+def preview(mirror, change):
+    now = max(task.updated_at for task in mirror.store.tasks())
+    prediction = finish(predict(mirror.store, change, now, Rng(1), is_own=False))
+    return finish(prediction.immediate_result())
+
+
+def test_a_previewed_drain_stops_start_first_tasks_at_once_as_docker_does(mirror):
+    service = mirror.store.by_name("service", "maxrep")
+    task = next(task for task in mirror.store.tasks_of_service(service.id) if task.takes_traffic)
+    spec = attrs.evolve(service.spec, update=UpdateConfig(order=UpdateOrder.START_FIRST))
+    plan = preview(mirror, [ChangeService(spec), Drain(task.node_id)])
+    changed = {change.id: change.new for change in plan.changes}
+    assert changed[task.id].desired_state is TaskState.SHUTDOWN
+
+
+def test_a_preview_refuses_what_docker_lacks(mirror):
+    spec = service_spec("new", image="app", constraints=["node.role in (manager)"])
+    for change in (AddService(spec), Drain(next(mirror.store.nodes()).id, graceful=True)):
+        with pytest.raises(Unimplemented, match="a Docker swarm"):
+            preview(mirror, change)
 
 
 def test_tasks_share_the_spec_of_their_service(mirror: Mirror) -> None:

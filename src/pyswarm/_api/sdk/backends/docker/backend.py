@@ -52,6 +52,7 @@ from pyswarm._core.node.handlers.ignored import (
     without_nodes,
 )
 from pyswarm._core.node.handlers.rotations import check_not_rotated
+from pyswarm._core.node.handlers.services import check_known_to_docker
 from pyswarm._core.node.handlers.stack_record import save_undo_plan
 from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.store import Store
@@ -69,7 +70,6 @@ from pyswarm.errors import (
     PermissionDenied,
     SwarmError,
     Unavailable,
-    Unimplemented,
 )
 from pyswarm.model import (
     Config,
@@ -92,7 +92,7 @@ from pyswarm.model.requests import (
     Step,
     Together,
 )
-from pyswarm.scheduler import Constraint, Scheduler
+from pyswarm.scheduler import Scheduler
 
 T = TypeVar("T")
 
@@ -379,11 +379,7 @@ class DockerBackend(StoreBackend):
         if has_code(spec) and not self.is_pyswarm:  # a spec may have come from another swarm
             require(self, "code")
         if isinstance(spec, ServiceSpec):
-            service = self.store.service(getattr(body, "service_id", ""))
-            existing = service.spec.task.placement.constraints if service is not None else ()
-            for text in spec.task.placement.constraints:
-                if text not in existing and not Constraint.parse(text).is_swarms:
-                    raise Unimplemented(f"a Docker swarm does not know constraints like {text!r}")
+            check_known_to_docker(spec, self.store.service(getattr(body, "service_id", "")))
         call = call_for(body, self.mirror)
         api, current = self.engine.client.api, self.mirror.said(call.kind, call.id)
         # A pyswarm daemon sets the variables itself, and some have other values there.
