@@ -43,7 +43,7 @@ from pyswarm.model.specs import (AttachmentSpec, BindOptions, CAConfig, ConfigRe
     RestartPolicy, SELinuxContext, SecretReference, SecretSpec, ServiceMode, ServiceSpec,
     SwarmSpec, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, VolumeAccessMode, VolumeOptions,
     VolumeSpec)
-from pyswarm.model.states import (Availability, EndpointMode, FailureAction,
+from pyswarm.model.states import (Availability, EndCause, EndpointMode, FailureAction,
     Membership, MountType, NodeState, Protocol, PublishMode, Reachability, RestartCondition, Role,
     SpecVerdict, TaskOrigin, TaskState, UpdateOrder, UpdateState)
 
@@ -90,7 +90,7 @@ __all__ = [
     "UpdateConfig", "UpdateOrder", "UpdateState", "UpdateStatus", "VirtualIP", "Volume",
     "VolumeAccessMode", "VolumeOptions", "VolumePublishStatus", "VolumeSpec", "from_dict",
     "parse_bytes", "parse_duration", "parse_ports", "replace", "service_spec", "to_dict",
-    "validate_name", "validate_service_spec",
+    "validate_name", "validate_service_spec", "EndCause",
 ]
 
 export_classes(globals())

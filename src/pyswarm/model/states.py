@@ -277,6 +277,19 @@ class TaskOrigin(Grade):
     """It replaces a task with an older spec."""
 
 
+class EndCause(Choice):
+    """Why a task ended, where its state and exit code do not tell whether to repeat it."""
+
+    NONE = ""
+    """Nothing more is known."""
+    FINAL = "final"
+    """The job's function has returned, so repeating the task would repeat its work."""
+    INTERRUPTED = "interrupted"
+    """The function returned because it was told to stop. It is repeated like a lost task."""
+    DRIVER_OUTAGE = "driver-outage"
+    """The task could not start, because a secret driver was unavailable."""
+
+
 UNKNOWN_WORDS: dict[type[Enum], str] = {
     RestartCondition: "invalid RestartCondition: {quoted}",
     FailureAction: "unrecognized update failure action {word}",
