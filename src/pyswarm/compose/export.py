@@ -46,6 +46,7 @@ from pyswarm.model.specs import (
     TaskSpec,
     UpdateConfig,
     VolumeOptions,
+    concurrency,
 )
 from pyswarm.model.states import EndpointMode, MountType
 
@@ -474,8 +475,8 @@ def _mode(spec: ServiceSpec) -> dict[str, Any]:
     match spec.mode:
         case Replicated(replicas=count):
             return {"replicas": count}
-        case ReplicatedJob(max_concurrent=count):
-            return {"mode": "replicated-job", "replicas": count}
+        case ReplicatedJob() as job:
+            return {"mode": "replicated-job", "replicas": concurrency(job)}
     return {"mode": MODE_WORDS[type(spec.mode)]}
 
 

@@ -328,7 +328,7 @@ async def test_a_job_is_asked_for_its_outcome_suspended_and_cancelled() -> None:
 
         await run(f"{create} --detach --name slow --replicas 2 --max-concurrent 1 sleeps")
         assert "slow: in progress: 0 of 2" in (await run("service outcome slow", 3)).stdout
-        suspended = await run("service update --no-rerun --max-concurrent 0 slow")
+        suspended = await run("service update --max-concurrent 0 slow")
         assert suspended.stdout == "slow: suspended\n"
         assert (await data("service cancel slow"))["services"][0]["outcome"] == "cancelled"
         assert "cancelled, 0/2 completed" in (await run("ls")).stdout

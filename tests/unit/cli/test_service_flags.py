@@ -101,7 +101,6 @@ def test_env_files_are_literal_and_yield_to_env(tmp_path, monkeypatch, encoding:
 def test_an_update_keeps_what_it_does_not_name() -> None:
     spec = created("-e A=1 --health-cmd true --cap-add CHOWN --cap-drop KILL --read-only host")
     given = values(update, "--env-add B=2 --health-retries 9 --cap-add KILL --no-read-only web")
-    del given["rerun"]  # it is an option of the call, and no change of the spec
     after = changed(spec, changes_of(given, spec.task.container)).task.container
     assert (after.env, after.read_only) == (("A=1", "B=2"), False)
     assert (after.healthcheck.test, after.healthcheck.retries) == (("CMD-SHELL", "true"), 9)

@@ -18,6 +18,7 @@ import pytest
 
 from pyswarm._core.docker_api.convert import GoStruct, service_spec_of
 from pyswarm._core.docker_api.convert.shapes import SERVICE_SPEC
+from pyswarm._core.node.handlers.stacks import with_stored_limit
 from pyswarm.cli.output import yaml_of
 from pyswarm.cli.stack import requests_of
 from pyswarm.compose import Stack, load_stack, merge_files
@@ -56,7 +57,7 @@ def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
     ours = as_the_cli(CASES[name]).services
     assert sorted(ours) == [spec.name for spec in theirs]
     for spec in theirs:
-        assert comparable(spec) == comparable(ours[spec.name])
+        assert comparable(spec) == comparable(with_stored_limit(ours[spec.name], spec))
 
 
 def comparable(spec: ServiceSpec) -> ServiceSpec:

@@ -128,7 +128,7 @@ def test_omitted_keywords_leave_fields_unset() -> None:
     [
         ({"mode": "global"}, Global()),
         ({"mode": "global-job"}, GlobalJob()),
-        ({"mode": "replicated-job", "replicas": 4}, ReplicatedJob(4, 4)),
+        ({"mode": "replicated-job", "replicas": 4}, ReplicatedJob(None, 4)),
         ({"mode": "replicated-job", "replicas": 4, "max_concurrent": 2}, ReplicatedJob(2, 4)),
         ({"mode": Replicated(2)}, Replicated(2)),
         ({}, Replicated(1)),

@@ -34,7 +34,7 @@ def test_to_dict_uses_names_and_omits_defaults() -> None:
         "format": 1,
         "name": "web",
         "task": {"container": {"image": "nginx"}, "restart": {"delay": 2.0}},
-        "mode": {"type": "ReplicatedJob", "max_concurrent": 2, "total_completions": 2},
+        "mode": {"type": "ReplicatedJob", "max_concurrent": None, "total_completions": 2},
         "endpoint": {"ports": [{"target_port": 80, "published_port": 80, "protocol": "udp"}]},
     }
 

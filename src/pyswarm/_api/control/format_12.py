@@ -1,19 +1,23 @@
 """Translates the parts of the control protocol that only pyswarm 1.5 has, for a peer of its format.
 
-Calls are translated only in the server. A client may repeat an encoded call on a server of either
-release, so it sends only what both accept. A client of 1.5 also leaves out trailing arguments, for
-which the methods have defaults.
+Calls are translated in the server. A client may repeat an encoded call on a server of either
+release, so it sends only what both accept, except to keep a job from being repeated.
+A client of 1.5 also leaves out trailing arguments, for which the methods have defaults.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from inspect import BoundArguments
 from typing import Any
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, ServiceSpec
+from pyswarm.model.formats import needs_newer_release
+from pyswarm.model.label_settings import SCHEDULE
+from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.spec_paths import with_values
 
 FORMAT_12 = 12
@@ -47,14 +51,19 @@ async def arguments_from_client(
     api_object: Any, method: str, args: Sequence[Any], kwargs: dict[str, Any]
 ) -> tuple[Sequence[Any], dict[str, Any]]:
     """Return the arguments with which :func:`method_from_client` does what the client means."""
+    if (api_object._target, method) == ("service", "update"):
+        # `rerun=True` was the default, which commands pass too, so it does not ask for a run.
+        kwargs = dict(kwargs)
+        api_object._keeps_run = kwargs.pop("rerun", True) is False
     match api_object._target, method, args:
+        case "secrets" | "configs", "rotate" | "rotate_together", _:
+            return args, {key: value for key, value in kwargs.items() if key != "rerun_jobs"}
         case "service", "force_update", _:
             return args, {"force": True}
         case "service", "update", [] | [None] if "force_update" in kwargs:
             changes = _renamed(kwargs)
-            rerun = changes.pop("rerun", True)
             spec = await _changed(api_object._store_backend, await api_object.refresh(), changes)
-            return [spec], {"rerun": rerun}
+            return [spec], {}
         case "services", "create" | "apply", [] | [None | str()] if "force_update" in kwargs:
             options = _renamed(kwargs)
             owner = options.pop("owner", None)
@@ -65,6 +74,42 @@ async def arguments_from_client(
         case "transactions", "_commit", [writes]:
             return [[await _write(api_object, write) for write in writes]], kwargs
     return args, kwargs
+
+
+async def finish_call(api_object: Any, kwargs: Mapping[str, Any], result: Any) -> None:
+    """Run the jobs again that use the new versions of a rotation with ``rerun_jobs=True``."""
+    if kwargs.get("rerun_jobs") is not True:
+        return
+    from pyswarm._api.sdk.workloads.services import ServiceHandle
+
+    backend: StoreBackend = api_object._store_backend
+    versions = result.values() if isinstance(result, Mapping) else [result]
+    users = await backend.read(
+        lambda view: {s.id: s for one in versions for s in view.services_using(one.kind, one.id)}
+    )
+    for job in users.values():
+        if job.job_status is not None and not {SCHEDULE, KEEP_OUTPUT} & job.spec.labels.keys():
+            await ServiceHandle(backend, job).update(force=True)
+
+
+def keywords_to_server(target: Any, method: str, bound: BoundArguments) -> dict[str, Any]:
+    """Return a client's keywords for a server that starts a run for every change of a job. Raises
+    ``FailedPrecondition`` if only that server could tell whether the run should continue."""
+    jobs, kwargs = [], bound.kwargs
+    match target._target, method:
+        case "secrets" | "configs", "rotate" | "rotate_together":
+            return {**kwargs, "rerun_jobs": False}
+        case "service", "update" | "scale" | "rollback":
+            jobs = [(target.value, kwargs)]
+        case "transactions", "_commit":
+            jobs = [
+                one[2:] for one in bound.arguments["changes"] if one[:2] == ("update", "service")
+            ]
+    for job, changes in jobs:
+        if job.job_status is not None and not (isinstance(changes, dict) and changes.get("force")):
+            feature = f"changing job {job.spec.name} without force=True"
+            raise needs_newer_release(feature, FORMAT_12 + 1, "server")
+    return kwargs
 
 
 def _renamed(keywords: Mapping[str, Any]) -> dict[str, Any]:

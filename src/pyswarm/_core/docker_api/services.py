@@ -51,10 +51,10 @@ from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
 from pyswarm.model.build import with_options
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
-from pyswarm.model.label_settings import resumption_warnings
+from pyswarm.model.formats import within
 from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
-from pyswarm.model.specs import MODE_WORDS, ReplicatedJob
+from pyswarm.model.specs import MODE_WORDS, ReplicatedJob, concurrency, total_completions
 
 FILTERS = ("name", "id", "label", "mode", "runtime")
 NAME_ATTEMPTS = 5
@@ -232,7 +232,8 @@ def update(request: HttpRequest, reference: str) -> Conversation:
 
     def query(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
         spec = _convert_spec(body, _network_targets(body), reader, live)
-        return spec, find(reader, "service", reference)
+        current = find(reader, "service", reference)
+        return _with_job_limit(spec, current.spec, reader.swarm.format), current
 
     spec, current = yield Read(query)
     spec = yield from _with_credentials(request, spec, current)
@@ -240,16 +241,22 @@ def update(request: HttpRequest, reference: str) -> Conversation:
         yield Submit(UpdateService(current.id, version, rollback=True))
         return json_response({"Warnings": None})
     _check_networks(body, spec, current)
-    resumed: tuple[str, ...] = ()
-    match current.spec.mode, spec.mode:
-        case ReplicatedJob(0) as job, ReplicatedJob(0, completions):  # `docker service scale`
-            spec = with_options(attrs.evolve(spec, mode=job), {"replicas": completions})
-            resumed = resumption_warnings(current.spec, spec)
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     warnings = yield ListWarnings(spec)
     yield Submit(UpdateService(current.id, version, spec))
-    return json_response({"Warnings": [*warnings, *resumed] or None})
+    return json_response({"Warnings": [*warnings] or None})
+
+
+def _with_job_limit(spec: ServiceSpec, current: ServiceSpec, format: int) -> ServiceSpec:
+    """Keep a job's limit, or its lack of one, if the client has sent back the number it saw."""
+    old, new = current.mode, spec.mode
+    if not isinstance(old, ReplicatedJob) or not isinstance(new, ReplicatedJob):
+        return spec
+    if concurrency(new) != concurrency(old) or new == old:
+        return spec
+    scaled = with_options(attrs.evolve(spec, mode=old), {"replicas": total_completions(new)})
+    return attrs.evolve(spec, mode=within(scaled.mode, format))
 
 
 def _is_rollback(request: HttpRequest) -> bool:

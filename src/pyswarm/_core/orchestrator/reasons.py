@@ -21,6 +21,7 @@ CODES: dict[str, str] = {
     "job-iteration-old": "iteration {0} of the job has begun",
     "job-cancelled": "the job was cancelled",
     "job-slot-done": "another task of its slot has completed",
+    "job-updated": "the job has new settings for its tasks without a node",
     "job-throttled": "the job may run only {0} tasks at a time",
     "job-ended": "the task with which the job's run ended was deleted",
     "job-expired": "the job ended {0} ago",

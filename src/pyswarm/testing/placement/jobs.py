@@ -19,7 +19,7 @@ from pyswarm._core.orchestrator.conditions import has_never_run, is_job, is_pinn
 from pyswarm._core.orchestrator.depends_on import COMPLETED
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import ReplicatedJob, Service, replace
-from pyswarm.model.specs import total_completions
+from pyswarm.model.specs import concurrency, total_completions
 from pyswarm.testing.placement import requests
 
 Dependencies = Mapping[str, Mapping[str, str]]
@@ -54,7 +54,7 @@ class EndMigrations:
     def _needed(self, view: Reader, job: Service) -> list[Service]:
         """Return the services that must have their tasks before a migration is sure to end."""
         mode, names = job.spec.mode, [job.id]
-        if isinstance(mode, ReplicatedJob) and mode.max_concurrent < total_completions(mode):
+        if isinstance(mode, ReplicatedJob) and concurrency(mode) < total_completions(mode):
             return list(view.services())  # a waiting task could take the room of its next task
         for name in names:
             names += [other for other in self.dependencies.get(name, ()) if other not in names]

@@ -53,7 +53,6 @@ def test_a_job_without_replicas_runs_when_it_is_scaled_up_unless_it_is_suspended
     cli("n2", f"{create} --replicas 0 busybox true")
     scaled = cli.try_("n2", "service scale later=2")
     assert scaled.stdout.strip().endswith("job complete")
-    assert "to keep it suspended" in scaled.stderr
     cli("n2", "service rm later")
     cli("n2", f"{create} --replicas 2 --max-concurrent 0 busybox true")
     for count in (0, 3):

@@ -158,8 +158,8 @@ def test_a_job_has_an_outcome_but_cannot_be_cancelled(swarm: Cluster, mode: str)
     assert job.outcome() is None
     with pytest.raises(Unimplemented, match="cannot cancel a job"):
         job.cancel()
-    with pytest.raises(Unimplemented, match="runs a job again"):
-        job.update(labels={"a": "b"}, rerun=False)
+    with pytest.raises(Unimplemented, match="would run job job again"):
+        job.update(labels={"a": "b"})
     for setting in ({"remove_after": "1h"}, {"retry_exit_codes": []}, {"affects_health": False}):
         with pytest.raises(Unimplemented, match="does not have the setting"):
             job.update(**setting)

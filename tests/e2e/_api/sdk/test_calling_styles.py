@@ -36,7 +36,7 @@ def test_a_job_is_suspended_and_cancelled(caller: Caller) -> None:
         options = {"retry_exit_codes": [75], "remove_after": "1h", "affects_health": False}
         options |= {"image": "greeter", "mode": "replicated-job", "constraints": ["node.id==none"]}
         job = await done(cluster.services.create("job", **options))
-        await done(job.update(max_concurrent=0, rerun=False))
+        await done(job.update(max_concurrent=0))
         assert "max_concurrent is 0" in (await done(job.outcome())).reason
         await done(job.cancel())
         assert job.job_status.is_cancelled and job.job_status.iteration == 0

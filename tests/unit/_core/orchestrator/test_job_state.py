@@ -82,7 +82,7 @@ async def test_everything_agrees_on_the_state_of_a_job(state, options, action):
         if "drain" in action:
             await (await jobs.node("node-2")).drain()
         if action == "suspend":
-            await job.update(max_concurrent=0, rerun=False)
+            await job.update(max_concurrent=0)
         if action == "scale to 0":
             await job.scale(0)
         await jobs.advance(130)  # longer than a task may take to start

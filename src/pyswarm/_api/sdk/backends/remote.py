@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from typing import Any, ClassVar, cast
 
+from pyswarm._api.control import format_12
 from pyswarm._api.control.client import Connection, socket_path
 from pyswarm._api.control.codec import Wire
 from pyswarm._api.control.frames import Op
@@ -148,7 +149,10 @@ class RemoteBackend(ForwardingBackend):
         adapt_call(target._target, operation.name, bound, self.peer_format)
         encode = self.wire.encode
         state = encode(target) if has_state(type(target)) else None
-        args, kwargs = encode([*bound.args[1:]]), encode(bound.kwargs)
+        keywords = bound.kwargs
+        if self.peer_format == format_12.FORMAT_12:
+            keywords = format_12.keywords_to_server(target, operation.name, bound)
+        args, kwargs = encode([*bound.args[1:]]), encode(keywords)
         return target._target, operation.name, state, args, kwargs
 
 

@@ -54,7 +54,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.defaults import RESTART, ROLLBACK, UPDATE, stop_grace_period
 from pyswarm.model.label_settings import fields_as_labels, fields_from_labels
-from pyswarm.model.specs import PLACEMENT, RESOURCES, total_completions
+from pyswarm.model.specs import PLACEMENT, RESOURCES, concurrency, total_completions
 from pyswarm.model.value import converted
 
 
@@ -142,8 +142,8 @@ def show_service_status(
             desired, completed = replicas, 0
         case ReplicatedJob() if service.job_status and service.job_status.is_cancelled:
             desired = 0
-        case ReplicatedJob(max_concurrent=at_once):
-            desired = at_once  # as in Docker, even when all are complete
+        case ReplicatedJob() as job:
+            desired = concurrency(job)  # as in Docker, even when all are complete
         case GlobalJob():
             desired = sum(
                 task.desired_state is TaskState.COMPLETE and task.state is not TaskState.COMPLETE
@@ -185,10 +185,8 @@ def _show_mode(mode: ServiceMode) -> dict[str, Any]:
         case Replicated(replicas=replicas):
             return {"Replicated": {"Replicas": replicas}}
         case ReplicatedJob() as job:
-            total = total_completions(job)
-            return {
-                "ReplicatedJob": {"MaxConcurrent": job.max_concurrent, "TotalCompletions": total}
-            }
+            at_once, total = concurrency(job), total_completions(job)
+            return {"ReplicatedJob": {"MaxConcurrent": at_once, "TotalCompletions": total}}
     return {type(mode).__name__: {}}
 
 

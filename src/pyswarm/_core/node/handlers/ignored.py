@@ -33,6 +33,7 @@ from pyswarm.model import (
 from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.resources import NANO
+from pyswarm.model.specs import total_completions
 from pyswarm.model.validate import is_ip_address
 from pyswarm.scheduler.matching.shape import level_of
 
@@ -162,7 +163,7 @@ def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
     if policy is None or not isinstance(mode, ReplicatedJob | GlobalJob):
         return
     if isinstance(mode, ReplicatedJob):
-        is_affected = (mode.total_completions or mode.max_concurrent) > 1
+        is_affected = total_completions(mode) > 1
     else:
         is_affected = bool(policy.max_attempts) or view.count("node") > 1
     if is_affected and (policy.max_attempts or policy.condition is RestartCondition.NONE):

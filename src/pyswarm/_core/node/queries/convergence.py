@@ -385,7 +385,7 @@ def _deciding_slots(
     if not isinstance(mode := job.spec.mode, ReplicatedJob):
         return slots
     states = [slot_state(tasks) for tasks in slots]
-    if not 0 < mode.max_concurrent <= states.count(SlotState.UNDER_WAY):
+    if not 0 < (mode.max_concurrent or 0) <= states.count(SlotState.UNDER_WAY):
         return slots
     return [
         tasks

@@ -184,7 +184,7 @@ async def test_a_job_is_blocked_if_an_interrupted_index_waits_behind_one_without
         job = await jobs.submit(replicas=2, max_concurrent=2, env={"SECONDS": "9000"})
         await jobs.advance(3)
         assert jobs.started() == [0, 1]
-        await job.update(max_concurrent=1, rerun=False)
+        await job.update(max_concurrent=1)
         for node in await jobs.cluster.nodes.list():
             await node.drain()
         await jobs.advance(30)
@@ -299,8 +299,8 @@ async def test_health_ignores_a_service_only_if_told_to():
         await jobs.submit("web", **failing, mode="replicated")
         await jobs.advance(30)
         assert (await jobs.cluster.health()).problems == ()
-        await job.update(affects_health=True, rerun=False)
-        assert (len(await jobs.problems()), jobs.started()) == (1, [0])
+        await job.update(affects_health=True).wait_converged()
+        assert len(await jobs.problems()) == 1
 
 
 async def test_a_stack_file_sets_retries_and_health_as_labels(tmp_path):
@@ -325,7 +325,7 @@ async def test_a_stopped_run_keeps_its_logs(mode, how):
     async with job_swarm() as jobs:
         job = await jobs.submit(mode=mode)
         await jobs.advance(3)
-        await (job.cancel() if how == "cancel" else job.update(constraints=ON_WORKERS))
+        await (job.cancel() if how == "cancel" else job.update(constraints=ON_WORKERS, force=True))
         await jobs.advance(60)
         assert (await lines_of(job), jobs.finished()) == (["working"], [])
 
@@ -343,7 +343,7 @@ async def test_a_cancelled_job_stays_cancelled_until_it_is_updated(mode):
         await job.cancel()
         assert job.version == version
         await jobs.cluster.services.apply("job", **options)
-        await job.update(labels={"seen": "yes"}, rerun=False)
+        await job.update(labels={"seen": "yes"})
         await jobs.cluster.secrets.rotate("key", "2")
         await jobs.swarm.join("node-5")
         await jobs.replace_leader()
@@ -426,17 +426,17 @@ async def test_a_suspended_job_continues_where_it_was(at_once):
         await (await jobs.node("node-3")).pause()
         job = await jobs.submit(replicas=6, max_concurrent=at_once, **GPU)
         await jobs.advance(3)
-        outcome = await job.update(max_concurrent=0, rerun=False).wait_converged()
+        outcome = await job.update(max_concurrent=0).wait_converged()
         assert (type(outcome), jobs.finished()) == (Blocked, [0, 1])
         await jobs.replace_leader()
         await jobs.advance(200)
         assert (jobs.started(), await jobs.problems()) == ([0, 1], [])
         job = await jobs.cluster.services.get("job")
-        await job.update(max_concurrent=1, replicas=7, rerun=False)
+        await job.update(max_concurrent=1, replicas=7)
         await jobs.advance(30)
         assert jobs.started() == [0, 1, 2, 3]
         await job.wait_converged(check=True)
-        await job.update(replicas=8, rerun=False).wait_converged(check=True)
+        await job.update(replicas=8).wait_converged(check=True)
         assert jobs.started() == [*range(8)]
 
 
@@ -444,10 +444,10 @@ async def test_a_suspension_delays_retries_and_keeps_their_count():
     async with job_swarm() as jobs:
         job = await jobs.submit(env={"CODE": "1"}, restart_max_attempts=2)
         await jobs.advance(30)
-        await job.update(max_concurrent=0, rerun=False)
+        await job.update(max_concurrent=0)
         await jobs.advance(200)
         assert (type(await job.outcome()), jobs.started()) == (Blocked, [0, 0])
-        outcome = await job.update(max_concurrent=1, rerun=False).wait_converged()
+        outcome = await job.update(max_concurrent=1).wait_converged()
         assert (type(outcome), jobs.started()) == (Failed, [0, 0, 0])
 
 
@@ -456,13 +456,13 @@ async def test_a_suspended_gang_runs_whole_or_not_at_all():
     async with job_swarm(workers=1) as jobs:
         job = await jobs.submit(replicas=2, gang=True, env={"SECONDS": "100"}, **GPU)
         await jobs.advance(3)
-        await job.update(max_concurrent=0, rerun=False)
+        await job.update(max_concurrent=0)
         await (await jobs.node("node-2")).drain()
         await jobs.advance(10)
         await (await jobs.node("node-2")).activate()
         await jobs.advance(200)
         assert (jobs.started(), jobs.finished()) == ([0, 1], [])
-        await job.update(max_concurrent=2, rerun=False).wait_converged(check=True)
+        await job.update(max_concurrent=2).wait_converged(check=True)
         assert jobs.finished() == [0, 1]
 
 
@@ -470,18 +470,10 @@ async def test_a_rotation_does_not_start_a_suspended_job_over():
     async with job_swarm() as jobs:
         await jobs.cluster.secrets.create("key", "1")
         job = await jobs.submit(replicas=2, max_concurrent=1, secrets=["key"], env={"SECONDS": "1"})
-        await job.update(max_concurrent=0, rerun=False).wait_converged()
+        await job.update(max_concurrent=0).wait_converged()
         await jobs.cluster.secrets.rotate("key", "2")
-        await job.update(max_concurrent=1, rerun=False).wait_converged(check=True)
+        await job.update(max_concurrent=1).wait_converged(check=True)
         assert jobs.started() == [0, 1]
-
-
-async def test_later_tasks_of_a_continued_run_get_the_new_spec():
-    async with job_swarm() as jobs:
-        job = await jobs.submit(replicas=2, max_concurrent=1, retry_exit_codes=[])
-        await jobs.advance(3)
-        outcome = await job.update(env={"CODE": "9"}, rerun=False).wait_converged()
-        assert [(task.slot, task.exit_code) for task in outcome.tasks] == [(1, 9)]
 
 
 async def test_a_transaction_can_continue_a_run():
@@ -489,12 +481,9 @@ async def test_a_transaction_can_continue_a_run():
         job = await jobs.submit(env={"SECONDS": "1"})
         await job.wait_converged(check=True)
         async with jobs.cluster.transaction() as tx:
-            tx.services.update(job, replicas=2, rerun=False)
+            tx.services.update(job, replicas=2)
         await job.wait_converged(check=True)
         assert jobs.started() == [0, 1]
-        with pytest.raises(InvalidArgument, match="cannot continue with 1 of its 2"):
-            async with jobs.cluster.transaction() as tx:
-                tx.services.update(job, replicas=1, rerun=False)
 
 
 @pytest.mark.parametrize("before", [0, 1])
@@ -506,36 +495,19 @@ async def test_more_replicas_of_a_scheduled_job_apply_to_its_next_run(before):
         await job.update(force=True).wait_converged(check=True)
         await job.update(replicas=2)
         await job.scale(3)
-        await job.update(labels={"seen": "yes"}, rerun=False)
+        await job.update(labels={"seen": "yes"})
         await job.wait_converged(check=True)
         assert len(jobs.started()) == before
-        await job.update(replicas=4, rerun=False).wait_converged(check=True)
-        assert jobs.started() == [0, 1, 2, 3]
         await job.update(replicas=5)
         await job.update(force=True).wait_converged(check=True)
-        assert len(jobs.started()) == 4 + 5
+        assert len(jobs.started()) == before + 5
 
 
-async def test_a_run_that_cannot_continue_is_refused():
+async def test_only_a_job_can_be_cancelled():
     async with job_swarm() as jobs:
-        job, web = await jobs.submit(replicas=2), await jobs.submit("web", mode="replicated")
-        nightly = await jobs.submit("nightly", schedule="@yearly")
-        for service, changes, message in [
-            (job, {"replicas": 1}, "cannot continue with 1 of its 2 replicas"),
-            (job, {"force": True}, "a forced update of job job cannot continue"),
-            (web, {"replicas": 2}, "web is not a job"),
-            (nightly, {"schedule": None}, "has not run yet"),
-        ]:
-            with pytest.raises(InvalidArgument, match=message):
-                await service.update(rerun=False, **changes)
+        web = await jobs.submit("web", mode="replicated")
         with pytest.raises(InvalidArgument, match="web is not a job"):
             await web.cancel()
-        await job.update(replicas=3, rerun=False)
-        with pytest.raises(InvalidArgument, match="cannot continue with 2 of its 3 replicas"):
-            await job.rollback()
-        await job.update(schedule="* * * * *", rerun=False)
-        await jobs.advance(1)
-        assert ((await job.refresh()).job_status.missed, jobs.started()) == (0, [0, 1])
 
 
 # -- expiry
@@ -549,7 +521,7 @@ async def test_a_job_is_removed_when_its_period_after_the_run_is_over():
         await job.wait_converged(check=True)
         ended_at = jobs.cluster.now()
         await jobs.advance(10)
-        await job.update(labels={"seen": "yes"}, rerun=False)
+        await job.update(labels={"seen": "yes"})
         await jobs.replace_leader()
         await jobs.advance(ended_at + 58 - jobs.cluster.now())
         assert await lines_of(await jobs.cluster.services.get("job")) == ["working"] * 2
@@ -565,7 +537,7 @@ async def test_a_job_that_waits_or_runs_again_is_not_removed():
         await job.wait_converged()
         await jobs.advance(5)
         await job.update(force=True).wait_converged(check=True)
-        await job.update(remove_after=None, rerun=False)
+        await job.update(remove_after=None)
         await jobs.advance(100)
         assert len(await jobs.cluster.services.list()) == 2
 
@@ -616,41 +588,12 @@ async def test_wrong_settings_are_refused(options, message):
 # -- a job without replicas
 
 
-@pytest.mark.parametrize("rerun", [True, False])
-async def test_a_job_without_replicas_runs_when_it_is_scaled_up(rerun):
+@pytest.mark.parametrize("options", [{"replicas": 0}, {"mode": ReplicatedJob(0, 0)}])
+async def test_a_job_without_replicas_runs_when_it_is_scaled_up(options):
     async with job_swarm() as jobs:
-        job = await jobs.submit(replicas=0, env={"SECONDS": "1"})
-        await (job.scale(3) if rerun else job.update(replicas=3, rerun=False))
-        assert len((await job.wait_converged(check=True)).tasks) == 3
-
-
-@pytest.mark.parametrize(
-    ("change", "is_logged"),
-    [
-        (lambda job: job.scale(3), True),
-        (lambda job: job.update(replicas=3), True),
-        (lambda job: job.update(replicas=3, max_concurrent=3), False),
-        (lambda job: job.update(mode=ReplicatedJob(3, 3)), False),
-        (lambda job: job.update(replicas=3, max_concurrent=0), False),
-    ],
-)
-async def test_scaling_logs_that_it_starts_a_job_that_may_have_been_suspended(
-    change, is_logged, caplog
-):
-    async with job_swarm() as jobs:
-        await change(await jobs.submit(mode=ReplicatedJob(0, 0)))
-    assert ("to keep it suspended" in caplog.text) == is_logged
-
-
-@pytest.mark.parametrize(
-    ("changes", "is_logged"), [({}, True), ({"rerun": False}, True), ({"max_concurrent": 3}, False)]
-)
-async def test_a_transaction_logs_that_it_starts_such_a_job(changes, is_logged, caplog):
-    async with job_swarm() as jobs:
-        job = await jobs.submit(mode=ReplicatedJob(0, 0))
-        async with jobs.cluster.transaction() as tx:
-            tx.services.update(job, replicas=3, **changes)
-    assert caplog.text.count("to keep it suspended") == is_logged
+        await (await jobs.submit(**options)).scale(3)
+        await jobs.advance(3)
+        assert jobs.started() == [0, 1, 2]
 
 
 @pytest.mark.parametrize(
@@ -658,7 +601,7 @@ async def test_a_transaction_logs_that_it_starts_such_a_job(changes, is_logged, 
     [
         ({"replicas": 0, "max_concurrent": 0}, []),
         ({"replicas": 0}, [{"max_concurrent": 0}]),
-        ({"replicas": 0, "labels": {"pyswarm.suspended": "true"}}, []),  # as it is exported
+        ({"mode": ReplicatedJob(0, 0), "labels": {"pyswarm.suspended": "true"}}, []),  # of 1.5
         ({"replicas": 0}, [{"replicas": 2, "max_concurrent": 0}]),
         ({"replicas": 2, "max_concurrent": 0}, [{"replicas": 0}, {"labels": {"a": "b"}}]),
     ],
@@ -677,7 +620,7 @@ async def test_a_suspended_job_stays_so_when_it_is_scaled_up(options, changes):
     [
         ({"replicas": 0, "max_concurrent": 0}, [], 0),
         ({"replicas": 2}, [{"max_concurrent": 0}, {"replicas": 0}], 0),
-        ({"mode": ReplicatedJob(2)}, [{"max_concurrent": 0}], 3),  # None follows max_concurrent
+        ({"mode": ReplicatedJob(2)}, [{"max_concurrent": 0}], 2),
     ],
 )
 async def test_resuming_a_job_keeps_its_number_of_replicas(options, changes, count):
@@ -685,16 +628,7 @@ async def test_resuming_a_job_keeps_its_number_of_replicas(options, changes, cou
         job = await jobs.submit(**options)
         for change in changes:
             await job.update(**change)
-        assert job.spec.mode.total_completions == (None if count else 0)
+        assert job.replicas == count
         await job.update(max_concurrent=3)
         assert len((await job.wait_converged(check=True)).tasks) == count
         assert job.spec.labels == {}
-
-
-@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
-async def test_other_services_keep_a_label_named_like_that_of_a_suspension(mode):
-    labels = {"pyswarm.suspended": "by Ann"}
-    async with job_swarm() as jobs:
-        service = await jobs.submit(mode=mode, replicas=2, labels=labels)
-        await service.scale(0)
-        assert service.spec.labels == labels

@@ -63,7 +63,7 @@ async def test_a_log_is_complete_without_the_lost_node_of_an_interrupted_run():
     async with job_swarm(workers=1) as jobs:
         job = await jobs.submit(constraints=ON_WORKERS)
         await jobs.advance(3)
-        await job.update(constraints=["node.role==manager"])
+        await job.update(constraints=["node.role==manager"], force=True)
         await job.wait_converged(check=True)
         await jobs.swarm.crash("node-2")
         await jobs.advance(60)

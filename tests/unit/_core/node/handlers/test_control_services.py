@@ -357,11 +357,10 @@ def test_rollback_swaps_the_current_and_previous_spec() -> None:
     assert back.update_status.message == "manually requested rollback"
 
 
-def test_rolling_back_a_job_runs_it_anew() -> None:
-    """Any change reruns a job, because jobs have no rolling updates."""
+def test_rolling_back_the_work_of_a_job_runs_it_anew() -> None:
     harness = ControlHarness()
     first = harness.ask(CreateService(web(mode=ReplicatedJob(2))))
-    changed = harness.ask(UpdateService(first.id, first.version, web(mode=ReplicatedJob(3))))
+    changed = harness.ask(UpdateService(first.id, first.version, web(mode=ReplicatedJob(2, 0))))
     back = harness.ask(UpdateService(first.id, changed.version, None, rollback=True))
     assert (back.spec, back.previous_spec) == (first.spec, changed.spec)
     assert (back.job_status.iteration, back.job_status.last_execution) == (2, back.updated_at)
@@ -474,11 +473,11 @@ def test_files_that_exist_are_accepted() -> None:
         harness.ask(CreateService(wrong))
 
 
-def test_updating_a_job_starts_a_new_run() -> None:
+def test_a_label_starts_no_run_of_a_job() -> None:
     harness = ControlHarness()
     job = harness.ask(CreateService(web(mode=ReplicatedJob(1, 1))))
     assert job.job_status.iteration == 0
     again = harness.ask(
         UpdateService(job.id, job.version, attrs.evolve(job.spec, labels={"again": "1"}))
     )
-    assert again.job_status.iteration == 1
+    assert again.job_status == job.job_status

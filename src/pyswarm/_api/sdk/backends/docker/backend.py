@@ -51,6 +51,7 @@ from pyswarm._core.node.handlers.ignored import (
     ignored_by_docker,
     without_nodes,
 )
+from pyswarm._core.node.handlers.job_runs import is_needless_run
 from pyswarm._core.node.handlers.rotations import check_not_rotated
 from pyswarm._core.node.handlers.services import check_known_to_docker
 from pyswarm._core.node.handlers.stack_record import save_undo_plan
@@ -91,6 +92,7 @@ from pyswarm.model.requests import (
     RemoveService,
     Step,
     Together,
+    UpdateService,
 )
 from pyswarm.scheduler import Scheduler
 
@@ -347,6 +349,7 @@ class DockerBackend(StoreBackend):
         is kept in the mirror."""
         for step in body.steps:
             self._api_call(self._as_single_request(step))
+            await self._check_job_not_repeated(self._as_single_request(step))
         await plan(self, body)
         try:
             return [await self._apply_step(step) for step in body.steps]
@@ -398,6 +401,7 @@ class DockerBackend(StoreBackend):
         if isinstance(body, RemoveService) and not self.is_pyswarm:
             await retry_on_conflict(lambda: self._stop_job(body.service_id))
         call, api = self._api_call(body), self.engine.client.api
+        await self._check_job_not_repeated(body)
         try:
             document = await self._send(call) or {}
         except InvalidArgument:
@@ -415,6 +419,17 @@ class DockerBackend(StoreBackend):
             return self.store.get(call.kind, id)
         # Another client may remove the new object at once, which then raises ``NotFound``.
         return self.store.need(call.kind, id)
+
+    async def _check_job_not_repeated(self, body: Any) -> None:
+        """Refuse a change with which Docker's managers would repeat a job that has no new work."""
+        job = self.store.service(body.service_id) if isinstance(body, UpdateService) else None
+        if job is None or job.job_status is None or self.is_pyswarm:
+            return
+        if await self.read(lambda store: is_needless_run(store, body)):
+            raise Unimplemented(
+                f"a Docker swarm would run job {job.spec.name} again for this change",
+                hint="update it with force=True if it should run again, or else remove it",
+            )
 
     async def _wait_for_network(self, part: SwarmPart, *, is_removed: bool) -> None:
         """Wait until a new network has its subnet, or a removed one is gone. The engine lists a
