@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
-from pyswarm._core.node.handlers import nodes
+from pyswarm._core.node.handlers import job_runs, nodes
 from pyswarm._core.orchestrator import job_expiry, jobs, restart, task
 from pyswarm._core.orchestrator.job_state import JobState, RunStatus
+from pyswarm.errors import FailedPrecondition
 from pyswarm.model.requests import UpdateService
 
 
@@ -23,6 +26,33 @@ def a_job_completes_while_its_node_is_cut_off(swarm: Swarm) -> None:
 def repeats_a_completed_slot(patch: Patch) -> None:
     """A successor starts although its lost predecessor has reported its completion."""
     patch.setattr(restart, "is_slot_completed", lambda task, tasks: False)
+
+
+@scenario("jobs")
+def a_completed_job_gets_a_label(swarm: Swarm) -> None:
+    swarm.create_job("charge", 1)
+    swarm.world.run(3)
+    swarm.update("charge", labels={"reviewed": "yes"})
+
+
+@planted(a_completed_job_gets_a_label, finds="completions: a new run repeats")
+def starts_a_run_for_every_update(patch: Patch) -> None:
+    """Settings count as other work."""
+    patch.setattr(job_runs, "starts_run", lambda *_, **__: True)
+
+
+@scenario("jobs")
+def a_job_with_results_gets_another_command(swarm: Swarm) -> None:
+    swarm.create_job("sweep", 1, result_limit=64)
+    swarm.world.run(3)
+    with suppress(FailedPrecondition):
+        swarm.update("sweep", command=("sleep", "2"))
+
+
+@planted(a_job_with_results_gets_another_command, finds="results: a new run discards")
+def discards_results_for_other_work(patch: Patch) -> None:
+    """The table does not see the results of the current run."""
+    patch.setattr(job_runs, "read_run_status", lambda *_: RunStatus(JobState.COMPLETED))
 
 
 @scenario("jobs", workers=2)

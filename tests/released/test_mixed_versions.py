@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster
-from pyswarm.errors import SwarmError
+from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.raftnode import RaftNode
 from released.releases import FORMATS, NEWEST
 from released.stored import options
@@ -39,6 +39,26 @@ async def apply_objects(manager: NewManager, name: str) -> None:
     assert await manager.format() == FORMATS[NEWEST]
 
 
+async def change_a_job(manager: NewManager, name: str) -> None:
+    """Check that settings repeat no job, although the leader follows the rule of format 12."""
+    cluster, options = manager.cluster, {"image": "finisher", "mode": "replicated-job"}
+    await cluster.secrets.create(name, b"1")
+    job = await cluster.services.create(name, **options, replicas=0, secrets=[name])
+    await job.scale(2).wait_converged(check=True)
+    run = job.job_status.iteration
+    await cluster.services.apply(name, **options, replicas=2, secrets=[name], labels={"a": "b"})
+    await job.rollback()
+    await cluster.secrets.rotate(name, b"2")
+    with pytest.raises(InvalidArgument, match="cannot continue with 1 of its 2 replicas"):
+        await job.scale(1)
+    assert (await job.refresh()).job_status.iteration == run
+    await job.update(force=True)
+    with pytest.raises(FailedPrecondition, match="a rollback would run job"):
+        await job.rollback()
+    assert (job.job_status.iteration, await manager.format()) == (run + 1, FORMATS[NEWEST])
+    await job.remove()
+
+
 async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: Path) -> None:
     """Each version leads the other and forwards requests to it, and no write is lost."""
     async with trio.open_nursery() as nursery:
@@ -57,6 +77,7 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
         await swarm.start(second, is_new=True)
         assert await swarm.leader() == first  # a new one follows an old one
         await apply_objects(swarm.managers[second], "under an old leader")
+        await change_a_job(swarm.managers[second], "mixed")
         await swarm.all_work()
 
         await swarm.stop(first)
@@ -72,6 +93,7 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
         await swarm.start(third, is_new=True)
         await swarm.all_work()
         await apply_objects(swarm.managers[third], "before the move")
+        await change_a_job(swarm.managers[third], "upgraded")
         program_of_old = (RELEASED / "member.py", tmp_path / "old-worker", "127.0.0.1:0")
         joins_old = program(release, *program_of_old, swarm.managers[first].cluster.addr, worker)
         assert json.loads(await (await lives.begin("old-worker", joins_old)).line())
