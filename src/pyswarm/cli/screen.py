@@ -146,8 +146,8 @@ async def _table(cluster: Any) -> Any:
 
     running: dict[str, list[str]] = {}
     for task in await cluster.tasks.running():
-        name = f"{task.service_name}.{task.slot}" if task.slot else task.service_name
-        running.setdefault(task.node_id, []).append(name)
+        slot = f".{task.slot}" if task.value.has_slot_number else ""
+        running.setdefault(task.node_id, []).append(task.service_name + slot)
     table = Table("node", "role", "state", "availability", "running tasks")
     for node in await cluster.nodes.list():
         names = " ".join(running.get(node.id, ()))

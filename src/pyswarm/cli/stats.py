@@ -48,7 +48,7 @@ def stats(names: tuple[str, ...]) -> None:
         {
             "id": task.id,
             "service": task.service_name,
-            "task": f"{task.service_name}.{task.slot}" if task.slot else task.service_name,
+            "task": task.service_name + (f".{task.slot}" if task.value.has_slot_number else ""),
             "node": nodes.get(task.node_id, task.node_id),
             **_usage(task.id, before, after),
         }

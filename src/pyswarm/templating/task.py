@@ -71,13 +71,13 @@ def context(
 
 
 def task_context(task: Task, description: NodeDescription) -> Struct:
-    """Create the value of ``.`` for a task; for a task without a slot, ``.Task.Slot`` is its node's
-    id."""
+    """Create the value of ``.`` for a task; in a global service or job, ``.Task.Slot`` is its
+    node's id."""
     platform = description.platform
     return context(
         service=(task.service_id, task.service_name, task.service_labels),
         node=(task.node_id, description.hostname, platform.architecture, platform.os),
-        task=(task.id, task.name, str(task.slot) if task.slot else task.node_id),
+        task=(task.id, task.name, str(task.slot) if task.has_slot_number else task.node_id),
     )
 
 
