@@ -66,6 +66,8 @@ def _condition(
         )
     condition = CONDITIONS[use.raw.get("condition", "service_started")]
     is_job = services[name].get("deploy", {}).get("mode", "").endswith("-job")
+    if condition == "started" and is_job and "condition" in use.raw:
+        return "running"
     if condition == "completed" and not is_job:
         instead = f"remove 'deploy.mode' and 'restart' from {name!r}"
         use.entry.warn(f"{name!r} is not a job, so it never completes", instead)

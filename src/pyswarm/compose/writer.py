@@ -121,7 +121,7 @@ def _hosts(lines: tuple[str, ...]) -> list[str]:
 
 def _is_conditional(use: ObjectUse) -> bool:
     """Return whether an entry of ``depends_on`` says more than its name in a list would."""
-    return use.raw not in ({}, {"condition": "service_started"})
+    return bool(use.raw)
 
 
 WRITERS_BY_READER: dict[Any, Callable[[Any], Any]] = {
