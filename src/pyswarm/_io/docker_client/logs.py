@@ -95,7 +95,9 @@ class _LogCursor:
         # put timestamps in the middle of a terminal's lines.
         self._path = f"/libpod{path}" if client.is_podman else path
         self.lines = LineAssembler(
-            is_terminal=is_terminal, is_raw=is_terminal and not client.is_podman
+            is_terminal=is_terminal,
+            is_raw=is_terminal and not client.is_podman,
+            loses_newlines=not client.is_podman and client.api < (1, 42),
         )
 
     @asynccontextmanager

@@ -19,6 +19,7 @@ from pyswarm._io.docker_client.engine import EngineRefusal
 
 HEAD = struct.Struct(">BxxxL")
 STREAMS: dict[int, Stream] = {0: "stdout", 1: "stdout", 2: "stderr"}
+PART_BYTES = 16 * 1024  # the size of each part of a long line in Docker, except the last
 ENGINE_ERRORS = 3  # the stream on which dockerd reports that it cannot continue
 
 
@@ -51,9 +52,13 @@ class FrameSplitter:
 
 class LineAssembler:
     """Joins frames with times to whole lines. An unfinished line waits for its end, also from one
-    stream to the next. ``last`` is the time of the last frame, as the engine wrote it."""
+    stream to the next. ``last`` is the time of the last frame, as the engine wrote it.
 
-    def __init__(self, *, is_terminal: bool, is_raw: bool) -> None:
+    ``loses_newlines`` is for Docker 20.10, whose driver ``local`` omits a long line's newline.
+    """
+
+    def __init__(self, *, is_terminal: bool, is_raw: bool, loses_newlines: bool = False) -> None:
+        self._loses_newlines = loses_newlines
         self._is_terminal, self._is_raw = is_terminal, is_raw
         self._unfinished: dict[Stream, tuple[str, bytes]] = {}
         self.last: str = ""
@@ -81,7 +86,7 @@ class LineAssembler:
         if self._raw:
             yield from self._take("stdout", self._raw)
         for stream, (time, data) in self._unfinished.items():
-            yield LogLine(stream, seconds(time), data)
+            yield LogLine(stream, seconds(time), data, is_partial=True)
         self._unfinished.clear()
 
     def _take(self, stream: Stream, piece: bytes) -> Iterator[LogLine]:
@@ -97,6 +102,8 @@ class LineAssembler:
         self._count += 1
         if stream in self._unfinished:
             at, before = self._unfinished.pop(stream)
+            if self._loses_newlines and len(text) < PART_BYTES and not text.endswith(b"\n"):
+                text += b"\n"
             text = before + text
         if not text.endswith(b"\n"):
             self._unfinished[stream] = at, text

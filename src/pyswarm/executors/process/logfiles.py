@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pyswarm._core.agent.executor import LogLine, Stream
 from pyswarm.errors import Internal, TaskRejected
-from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, OFFSET, RECORD
+from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, OFFSET, PARTIAL, RECORD
 from pyswarm.model.specs import LogDriver
 
 LOG_SIZE_BYTES_MAX = 10 * 1024 * 1024
@@ -176,11 +176,12 @@ def parse(data: bytes) -> tuple[list[LogLine], int]:
     """Return the complete records at the beginning of ``data``, and their length in bytes."""
     lines, offset = [], 0
     while offset + RECORD.size <= len(data):
-        time, stream, size = RECORD.unpack_from(data, offset)
-        end = offset + RECORD.size + size
+        time, kind, size = RECORD.unpack_from(data, offset)
+        stream, end = kind & ~PARTIAL, offset + RECORD.size + size
         if end > len(data) or stream not in _STREAMS:
             break
-        lines.append(LogLine(_STREAMS[stream], time, data[offset + RECORD.size : end]))
+        text = data[offset + RECORD.size : end]
+        lines.append(LogLine(_STREAMS[stream], time, text, is_partial=kind != stream))
         offset = end
     return lines, offset
 

@@ -4,7 +4,8 @@ The zygote receives this file as source code, so it uses only the standard libra
 
 A log file is named by its generation (``log.000001``). It begins with a magic string and holds
 records: the time (seconds, double), the stream (1 stdout, 2 stderr), the length, and the bytes of
-one line without its newline. Records can only be parsed forwards, so an index
+one line without its newline. If no newline followed, the stream may have the flag ``PARTIAL``.
+Records can only be parsed forwards, so an index
 (``log.000001.index``) lists the offset of a record every few kilobytes. A reader works without the
 index, but more slowly.
 """
@@ -16,6 +17,9 @@ import time
 MAGIC = b"pyswarm log 1\n"
 RECORD = struct.Struct(">dBI")
 OFFSET = struct.Struct(">Q")
+PARTIAL = 0x80
+"""Only the log of a ``run`` has this flag. Other logs outlive the undoing of an upgrade, and 1.5
+stops reading at it."""
 DROPPING_S = 60.0
 INDEX_STEP_BYTES = 8192  # the bytes of log between two entries of the index
 
@@ -48,12 +52,14 @@ class Log:
         files_max: int,
         is_terminal: bool = False,
         stream_bytes: int = 0,
+        marks_parts: bool = False,
     ) -> None:
         self.directory: str = directory
         self.size_max: int = size_max
         self.files_max: int = files_max
         self.is_terminal = is_terminal
         self.stream_bytes = stream_bytes
+        self._partial = PARTIAL if marks_parts else 0
         self._output: dict[int, dict[int, int]] = {}  # generation → stream → bytes, with newlines
         self.generation: int = 0
         self.size: int = 0
@@ -116,7 +122,7 @@ class Log:
             while len(header := old.read(RECORD.size)) == RECORD.size:
                 _, record_stream, size = RECORD.unpack(header)
                 line = old.read(size)
-                if record_stream == stream:
+                if record_stream & ~PARTIAL == stream:
                     new.write(header + line)
         remove_file(path + ".index")
         os.rename(path + ".new", path)
@@ -131,36 +137,39 @@ class Log:
         if self.is_terminal:  # a terminal turns each newline into CR LF
             lines = [line.removesuffix(b"\r") for line in lines]
         rest += unfinished
+        self.append(stream, lines)
         if len(rest) > LINE_BYTES_MAX:
             *parts, rest[:] = split_line(bytes(rest))
-            lines += parts
-        if lines and self.files_max:
-            self.append(stream, lines)
+            self.append(stream, parts, self._partial)
+            return True
         return bool(lines)
 
-    def append(self, stream: int, lines: "list[bytes]") -> None:
-        now, records, size = time.time(), [], 0
+    def append(self, stream: int, lines: "list[bytes]", flag: int = 0) -> None:
+        if not (lines and self.files_max):
+            return
+        now, records, size, output = time.time(), [], 0, 0
         for line in lines:
-            for part in split_line(line) if len(line) > LINE_BYTES_MAX else (line,):
-                records += [RECORD.pack(now, stream, len(part)), part]
+            parts = split_line(line) if len(line) > LINE_BYTES_MAX else (line,)
+            for part in parts:
+                partial = flag if part is parts[-1] else self._partial
+                records += [RECORD.pack(now, stream | partial, len(part)), part]
                 size += RECORD.size + len(part)
+                output += len(part) + (not partial)
                 if size >= INDEX_STEP_BYTES or self.size + size >= self.size_max:
-                    self.flush(stream, records)
-                    records, size = [], 0
+                    self.flush(stream, b"".join(records), output)
+                    records, size, output = [], 0, 0
         if records:
-            self.flush(stream, records)
+            self.flush(stream, b"".join(records), output)
 
-    def flush(self, stream: int, records: "list[bytes]") -> None:
-        """Write the headers and lines in ``records``, which alternate."""
-        data = b"".join(records)
+    def flush(self, stream: int, data: bytes, output_bytes: int) -> None:
+        """Write records that stand for so many bytes of output."""
         try:
             # A file without links was deleted by a cleaner of temporary files.
             if self._fd < 0 or self.size >= self.size_max or not os.fstat(self._fd).st_nlink:
                 self.rotate()
             if self.stream_bytes:
                 output = self._output.setdefault(self.generation, {})
-                size = len(data) - len(records) // 2 * (RECORD.size - 1)
-                output[stream] = output.get(stream, 0) + size
+                output[stream] = output.get(stream, 0) + output_bytes
             while data:
                 written = os.write(self._fd, data)
                 self.size += written
@@ -186,8 +195,8 @@ class Log:
     def finish(self) -> None:
         """Write the last line, which may lack its newline."""
         for stream, rest in self._rest.items():
-            if rest and self.files_max:
-                self.append(stream, [bytes(rest)])
+            if rest:
+                self.append(stream, [bytes(rest)], self._partial)
             rest.clear()
 
 

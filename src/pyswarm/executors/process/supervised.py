@@ -107,6 +107,7 @@ class Launch:
     grace_s: float = 0.0
     """The signal and grace period with which the supervisor stops a task that no later node can
     find."""
+    log_marks_parts: bool = False
     log_stream_bytes: int = 0
     """If set, the log keeps this much of each stream, in as many files as that takes."""
     is_reusable: bool = False

@@ -18,11 +18,12 @@ from pyswarm import (
     RemoteError,
     blocking,
 )
-from support import remote_functions as remote
+from support import job_endings, remote_functions as remote
 from support.code_archives import INVALID, as_code
 from support.containers import WITH_PYTHON
 from support.engines import IMAGE, NAMES, EngineProcess, engine
 from support.result_files import check_result_files
+from support.run_output import check_cut_output_raises, check_output_is_unchanged
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.release
@@ -54,6 +55,18 @@ def test_run_returns_the_exit_code_and_output(cluster) -> None:
         cluster.run(["true"], image="localhost/unknown")
     with pytest.raises(DeadlineExceeded):
         cluster.run(["sleep", "1000"], timeout=1, stop_grace_period=0, **options)
+
+
+def test_run_returns_the_output_as_it_was_written(cluster) -> None:
+    check_output_is_unchanged(cluster, image=IMAGE, networks=["host"])
+    check_cut_output_raises(cluster, image=IMAGE, networks=["host"])
+
+
+async def test_a_function_is_repeated_only_if_its_work_was_not_done(an_engine) -> None:
+    options = {"networks": ["host"], "read_only": True, **WITH_PYTHON}
+    async with Cluster.init(executor=ContainerExecutor(an_engine.address)) as cluster:
+        await job_endings.check_returns_are_final(cluster, **options)
+        await job_endings.check_stops_are_repeated(cluster, job_endings.STOPPED[:1], **options)
 
 
 def test_call_returns_a_large_result_or_the_exception(cluster) -> None:
@@ -121,7 +134,7 @@ def test_containers_get_the_callers_code_in_a_volume_that_ends_with_them(
     assert cluster.call.options(**options)("shop.deep.grüße:report") == "shipped"
     script = ["sh", "-c", 'cat "$PYTHONPATH"/shop/deep/*']
     options = {"image": IMAGE, "code": [tmp_path], "user": "guest", "read_only": True}
-    assert cluster.run(script, **options).stdout == "def report(): return 'shipped'\n"
+    assert cluster.run(script, **options).stdout == "def report(): return 'shipped'"
     secret = cluster.secrets.create("token", b"x")
     script = ["sh", "-c", 'ls "$PYSWARM_CODE_DIR/shop"']
     job = cluster.services.create(

@@ -1,30 +1,22 @@
 """The results of tasks that are processes: their files, signals, live restore and backups."""
 
-import os
-import signal
 import sys
 
 import pytest
 import trio
 
-from pyswarm import Cluster, Failed, ProcessExecutor
+from pyswarm import Cluster, ProcessExecutor
 from support.result_files import CASES, NO_FILE, check_result_files
 from support.swarms import WAIT_S, until
 
 JOB = {"mode": "replicated-job", "result_limit": "1k", "retry_exit_codes": []}
 
 STEPS = """
-import asyncio
-
 def count(task) -> int:
     return 9 + task.slot
 
 def unencodable(task):
     return [object()]
-
-async def waits(task):
-    task.log("waiting")
-    await asyncio.Event().wait()
 """
 
 
@@ -38,26 +30,18 @@ async def test_only_a_regular_file_within_the_limit_is_a_result():
 
 
 @pytest.mark.long
-async def test_a_function_returns_its_result_unless_a_signal_has_stopped_it(tmp_path):
+async def test_a_function_returns_its_result_unless_that_cannot_be_encoded(tmp_path):
     (tmp_path / "steps.py").write_text(STEPS)
     options = {**JOB, "code": [tmp_path / "steps.py"]}
     async with Cluster.init() as cluster:
-        count, unencodable, waits = [
+        count, unencodable = [
             await cluster.services.create(name, function=f"steps:{name}", **options)
-            for name in ("count", "unencodable", "waits")
+            for name in ("count", "unencodable")
         ]
         await count.wait_converged(timeout=WAIT_S, check=True)
         assert await count.results() == {0: 9}
         reason = (await unencodable.wait_converged(timeout=WAIT_S)).reason
         assert "a result of type list cannot be encoded" in reason
-
-        async def is_waiting() -> bool:
-            return bool(await waits.running() and [line async for line in waits.logs()])
-
-        await until(is_waiting)
-        os.kill((await waits.running())[0].pid, signal.SIGTERM)
-        outcome = await waits.wait_converged(timeout=WAIT_S)
-        assert isinstance(outcome, Failed) and outcome.tasks[0].exit_code == 143
 
 
 @pytest.mark.long

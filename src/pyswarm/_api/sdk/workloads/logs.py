@@ -37,6 +37,7 @@ from pyswarm.errors import (
 from pyswarm.model import NodeState, Task, TaskState, parse_duration
 from pyswarm.model.objects import NO_READING
 from pyswarm.model.serializable import Json, Serializable
+from pyswarm.model.value import since as since_format
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store
@@ -152,6 +153,7 @@ class TaskLine(Serializable):
     """That task's service."""
     timestamps: bool = attrs.field(default=False, repr=False)
     details: bool = attrs.field(default=False, repr=False)
+    _is_partial: bool = attrs.field(default=False, repr=False, eq=False, metadata=since_format(13))
 
     @property
     def text(self) -> str:
@@ -353,6 +355,7 @@ class _LogStreamSource:
             line.data,
             task.service_id,
             **self._display,
+            is_partial=line.is_partial,
         )
 
     async def take(self) -> list[TaskLine] | None:

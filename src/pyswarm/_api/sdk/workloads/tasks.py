@@ -142,8 +142,8 @@ class TaskHandle(Handle[Task], target="task"):
         code, node = await commands._execute(self.id, command, write, optional_timeout(timeout))
         return CompletedRun(
             code,
-            stdout.text(),
-            stderr.text(),
+            bytes(stdout),
+            bytes(stderr),
             node.hostname,
             node.id,
             stdout_truncated=stdout.is_truncated,

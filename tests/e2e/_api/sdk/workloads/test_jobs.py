@@ -372,7 +372,7 @@ for number in range(int(sys.argv[1])):
 def test_a_short_stream_arrives_whole_beside_one_that_is_truncated(cluster) -> None:
     done = cluster.run([sys.executable, "-c", FLOOD, "450"])
     assert (done.stdout, done.stdout_truncated) == ("the answer\n", False)
-    assert [int(line[-3:]) for line in done.stderr.splitlines()] == list(range(450 - 167, 450))
+    assert [int(line[-3:]) for line in done.stderr_tail.splitlines()] == list(range(450 - 167, 450))
     assert done.stderr_truncated
 
 
@@ -380,7 +380,7 @@ def test_a_short_stream_arrives_whole_beside_one_that_is_truncated(cluster) -> N
 def test_a_result_says_whether_its_own_log_limit_was_reached(cluster, lines, is_cut) -> None:
     limits = {"max-size": "1m", "max-file": "2"}
     done = cluster.run([sys.executable, "-c", FLOOD, str(lines)], log_options=limits)
-    assert (done.stdout, done.stdout_truncated) == ("" if is_cut else "the answer\n", is_cut)
+    assert (done.stdout_tail, done.stdout_truncated) == ("" if is_cut else "the answer\n", is_cut)
 
 
 async def test_a_function_task_keeps_more_output_for_run_than_for_logs() -> None:

@@ -36,7 +36,7 @@ async def test_a_command_runs_in_a_process_task(role, tmp_path, monkeypatch, cap
         (task,) = await web.running()
 
         done = await task.run(["sh", "-c", "echo $MODE; printf hunter2 >&2; exit 3"])
-        assert (done.exit_code, done.stdout, done.stderr) == (3, "live\n", "hunter2\n")
+        assert (done.exit_code, done.stdout, done.stderr) == (3, "live\n", "hunter2")
         assert done.node == ("node-2" if role == "worker" else "node-1")
         assert "program=sh caller=python on node-1" in caplog.text
         assert "hunter2" not in caplog.text
@@ -44,7 +44,7 @@ async def test_a_command_runs_in_a_process_task(role, tmp_path, monkeypatch, cap
 
         done = await task.run("seq 500000")
         assert done.stdout_truncated
-        assert done.stdout.split() == [str(n) for n in range(500_001 - 100_000 // 7, 500_001)]
+        assert done.stdout_tail.split() == [str(n) for n in range(500_001 - 100_000 // 7, 500_001)]
 
         file = tmp_path / "pids"
         child = f"env -i sleep 600 & echo $! >> {file}"
@@ -181,5 +181,5 @@ async def test_only_the_end_of_a_long_output_is_kept(monkeypatch):
     monkeypatch.setattr("pyswarm._api.sdk.workloads.completed_runs.OUTPUT_BYTES_MAX", 8)
     async with remote_task() as (_, task, _):
         done = await task.run("sleep 0")
-    assert (done.stdout, done.stdout_truncated) == ("three\n", True)
-    assert (done.stderr, done.stderr_truncated) == ("23456789\n", True)
+    assert (done.stdout_tail, done.stdout_truncated) == ("three\n", True)
+    assert (done.stderr_tail, done.stderr_truncated) == ("23456789", True)
