@@ -28,8 +28,8 @@ from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Exten
     JobStatus, JudgedSpec, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
     Demotion, NodeDescription, Plugin, Predecessors, RolledBackSpec,
     RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
-    Secret, Service, SpecHistory, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus,
-    VirtualIP, Volume, VolumePublishStatus)
+    Secret, Service, SpecHistory, StoreObject, Swarm, TLSInfo, Tally, Task, TaskStatus,
+    UpdateStatus, VirtualIP, Volume, VolumePublishStatus)
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import (GenericResource, Limits, NANO, Platform, ResourceRequirements,
     Resources)
@@ -90,7 +90,7 @@ __all__ = [
     "UpdateConfig", "UpdateOrder", "UpdateState", "UpdateStatus", "VirtualIP", "Volume",
     "VolumeAccessMode", "VolumeOptions", "VolumePublishStatus", "VolumeSpec", "from_dict",
     "parse_bytes", "parse_duration", "parse_ports", "replace", "service_spec", "to_dict",
-    "validate_name", "validate_service_spec", "EndCause",
+    "validate_name", "validate_service_spec", "EndCause", "Tally",
 ]
 
 export_classes(globals())

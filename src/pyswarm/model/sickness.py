@@ -21,7 +21,7 @@ from pyswarm.model.specs import TaskSpec
 from pyswarm.model.strings import abridged
 
 SERVICES_MIN = 2  # the trouble of one service may be its own, even if no mark says so
-NEEDS = "needs "  # begins the `program` of a failure for which the node is not to blame
+NEEDS = "needs "  # in a record of 1.5, begins the `program` of a failure that blames no node
 
 REJECTABLE = (
     *("image", "user", "groups", "dir", "mounts", "hostname", "hosts", "read_only", "tty"),
@@ -78,11 +78,3 @@ def program_of_run(spec: TaskSpec) -> str:
     container = spec.container
     parts = container and [getattr(container, name) for name in REJECTABLE]
     return f"run {crc32(repr((parts, spec.resources.limits)).encode()):x}"
-
-
-def needs_of_run(spec: TaskSpec) -> str:
-    """Return the ``FailedStart.program`` of a run whose node lacks something that it needs, such as
-    its mount, image or executable. Such a record steers equal runs, and never blames the node."""
-    container = spec.container
-    executable = container and (*container.command, *container.args)[:1]
-    return f"{NEEDS}{crc32(repr((program_of_run(spec), executable)).encode()):x}"

@@ -288,6 +288,8 @@ class EndCause(Choice):
     """The function returned because it was told to stop. It is repeated like a lost task."""
     DRIVER_OUTAGE = "driver-outage"
     """The task could not start, because a secret driver was unavailable."""
+    LOST = "lost"
+    """The task's node crashed or fell silent, without having announced a stop."""
 
 
 UNKNOWN_WORDS: dict[type[Enum], str] = {

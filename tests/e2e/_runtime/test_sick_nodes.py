@@ -1,7 +1,7 @@
 """New work avoids a node that answers, but cannot start tasks."""
 
 from collections import Counter
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
@@ -74,14 +74,12 @@ async def on_sick_node(cluster, service):
     return sum(task.node_id == cluster.node_id for task in await service.running())
 
 
-@pytest.mark.parametrize("retries", [0, 3])
-async def test_two_runs_fail_and_the_node_is_named_until_it_returns(retries):
+async def test_two_runs_are_rejected_and_the_node_is_named_until_it_returns():
     async with swarm_of() as (cluster, trouble):
-        trouble.errors[SICK], results = READ_ONLY, []
+        trouble.errors[SICK] = READ_ONLY
         for number in range(8):
-            with suppress(FailedPrecondition):
-                results.append(await cluster.run([str(number)], image="work", retries=retries))
-        assert (len(results), trouble.rejections) == (8 if retries else 6, 2)
+            await cluster.run([str(number)], image="work")
+        assert trouble.rejections == 2
         [report] = await reports(cluster)
         assert SICK in report and READ_ONLY in report
         web = await cluster.services.create("web", image="serve", replicas=4)
@@ -268,8 +266,8 @@ async def test_a_job_that_starts_nowhere_leaves_no_node_sick():
         trouble.errors = dict.fromkeys([SICK, "node-2"], "unable to find user nobody")
         options = {"mode": "replicated-job", "restart_condition": "none", "reserve_cpu": 1}
         await cluster.services.create("job", image="work", replicas=10, **options)
-        await trio.sleep(2)
-        assert trouble.rejections == 10 and not await reports(cluster)
+        await trio.sleep(10)
+        assert trouble.rejections == 20 and not await reports(cluster)
 
 
 async def test_the_end_of_an_outage_of_all_nodes_leaves_none_sick():

@@ -20,6 +20,7 @@ from pyswarm.model.references import (
 )
 from pyswarm.model.replace import replace
 from pyswarm.model.session import Assignments, Dependency, Driven
+from pyswarm.model.states import EndCause
 
 
 class Dependencies:
@@ -66,7 +67,8 @@ class Dependencies:
         if dependency is None:
             raise TaskRejected(f"{kind} {id} not found")
         if dependency.error and not isinstance(dependency.payload, Driven):
-            raise TaskRejected(dependency.error)
+            details = {"cause": EndCause.DRIVER_OUTAGE} if dependency.is_outage else None
+            raise TaskRejected(dependency.error, details=details)
         return dependency
 
     def keys(self) -> tuple[tuple[str, str], ...]:

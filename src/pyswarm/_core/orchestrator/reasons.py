@@ -53,6 +53,7 @@ CODES: dict[str, str] = {
     "retry": "it replaces a task that failed: {0} times in a row, next try in {1} s",
     "first-start": "the services that it waited for are ready",
     "start": "the task before it has stopped, and the restart delay is over",
+    "no-other-node": "the task finds no node that its slot has not tried, so it may use any",
     "probation-passed": "the task has run for the monitor period, and counts as available again",
     # moves
     "drained": "its node ({0}) is drained; the task there runs until this one does",

@@ -22,6 +22,7 @@ from enum import Enum, auto
 from operator import attrgetter
 
 from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.attempts import inherited_tally, judged_as_stopped
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import (
     has_ended,
@@ -31,6 +32,7 @@ from pyswarm._core.orchestrator.task import (
     is_unplaced,
     predecessor,
     resources_to_keep,
+    tasks_of_slot,
 )
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model.budgets import Budget
@@ -304,6 +306,8 @@ def change_slot(
             if (stays := slot.candidate if has_won else slot.incumbent) is not None:
                 create = replace(create, incumbent=stays.id)
                 withdrawn = [task for task in slot.live if task is not stays]
+        elif create.job_iteration is not None and not create.incumbent:
+            create = _with_tally_of_slot(tx, create)
         tx.create(create, reason)
     for task in withdrawn:
         tx.change(task, because("superseded"), desired_state=TaskState.SHUTDOWN)
@@ -311,5 +315,16 @@ def change_slot(
         if desired is None:
             tx.delete("task", task.id, stop_reason or reason)
         elif task.desired_state <= desired:
+            if task.job_iteration is not None:
+                task = judged_as_stopped(tx, task)
             tx.update(replace(task, desired_state=desired), stop_reason or reason)
     return True
+
+
+def _with_tally_of_slot(tx: Transaction, new: Task) -> Task:
+    """Continue the tally of a job's slot that was left empty, as on a node that went down."""
+    if new.origin is TaskOrigin.CREATED and not new.node_id:
+        return new
+    tasks = tasks_of_slot(tx, tx.need("service", new.service_id), new.slot, new.node_id)
+    earlier = [task for task in tasks if task.job_iteration == new.job_iteration]
+    return replace(new, tally=inherited_tally(earlier[-1], new.spec_version)) if earlier else new

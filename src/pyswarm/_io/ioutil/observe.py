@@ -161,7 +161,7 @@ class JsonFormatter(logging.Formatter):
     * ``backup.failing``, ``backup.gap``, ``backup.moved``, ``backup.not-flushed``,
       ``backup.repairing``, ``backup.revived``, ``backup.setting-ignored``, ``backup.waiting``,
       ``clock.wrong``, ``control.ended``, ``events.lost``, ``external-ca.unused``,
-      ``form.founding``, ``node.avoided``, ``root.replaced``, ``volume.left-behind``: ``reason``
+      ``form.founding``, ``root.replaced``, ``volume.left-behind``: ``reason``
     * ``backup.recovered``, ``control.failed``, ``daemon.stopped``, ``disk.recovered``,
       ``node.recovering``: none
     * ``backup.restored``: ``version``, ``time``

@@ -29,7 +29,7 @@ from pyswarm._core.node.base.inputs import PayloadsFetched
 from pyswarm._core.store import Reader
 from pyswarm._io.ioutil.user_calls import call_driver
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
-from pyswarm.errors import InvalidArgument, NotFound, SwarmError
+from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from pyswarm.model import TaskState
 from pyswarm.model.limits import Observe
 from pyswarm.model.session import Dependency, Driven, Plain
@@ -44,6 +44,10 @@ CALLS_MAX, DRIVER_CALLS_MAX = 32, 48
 """The concurrent calls for one secret or config, and of one driver. A large service thus does not
 flood a vault, and a secret that hangs leaves capacity for the others. A call's timeout begins when
 it is its turn."""
+
+REFUSALS = (NotFound, PermissionDenied, InvalidArgument, KeyError, FileNotFoundError)
+"""The errors with which a driver that works declines a request. Any other is an outage, since each
+vault's client has exceptions of its own."""
 
 WATCH_EVERY_S = 2.0  # how often to check whether a failure still matters
 
@@ -172,11 +176,17 @@ class SecretDrivers:
         async with source_limit, self._limits[driver]:
             request = _request(machine.store, placeholder, task_id) if machine.is_leader else None
             if request is None:
-                data, error = b"", f"{placeholder.kind} {placeholder.name} not found"
+                data, error, is_outage = (
+                    b"",
+                    f"{placeholder.kind} {placeholder.name} not found",
+                    False,
+                )
             else:
-                data, error = await self._ask(driver, request)
+                data, error, is_outage = await self._ask(driver, request)
                 self._note_outcome(driver, placeholder, error)
-        answers[index] = attrs.evolve(placeholder, payload=Plain(data), error=error)
+        answers[index] = attrs.evolve(
+            placeholder, payload=Plain(data), error=error, is_outage=is_outage
+        )
 
     def _note_outcome(self, driver: str, source: Dependency, error: str) -> None:
         """Record a call for ``health()``. A driver may fail for only one of its secrets."""
@@ -207,20 +217,22 @@ class SecretDrivers:
                     self._clear_failure(plugin, kind, id)
         self._is_watching = False
 
-    async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str]:
-        """Return a driver's payload and "", or no payload and the error."""
+    async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str, bool]:
+        """Return a driver's payload, or else its error and whether that is an outage."""
         subject = f"{request.kind} {request.name}: driver {driver}"  # see `backoff.DRIVER_ERROR`
         data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
+        is_outage = True
         with trio.move_on_after(DRIVER_SECONDS_MAX):
             try:
                 data, error = await self._call(driver, request), ""
             except SwarmError as problem:
-                error = f"{subject}: {problem}"
+                error, is_outage = f"{subject}: {problem}", not isinstance(problem, REFUSALS)
             except Exception as problem:  # the exception's text may contain secrets
                 error = f"{subject} failed: {type(problem).__name__}"
+                is_outage = not isinstance(problem, REFUSALS)
         if error:
             logger.warning("%s", error)
-        return data, error
+        return data, error, is_outage and bool(error)
 
     async def _call(self, driver: str, request: DriverRequest) -> bytes:
         self.check(driver)

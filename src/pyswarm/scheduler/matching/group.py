@@ -19,7 +19,8 @@ from pyswarm.scheduler.matching.shape import Level, Shape, levels_of
 from pyswarm.scheduler.matching.view import ClusterView
 
 GroupKey = tuple[str, int, str]
-"""Service id and spec version; the task's own id is added if it has no spec version."""
+"""Service id, spec version, and the nodes that the tasks avoid; the task's own id instead of those
+if it has no spec version."""
 
 Turn = tuple[int, float, str, GroupKey]
 """A position in the queue: the negated priority, the :func:`queue_time` and the service's name.
@@ -30,6 +31,8 @@ NO_CLUSTER = ClusterView({}, {})
 
 def group_key(task: Task) -> GroupKey:
     """Return the key of a task's group; a task without a spec version has a group of its own."""
+    if task.tally is not None and task.spec_version:
+        return (task.service_id, task.spec_version, " ".join(task.avoided_nodes))
     return (task.service_id, task.spec_version, "" if task.spec_version else task.id)
 
 

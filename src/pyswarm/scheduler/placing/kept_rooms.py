@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 
 from pyswarm.model.objects import KeptRoom, Task
+from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.base.steps import COPY_WORK, Steps
 from pyswarm.scheduler.matching.group import TaskGroup
@@ -89,6 +90,8 @@ class KeptRooms:
         node, or a custom filter rejects its node. If no node admits its new spec, it keeps the room
         for the rollback."""
         state, shape, full = self._state, group.shape, self._lastingly_full(group)
+        if task.avoided_nodes:  # it returns if no other node has room
+            shape = state.shapes.of(replace(task, tally=None))
 
         def is_admitted(info: NodeInfo) -> bool:
             is_full = any(info.labels.get(label, "") == value for label, value in full)

@@ -50,6 +50,9 @@ class Shapes:
         needs = needs_of(task, self.drivers)
         if self._settings.policies and task.service_id in self._settings.policies:
             needs = self._with_policy(task, needs)
+        if task.tally is not None and (avoided := task.avoided_nodes):
+            added = (f"node.id!={id}" for id in avoided)
+            needs = attrs.evolve(needs, constraints=(*needs.constraints, *added))
         if needs is NO_NEEDS and not self.on_neighbours:
             return self.plain
         if needs.constraints:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from pyswarm._core.agent import (
@@ -16,8 +17,10 @@ from pyswarm._core.agent import (
     TemporaryFailure,
     Tick,
 )
+from pyswarm._core.agent.events import SaveTask
 from pyswarm._core.agent.progress import next_step
 from pyswarm.errors import Internal, SwarmError
+from pyswarm.model import EndCause
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.states import DESIRED_STATES, TaskState
 from support.agent_harness import AgentHarness, make_task, performed, reports, saved
@@ -345,9 +348,13 @@ def test_resumed_task_fails_unless_proven_alive(state: TaskState) -> None:
     world.done(asked[0], error=TaskGone("No such container: web.1.t1"))
     status = world.agent.status("t1")
     assert status is not None
-    assert (status.state, status.err) == (S.FAILED, "node restarted")
-    world.open()
-    assert reports(world.effects)[0].statuses == (("t1", status),)
+    assert (status.state, status.err, status.cause) == (S.FAILED, "node restarted", EndCause.LOST)
+    world.open()  # this leader has not stated format 13, so it may not know the cause
+    assert reports(world.effects)[0].statuses == (
+        ("t1", attrs.evolve(status, cause=EndCause.NONE)),
+    )
+    saved = [effect.status for effect in world.effects if isinstance(effect, SaveTask)]
+    assert all(one.cause is EndCause.NONE for one in saved)
 
 
 def test_prepared_task_is_prepared_again_and_started_after_a_restart() -> None:

@@ -21,6 +21,7 @@ from pyswarm._core.node.queries.convergence_results import (
     Progress,
 )
 from pyswarm._core.node.queries.waiting import Obstacles, is_waiting_for_placement
+from pyswarm._core.orchestrator.attempts import counts_attempts, is_searching
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.conditions import (
     is_cancelled,
@@ -29,13 +30,14 @@ from pyswarm._core.orchestrator.conditions import (
     is_update_deferred,
 )
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
-from pyswarm._core.orchestrator.global_ import needs_task_on, occupants, wants_task_on
+from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.own_changes import OwnChange
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
 from pyswarm._core.orchestrator.runs import SlotState, slot_state
 from pyswarm._core.orchestrator.task import (
+    DEFAULT_POLICY,
     Outdated,
     has_ended,
     has_stopped,
@@ -69,7 +71,6 @@ from pyswarm.model.draining import is_graceful
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.step_notes import split_note
 from pyswarm.model.stopping import STOPPED
-from pyswarm.model.stored_texts import NO_IMAGE
 from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
@@ -79,7 +80,6 @@ FAILURES_MAX = 3
 """The number of tasks of one slot that must fail before a wait gives up on the service. By default,
 a slot's history keeps five tasks."""
 
-ATTEMPTS_AWAITED_MAX = 15  # with the back-off, more attempts take over a quarter of an hour
 
 MONITOR_S = 5.0
 """How long new tasks are monitored if their service sets no period; this is the docker CLI's
@@ -420,6 +420,8 @@ def repeated_failure(
         yield len(tasks)
         if not even_running and any(task.state is TaskState.RUNNING for task in tasks):
             continue
+        if any(is_live(task) and is_searching(task) and not task.running_at for task in tasks):
+            continue  # another node may start it
         current = [task for task in tasks if task.spec_version == service.spec_version]
         failed = [task for task in current if task.state in states and ended_by_itself(task)]
         if len(failed) >= FAILURES_MAX:
@@ -442,34 +444,15 @@ def recent_crash(view: Reader, service: Service) -> Steps[Failed | None]:
 
 
 def _retrying_slots(view: Reader, service: Service) -> Iterable[list[Task]]:
-    """Return the slots that could be restarted for ever. A job with a limit on its attempts ends by
-    itself, unless that would take very long and its image exists nowhere. A failure with an exit
-    code that is not retried is final."""
+    """Return the slots that could be restarted for ever. A job ends by itself, unless its attempts
+    expire, or it has no limit and belongs to Docker or to a swarm that 1.5 may lead."""
     if not is_job(service):
         return by_slot(view.tasks_of_service(service.id)).values()
-    policy = service.spec.task.restart
-    if is_cancelled(service):
+    policy = service.spec.task.restart or DEFAULT_POLICY
+    is_limited = not policy.window if policy.max_attempts else counts_attempts(view)
+    if is_limited or is_cancelled(service):
         return ()
-    is_limited = policy is not None and policy.max_attempts and not policy.window
-    if policy is not None and is_limited and policy.max_attempts <= ATTEMPTS_AWAITED_MAX:
-        return ()
-    run = read_run_status(view, service)
-    if is_limited and (run.results or not _is_image_nowhere(view, service, run.unfinished)):
-        return ()
-    return [slot for slot in run.unfinished if any(map(is_live, slot))]
-
-
-def _is_image_nowhere(view: Reader, job: Service, slots: Iterable[list[Task]]) -> bool:
-    """Return whether a job has looked for its image in vain, on each node that could run it or
-    for very long. An image that was built locally exists on only one node."""
-    tasks = [task for slot in slots for task in slot]
-    if any(t.state >= TaskState.STARTING and not t.err.startswith(NO_IMAGE) for t in tasks):
-        return False
-    if any(task.failed_before > ATTEMPTS_AWAITED_MAX for task in tasks):
-        return True
-    tried = {task.node_id for task in tasks if task.err.startswith(NO_IMAGE)}
-    tried.update(failure.node_id for task in tasks for failure in task.failures)
-    return all(node.id in tried or not needs_task_on(job, node) for node in view.nodes())
+    return [slot for slot in read_run_status(view, service).unfinished if any(map(is_live, slot))]
 
 
 def skipped_node_warnings(view: Reader, outcome: Outcome) -> tuple[str, ...]:

@@ -13,13 +13,13 @@ import attrs
 
 from pyswarm._base.steps import SERVICE_COST, Steps, compute
 from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.attempts import suspect_ahead
 from pyswarm._core.orchestrator.budget import budget_waits
 from pyswarm._core.orchestrator.conditions import service_note as service_note
 from pyswarm._core.orchestrator.diagnosis import FAILED, failed_before, last_failures, slot_identity
 from pyswarm._core.orchestrator.event_messages import describe_problem
 from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.task import is_wanted, may_hold_node
-from pyswarm._core.orchestrator.unfit_nodes import avoidance_note
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
@@ -27,6 +27,7 @@ from pyswarm.model.local_volumes import left_volume_warnings
 from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
 from pyswarm.model.pulls import awaits_image
 from pyswarm.model.session import NO_OVERLAY_LABEL
+from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
 from pyswarm.scheduler.policy import MakeScheduler
@@ -66,9 +67,6 @@ class TaskExplainer:
             if service is not None:
                 waits = yield from compute(len(others), budget_waits, service, others, view.node)
             failures = yield from compute(len(others), last_failures, others)
-            queued = [t for t in tasks if t.is_in_replicated_job and t.state is TaskState.PENDING]
-            if queued and (note := avoidance_note(view, queued[0])):
-                waits |= {task.id: note for task in queued}
             for task in filterfalse(_is_new, tasks):
                 found = yield from explainer._explain_in_steps(task)
                 explanations[task.id] = self._with_notes(found, task, waits, failures)
@@ -98,13 +96,28 @@ class TaskExplainer:
         if task.volume_node and task.volume_node == task.node_id:
             volumes = ["it stays on the node of its volumes, whatever that node's rank"]
         current_problem = current_problem or _port_problem(view, task)
-        notes = (current_problem, explanation.note, history, waits.get(task.id), *volumes)
+        notes = (
+            current_problem,
+            explanation.note,
+            history,
+            waits.get(task.id) or _held_back_note(view, task),
+            *volumes,
+        )
         return attrs.evolve(
             explanation,
             note="; ".join(filter(None, notes)),
             lacks=_attachment_problem(view, task),
             task_name=task.name,
         )
+
+
+def _held_back_note(view: Reader, task: Task) -> str:
+    """Explain what the failures of earlier tasks keep a waiting task from."""
+    if nodes := [node.hostname for node in map(view.node, task.avoided_nodes) if node]:
+        return f"it avoids {abridged(nodes)}, where it could not start"
+    if task.desired_state is TaskState.READY and (rival := suspect_ahead(view, task)):
+        return f"it starts after {rival.name}, since either may have brought its nodes down"
+    return ""
 
 
 def load_allocator(view: Reader) -> Steps[Allocator]:
