@@ -239,6 +239,16 @@ def test_a_run_that_loses_the_quorum_reports_the_job_in_json(run):
     assert "ttl" not in lines[-1]["error"]["hint"]
 
 
+def test_run_writes_exact_output_to_a_pipe_and_fails_if_that_is_cut(run):
+    exact = subprocess.run(run.argv(r"run printf 'a\r\n\033\377'"), capture_output=True, check=True)
+    assert exact.stdout == b"a\r\n\033\xff"
+    flood = "head -c 17000000 /dev/zero"
+    assert "stdout is incomplete" in run.refused(f"run {flood}")
+    assert run.result(f"run sh -c '{flood}; exit 7'").exit_code == 7
+    done = json.loads(run("run --json sh -c 'head -c 17000000 /dev/zero | tr -c x x'"))
+    assert (done["exit_code"], done["stdout"], len(done["stdout_tail"])) == (0, None, 2**24)
+
+
 def test_a_stack_lists_its_services(run, tmp_path):
     (tmp_path / "stack.yml").write_text("services: {web: {image: nginx}}")
     run(f"service create --name other {FAST} redis")

@@ -18,6 +18,8 @@ from pyswarm._runtime.log_broker import (
     LogsCancel,
     LogsRequest,
     LogsResponse,
+    _decode_request,
+    _encode_response,
 )
 from pyswarm.errors import InvalidArgument, SwarmError
 
@@ -39,7 +41,7 @@ class Node:
     async def logs(self, task_id: str, **options: Any) -> AsyncIterator[LogLine]:
         self.open_logs += 1
         try:
-            yield LogLine("stdout", 1.0, b"hello")
+            yield LogLine("stdout", 1.0, b"hello", is_partial=True)
             if self.error is not None:
                 raise self.error
             await trio.sleep_forever()
@@ -78,6 +80,19 @@ def test_reader_that_stops_early_ends_only_its_own_stream(answered: int) -> None
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+@pytest.mark.parametrize(("rest", "fields"), [((), 3), (("caller",), 3), (("", True), 4)])
+async def test_only_a_reader_that_asks_is_told_that_a_line_is_partial(rest, fields: int) -> None:
+    """A manager of 1.5 sends at most a caller's name, and refuses a line with four fields."""
+    node = Node()
+    async with trio.open_nursery() as nursery:
+        LogBroker(node, nursery)  # type: ignore[arg-type]
+        node.hear(_decode_request((STREAM, 1, "t", 0.0, False, None, True, True, *rest)))
+        await wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    (line,) = _encode_response(node.sent[0])[2]
+    assert len(line) == fields
 
 
 async def test_logs_that_cannot_be_read_are_an_error_of_their_reader_alone() -> None:

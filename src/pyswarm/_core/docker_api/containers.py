@@ -48,6 +48,7 @@ from pyswarm._core.docker_api.logs import (
     log_options,
     log_response,
 )
+from pyswarm._core.docker_api.lookup import has_name
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route, Streamed
 from pyswarm._core.docker_api.operations import (
     HostOperation,
@@ -85,7 +86,7 @@ def find_container(reference: str) -> Generator[Any, Any, Container]:
     local_state: Containers = yield LocalOperation("containers")
     name = reference.removeprefix("/")
     for container in local_state.all:
-        if reference in (container.id, container.task.id) or name == container.task.name:
+        if reference in (container.id, container.task.id) or has_name(container.task, name):
             return container
     matches = [container for container in local_state.all if container.id.startswith(reference)]
     if len(matches) > 1:
@@ -193,7 +194,7 @@ def _filter_by_position(containers: Sequence[Container], filters: Filters) -> Se
 
 def _index_of(containers: Sequence[Container], reference: str) -> int:
     for position, container in enumerate(containers):
-        if container.task.name == reference or container.id.startswith(reference):
+        if has_name(container.task, reference) or container.id.startswith(reference):
             return position
     raise Refused(404, f"No such container: {reference}")
 

@@ -16,6 +16,7 @@ from pyswarm._core.docker_api.messages import HttpRequest
 from pyswarm._core.docker_api.operations import Query
 from pyswarm._core.store import Reader
 from pyswarm.model.labels import has_label
+from pyswarm.model.objects import Task
 
 CASE_INSENSITIVE_KINDS = ("secret", "config")
 """Kinds whose names ignore case, as in Docker; other names must match exactly."""
@@ -36,12 +37,18 @@ def find(reader: Reader, kind: str, reference: str) -> Any:
     return matches[0]
 
 
+def has_name(task: Task, name: str) -> bool:
+    """Return whether a task has this name. The docker CLI computes names itself, and shows the
+    node's id for index 0 of a job."""
+    return name in (task.name, f"{task.service_name}.{task.slot or task.node_id}.{task.id}")
+
+
 def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
     if kind == "node":
         return [node for node in reader.nodes_by_hostname(name) if node.hostname == name]
     if kind == "task":
         task = reader.task(name.rpartition(".")[2])
-        return [task] if task is not None and task.name == name else []
+        return [task] if task is not None and has_name(task, name) else []
     obj = reader.by_name(kind, name)
     if obj is None or (obj.spec.name != name and kind not in CASE_INSENSITIVE_KINDS):
         return []

@@ -20,8 +20,8 @@ async def done(task) -> int:
     return 0
 
 
-async def crash(task) -> int:
-    return 3
+async def crash(task) -> None:
+    raise SystemExit(3)
 
 
 async def web(task) -> None:

@@ -28,9 +28,9 @@ async def brief(task) -> None:
     await trio.sleep(40)
 
 
-async def crashing(task) -> int:
+async def crashing(task) -> None:
     await trio.sleep(10)
-    return 1
+    raise SystemExit(1)
 
 
 async def exiting(task) -> None:

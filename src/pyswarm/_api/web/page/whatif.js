@@ -45,8 +45,9 @@ export class WhatIf {
     $("outcome").append(make("p", {}, make("strong", {}, `${moves}${prediction.warning ? " then" : ""}.`)));
     for (const id of prediction.stops) nodes.chips.get(id)?.classList.add("leaving");
     const ids = new Map([...swarm.node.values()].map((node) => [node.name, node.id]));
+    const services = new Map([...swarm.service.values()].map((service) => [service.name, service.id]));
     for (const row of prediction.starts) {
-      const name = row.slot ? `${row.service}.${row.slot}` : row.service;
+      const name = swarm.label({ name: row.service, slot: row.slot, service: services.get(row.service) });
       nodes.cards.get(ids.get(row.node) ?? row.node)?.lastElementChild.append(make("i", {
         className: "task new coming", title: `${name} would start on ${row.node}`, dataset: { text: name },
       }));

@@ -112,14 +112,6 @@ def _container_mistakes(spec: ServiceSpec, container: ContainerSpec) -> Iterator
                 f"service {spec.name}: the host entry {shown(entry)} {Mistake.NO_ADDRESS}; "
                 'write it like "192.0.2.7 db"'
             )
-    if isinstance(spec.mode, ReplicatedJob):
-        paths = (path for mount in container.mounts for path in (mount.source, mount.target))
-        texts = (container.hostname, *container.env, *paths)
-        if any(".Task.Slot" in text and ".Node.ID" not in text for text in texts):
-            yield (
-                f"job {spec.name}: .Task.Slot {Mistake.SLOT_ZERO}, as in Docker; "
-                "read the variable PYSWARM_TASK_SLOT instead"
-            )
 
 
 def _in_wrong_units(spec: ServiceSpec) -> Iterator[str]:
