@@ -40,7 +40,7 @@ class JobSwarm:
     def _executor(self, name: str) -> CallableExecutor:
         return CallableExecutor({"work": self._work}, generic={"gpu": 1}, own_thread=False)
 
-    async def _work(self, task) -> int:
+    async def _work(self, task) -> None:
         attempt = Attempt(task.service_name, task.slot, task.hostname)
         number = self.started(attempt.job).count(attempt.slot)
         self.attempts.append(attempt)
@@ -58,7 +58,8 @@ class JobSwarm:
                 await trio.sleep(setting("STOP", 0))
             raise
         attempt.has_finished = True
-        return setting("CODE", 0)
+        if code := setting("CODE", 0):
+            raise SystemExit(code)
 
     def started(self, job: str = "job") -> list[int]:
         """Return the slots of the job's tasks that have started, in ascending order."""

@@ -15,15 +15,17 @@ import attrs
 
 from pyswarm._core.orchestrator.conditions import is_cancelled, is_job, is_pinned
 from pyswarm._core.orchestrator.job_state import read_run_status
-from pyswarm._core.orchestrator.task import Outdated, is_wanted
+from pyswarm._core.orchestrator.task import Outdated, is_live, is_wanted
 from pyswarm._core.store import Reader
+from pyswarm.model.format_gates import JOB_CONDITIONS_FORMAT
 from pyswarm.model.label_settings import SCHEDULE
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import Replicated
 from pyswarm.model.states import TaskState
 
-STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
+STARTED, RUNNING, HEALTHY, COMPLETED = "started", "running", "healthy", "completed"
+"""``STARTED`` is the default, for which a job must complete. ``RUNNING`` only needs its start."""
 
 
 def awaited_services(view: Reader, service: Service) -> list[str]:
@@ -59,6 +61,11 @@ def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) ->
         return not spec_version
     if service.spec.mode == Replicated(0):
         return True  # the service will never have tasks
+    counts_live = (
+        is_job(service) and condition != COMPLETED and view.swarm.format >= JOB_CONDITIONS_FORMAT
+    )
+    if counts_live and condition == STARTED:
+        condition = COMPLETED
     if is_job(service) and (condition == COMPLETED or is_cancelled(service)):
         # The next scheduled run may begin at any moment, so an earlier one is good enough.
         accepts_earlier = not spec_version and SCHEDULE in service.spec.labels
@@ -69,7 +76,9 @@ def _is_met(view: Reader, service_id: str, condition: str, spec_version: int) ->
         tasks = _updated_tasks(view, service, tasks)
     if condition == COMPLETED:
         return any(task.state is TaskState.COMPLETE for task in tasks)
-    return any(_counts_as_started(task, condition) for task in tasks)
+    if any(_counts_as_started(task, condition, counts_live) for task in tasks):
+        return True
+    return counts_live and _has_completed(view, service)  # it has no replicas
 
 
 def _has_completed(view: Reader, job: Service) -> bool:
@@ -102,12 +111,14 @@ def _kept_runs(view: Reader, job: Service) -> list[Service]:
     return [job, *(replace(job, job_status=run) for run in earlier)]
 
 
-def _counts_as_started(task: Task, condition: str) -> bool:
+def _counts_as_started(task: Task, condition: str, counts_live: bool) -> bool:
     """Return whether one task suffices for its service to count as started. With a health check, a
     task is RUNNING once it is healthy, and STARTING before."""
     if task.state is TaskState.COMPLETE:
         return True  # a job's task
     container = task.spec.container
     has_check = container is not None and container.healthcheck is not None
-    required_state = TaskState.STARTING if condition == STARTED and has_check else TaskState.RUNNING
-    return is_wanted(task) and required_state <= task.state <= TaskState.RUNNING
+    required_state = TaskState.STARTING if condition != HEALTHY and has_check else TaskState.RUNNING
+    return (is_live if counts_live else is_wanted)(
+        task
+    ) and required_state <= task.state <= TaskState.RUNNING

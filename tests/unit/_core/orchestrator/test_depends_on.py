@@ -55,14 +55,33 @@ def test_a_new_leader_and_an_update_keep_the_order() -> None:
     assert images == ["app:2"] * 2
 
 
-def test_a_job_is_waited_for_until_it_is_completed() -> None:
+@pytest.mark.parametrize("condition", ["completed", "started"])
+def test_a_job_is_waited_for_until_it_is_completed(condition: str) -> None:
     world = ReconcilerHarness()
     world.programs["app:slow"] = Program(ends_after=5.0)
     job = world.create(make_spec("job", "app:slow", mode=ReplicatedJob(1, 2)))
-    web = world.create(make_spec("web"), after=((job, "completed"),))
+    web = world.create(make_spec("web"), after=((job, condition),))
     world.run(9)
     assert world.live(web) == []
     world.run(4)
+    assert len(world.live(web)) == 1
+
+
+@pytest.mark.parametrize("condition", ["running", "healthy"])
+def test_a_running_job_meets_an_explicit_condition_from_the_move_to_format_13(condition) -> None:
+    world = ReconcilerHarness()
+
+    def move(format: int) -> None:
+        world.turn(lambda tx: tx.update(replace(tx.swarm, format=format), WHY))
+
+    move(12)
+    job = world.create(make_spec("job", mode=ReplicatedJob(1, 1)))
+    web = world.create(make_spec("web"), after=((job, condition),))
+    world.run(60)
+    assert [task.state for task in world.tasks(job)] == [TaskState.RUNNING]
+    assert world.live(web) == []
+    move(13)
+    world.run(2)
     assert len(world.live(web)) == 1
 
 

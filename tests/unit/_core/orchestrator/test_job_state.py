@@ -46,7 +46,7 @@ TABLE = {
     JobState.SCHEDULED: (Converged, False, False, "scheduled", "scheduled"),
     JobState.RUNNING: (None, False, False, "running", "running"),
     JobState.SUSPENDED: (Blocked, False, False, "suspended", "suspended"),
-    JobState.NO_NODE: (Converged, False, False, "failing", "failing"),
+    JobState.NO_NODE: (Blocked, False, False, "failing", "failing"),
     JobState.EMPTY: (Converged, True, True, "running", "idle"),
     JobState.COMPLETED: (Converged, True, True, "completed", "completed"),
     JobState.FAILED: (Failed, False, True, "failing", "failing"),

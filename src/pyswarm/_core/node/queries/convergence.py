@@ -30,6 +30,7 @@ from pyswarm._core.orchestrator.conditions import (
     is_update_deferred,
 )
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
+from pyswarm._core.orchestrator.diagnosis import no_node_reason
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.orchestrator.moves import is_updating
@@ -256,11 +257,15 @@ class ConvergenceWatcher:
             case JobState.SUSPENDED:
                 reason = "the job may run no task, since max_concurrent is 0"
                 return Blocked(service, reason, (), ())
+            case JobState.NO_NODE:
+                nodes = {node.id: node for node in view.nodes()}
+                reason = yield from compute(size, no_node_reason, service, nodes)
+                return Blocked(service, reason, (), ())
             case JobState.FAILED:
                 return Failed(service, describe_ended(view, last_tasks), last_tasks)
             case JobState.CANCELLED:
                 return Failed(service, "the job was cancelled", last_tasks)
-            case JobState.COMPLETED | JobState.EMPTY | JobState.NO_NODE | JobState.SCHEDULED:
+            case JobState.COMPLETED | JobState.EMPTY | JobState.SCHEDULED:
                 return Converged(service, tuple(run.results))
 
     def _stuck_outcome(
@@ -426,7 +431,8 @@ def repeated_failure(
         failed = [task for task in current if task.state in states and ended_by_itself(task)]
         if len(failed) >= FAILURES_MAX:
             last = max(failed, key=lambda task: task.status_at)
-            return Failed(service, f"{last.err} (failed {len(failed)} times in a row)", (last,))
+            reason = f"{_with_indexes(last.err, [last])} (failed {len(failed)} times in a row)"
+            return Failed(service, reason, (last,))
     return None
 
 
@@ -583,8 +589,18 @@ def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> b
 
 def describe_ended(view: Reader, tasks: Iterable[Task]) -> str:
     """Explain in one sentence why tasks ended and are not restarted."""
-    reasons = dict.fromkeys(_error_message(task) or _why_stopped(view, task) for task in tasks)
-    return f"{'; '.join(reasons)}; the restart policy does not replace it"
+    by_reason: dict[str, list[Task]] = {}
+    for task in tasks:
+        by_reason.setdefault(_error_message(task) or _why_stopped(view, task), []).append(task)
+    reasons = "; ".join(_with_indexes(reason, ended) for reason, ended in by_reason.items())
+    return f"{reasons}; the restart policy does not replace it"
+
+
+def _with_indexes(reason: str, tasks: Iterable[Task]) -> str:
+    """Put the indexes before the reason for which these tasks of a replicated job have ended."""
+    indexes = sorted(task.slot for task in tasks if task.is_in_replicated_job)
+    noun = "index" if len(indexes) == 1 else "indexes"
+    return f"{noun} {abridged([*map(str, indexes)])}: {reason}" if indexes else reason
 
 
 def _why_stopped(view: Reader, task: Task) -> str:
