@@ -98,6 +98,8 @@ async def test_a_task_finds_the_only_node_with_its_image(count, good, mode):
         service = await swarm[BAD].services.create("work", image="work", mode=mode)
         await service.wait_converged(check=True)
         assert trio.current_time() - began < 3 * count + 5
+        [task] = [task for task in await service.tasks() if task.value.running_at]
+        assert task.value.tally is None
     assert set(nodes.failures.values()) == {1}
 
 

@@ -32,6 +32,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.specs import Global, GlobalJob, RestartPolicy
 from pyswarm.model.states import Availability, EndCause, NodeState, RestartCondition, TaskState
 from pyswarm.model.stored_texts import NODE_LEFT
+from pyswarm.scheduler.matching.group import queued_at
 from pyswarm.scheduler.matching.node import is_up
 from pyswarm.scheduler.matching.shape import has_plugin, needs_of, platform_matches
 
@@ -39,7 +40,7 @@ REPEATS = 10  # of failed programs, failed starts and early losses, each
 LOSSES_MAX = 100  # a long job on nodes that vanish without notice needs many more
 SEARCH_NODES_MAX = 100  # every task stores the nodes that its slot has tried
 SEARCH_DELAY_S = 2.0
-AVOID_MIN_S = 300.0  # how long a task waits for room before it tries a node again
+AVOID_MIN_S, AVOID_MAX_S = 300.0, 3600.0  # the wait for room before a node is tried again
 
 
 def counts_attempts(view: Reader) -> bool:
@@ -76,13 +77,17 @@ def judged_as_stopped(tx: Transaction, task: Task) -> Task:
 
 def inherited_tally(old: Task, spec_version: int) -> Tally | None:
     """Return the tally with which the next task of ``old``'s slot begins."""
-    if (tally := old.tally) is None:
+    is_new_start = has_started(old) or old.spec_version != spec_version
+    if (tally := without_search(old.tally) if is_new_start else old.tally) is None:
         return None
-    if has_started(old) or old.spec_version != spec_version:
-        tally = replace(tally, failed_starts=0, tried_nodes=())
     if has_started(old) and old.cause not in (EndCause.LOST, EndCause.INTERRUPTED):
         tally = replace(tally, early_losses=0)
-    tally = replace(tally, is_repeated=None)
+    return replace(tally, is_repeated=None)
+
+
+def without_search(tally: Tally | None) -> Tally | None:
+    """Return the tally of a slot whose failed starts no longer matter."""
+    tally = tally and replace(tally, failed_starts=0, tried_nodes=())
     return None if tally == Tally() else tally
 
 
@@ -124,8 +129,9 @@ def expects_room(view: Reader, service: Service, task: Task) -> bool:
 
 def avoids_until(task: Task) -> float:
     """Return when a task that expects room tries its slot's earlier nodes again, which may
-    have been repaired. The waits double, since each try of a whole queue is expensive."""
-    return task.created_at + max(AVOID_MIN_S, task.created_at - (task.queued_at or task.created_at))
+    have been repaired. A job's waits double, since each try of a whole queue is expensive."""
+    queued_for = task.created_at - queued_at(task) if task.job_iteration is not None else 0.0
+    return task.created_at + min(max(queued_for, AVOID_MIN_S), AVOID_MAX_S)
 
 
 def without_avoidance(task: Task, *, ends_search: bool) -> Task:
