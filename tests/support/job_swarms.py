@@ -40,7 +40,7 @@ class JobSwarm:
     def _executor(self, name: str) -> CallableExecutor:
         return CallableExecutor({"work": self._work}, generic={"gpu": 1}, own_thread=False)
 
-    async def _work(self, task) -> None:
+    async def _work(self, task) -> int:
         attempt = Attempt(task.service_name, task.slot, task.hostname)
         number = self.started(attempt.job).count(attempt.slot)
         self.attempts.append(attempt)
@@ -60,6 +60,7 @@ class JobSwarm:
         attempt.has_finished = True
         if code := setting("CODE", 0):
             raise SystemExit(code)
+        return 0
 
     def started(self, job: str = "job") -> list[int]:
         """Return the slots of the job's tasks that have started, in ascending order."""

@@ -15,7 +15,7 @@ services:
 
 
 async def describe(task):
-    task.log(f"{task.name} {task.hostname} {task.env['SHARD']}")
+    task.log(f"{task.name} {task.container.hostname} {task.env['SHARD']}")
 
 
 async def fail(task):
