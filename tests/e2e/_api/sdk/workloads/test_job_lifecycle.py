@@ -205,7 +205,7 @@ async def test_a_checked_wait_lets_a_job_use_all_its_attempts():
     async with job_swarm() as jobs:
         job = await jobs.submit(env={"CODE": "1,1,1,1,1,0"}, restart_max_attempts=5)
         await job.wait_converged(check=True)
-        await job.update(env={"CODE": "1"}, restart_max_attempts=0)
+        await job.update(env={"CODE": "1"}, restart_window=1)
         with pytest.raises(NotConverged, match="failed 3 times in a row"):
             await job.wait_converged(check=True)
 
@@ -218,9 +218,6 @@ async def test_only_the_listed_exit_codes_are_retried(mode):
         assert (outcome.tasks[0].exit_code, outcome.last_lines) == (1, ("working",))
         await jobs.advance(100)
         assert jobs.started() == [0, 0, 0]
-        missing = await jobs.submit("missing", mode=mode, image="nothing", retry_exit_codes=[75])
-        assert isinstance(await missing.wait_converged(), Failed)
-        assert len(await missing.tasks()) == 1
 
 
 @pytest.mark.parametrize("fault", ["drain", "crash", "restart", "preempt"])

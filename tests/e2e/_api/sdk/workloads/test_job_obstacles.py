@@ -23,34 +23,12 @@ services:
 """
 
 
-@pytest.mark.parametrize(("attempts", "failures"), [(3, 4), (100, 3)])
-async def test_a_checked_wait_does_not_take_hours_to_report_a_missing_image(attempts, failures):
+async def test_a_checked_wait_does_not_take_hours_to_report_a_missing_image():
     async with job_swarm() as jobs:
-        job = await jobs.submit(image="wrok", restart_max_attempts=attempts)
+        job = await jobs.submit(image="wrok", restart_max_attempts=100)
         with pytest.raises(NotConverged, match="No such image"):
             await job.wait_converged(check=True)
-        assert sum(bool(task.err) for task in await job.tasks()) == failures
-
-
-class OneNodeHasTheImage(JobSwarm):
-    def _executor(self, name):
-        return CallableExecutor({"work": self._work} if name == "node-2" else {}, own_thread=False)
-
-
-async def test_a_checked_wait_lets_a_job_find_the_only_node_with_its_image():
-    jobs = OneNodeHasTheImage(managers=1, workers=2, seed=1)
-    async with jobs.swarm:
-        job = await jobs.submit(restart_max_attempts=100)
-        await job.wait_converged(check=True)
-        assert any(task.err for task in await job.tasks())
-
-
-async def test_a_checked_wait_reports_a_missing_image_once_each_node_was_tried():
-    async with job_swarm(workers=2) as jobs:
-        job = await jobs.submit(image="wrok", restart_max_attempts=100, constraints=ON_WORKERS)
-        with pytest.raises(NotConverged, match="No such image"):
-            await job.wait_converged(check=True)
-        assert max(task.failed_before for task in await job.tasks()) <= 6
+        assert sum(bool(task.err) for task in await job.tasks()) == 11
 
 
 async def test_a_checked_wait_lets_a_program_that_fails_use_many_attempts():

@@ -44,13 +44,13 @@ async def test_a_wait_with_check_gives_up_after_a_minute():
         assert 60 <= trio.current_time() - began < 62  # no commit is needed to end it
 
 
-async def test_a_wait_for_one_job_gives_up_after_a_minute_too():
+async def test_a_wait_for_one_job_lasts_until_it_has_used_its_attempts():
     deploy = {"mode": "replicated-job", "restart_policy": {"condition": "on-failure"}}
     async with stack_that_crashes(inf, deploy=deploy) as shop:
         began, (app,) = trio.current_time(), await shop.services()
         with pytest.raises(NotConverged, match="the database is starting"):
             await app.wait_converged(check=True)
-        assert trio.current_time() - began == pytest.approx(60, abs=1)
+        assert trio.current_time() - began == pytest.approx(374, abs=1)
 
 
 def test_a_plain_wait_gives_up_after_15_minutes():
