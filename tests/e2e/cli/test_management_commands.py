@@ -321,6 +321,9 @@ async def test_a_job_is_asked_for_its_outcome_suspended_and_cancelled() -> None:
         await run(f"{create} --name done --retry-exit-codes 75,76 greets")
         assert (await run("service outcome done")).stdout == "done: converged: 1 of 1 tasks\n"
         assert (await run("service cancel done")).stdout == "done: no run to cancel\n"
+        for options in ("--force", "--rollback --force", "--rollback --label-add a=b"):
+            await run(f"service update {options} done")
+        assert (await data("service inspect done"))[0]["job_status"]["iteration"] == 2
         await run(f"{create} --name bad --retry-exit-codes none missing", 1)
         assert "bad: failed: " in (await run("service outcome bad", 1)).stdout
         assert "degraded" not in (await run("status --check")).stdout

@@ -262,3 +262,10 @@ def test_a_release_that_is_not_a_spec_is_refused(argument, hint):
     for call in (fleet_with().assert_rolls_out, fleet_with().deploy):
         with pytest.raises(InvalidArgument, match=f"(?s)expected a ServiceSpec, not .*{hint}"):
             call(argument)
+
+
+def test_a_job_that_only_reserves_more_must_find_room_for_its_next_run(load):
+    job = {"image": "app", "mode": "replicated-job"}
+    fleet = load(WEB=1).deploy(service_spec("report", **job, reserve_cpu=1)).settled()
+    with pytest.raises(AssertionError, match="report"):
+        fleet.assert_rolls_out(service_spec("report", **job, reserve_cpu=3))

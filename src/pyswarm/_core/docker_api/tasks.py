@@ -113,7 +113,9 @@ def _up_to_date_check(reader: Reader, live: LiveState) -> Callable[[Task], bool]
         if service is None:
             return False
         if service.job_status is not None:
-            return task.job_iteration == service.job_status.iteration
+            # The docker CLI waits for exactly as many completions as the job now has replicas.
+            is_surplus = service.replicas is not None and task.slot >= service.replicas
+            return task.job_iteration == service.job_status.iteration and not is_surplus
         if service.id not in outdated:
             outdated[service.id] = live.outdated(service)
         return not outdated[service.id](task, reader)

@@ -28,6 +28,7 @@ from pyswarm.model import (
     ContainerSpec,
     Global,
     GlobalJob,
+    JobStatus,
     Network,
     NetworkSpec,
     Node,
@@ -43,6 +44,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.images import is_image_reference
+from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.policies import policy_of
 from pyswarm.model.references import reference_parts, references, with_container
 from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, UpdateService
@@ -103,7 +105,10 @@ def deploy(
     adopts the ``existing`` tasks, which were given to :func:`initial_store`."""
     spec = _completed(spec, tx, context)
     if (old := tx.service(spec.name)) is not None:
-        control.run(tx, UpdateService(old.id, old.version, spec), context)
+        new = control.run(tx, UpdateService(old.id, old.version, spec), context)
+        if old.job_status is not None and schedule_of(spec) is None:
+            # A run that continued would say nothing about the room that the new spec needs.
+            tx.change(new, GIVEN, job_status=JobStatus(old.job_status.iteration + 1, tx.now))
         return
     savepoint = tx.savepoint()
     created = control.run(tx, CreateService(spec), context)

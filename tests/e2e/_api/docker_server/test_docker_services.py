@@ -47,6 +47,18 @@ def test_create_and_update_show_their_progress_and_end(cli: Cli) -> None:
     cli("n2", "service rm web job")
 
 
+def test_a_job_runs_again_only_if_it_is_forced(cli: Cli) -> None:
+    run = "service inspect -f {{.JobStatus.JobIteration.Index}} once"
+    cli("n2", "service create --name once --mode replicated-job --replicas 2 busybox true")
+    first = cli("n2", run)
+    for command in ("update --label-add a=b once", "rollback -d once", "scale once=1"):
+        cli("n2", f"service {command}")
+    assert cli("n2", run) == first
+    cli("n2", "service update --force once")
+    assert cli("n2", run) != first
+    cli("n2", "service rm once")
+
+
 def test_a_job_without_replicas_runs_when_it_is_scaled_up_unless_it_is_suspended(cli: Cli) -> None:
     mode = "service inspect -f '{{json .Spec.Mode.ReplicatedJob}}' later"
     create = "service create -d --name later --mode replicated-job"

@@ -22,6 +22,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm._core.node.handlers.batch import resolve_references
 from pyswarm._core.orchestrator.conditions import has_never_run, slots_of_run
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm._core.store import Reader, Transaction
@@ -218,7 +219,8 @@ def is_needless_run(view: Reader, request: UpdateService) -> bool:
     """Return whether the table continues a run that Docker or format 12 would start over."""
     if (job := view.service(request.service_id)) is None or job.job_status is None:
         return False
-    spec = job.previous_spec if request.rollback else request.spec
+    resolved: Any = resolve_references(view, request)  # a transaction names its configs
+    spec = job.previous_spec if request.rollback else resolved.spec
     if (
         spec is None
         or schedule_of(spec) is not None

@@ -1,6 +1,7 @@
 """Which changes start a new run of a job, and which continue the one it has."""
 
 import pytest
+import trio
 
 from pyswarm import Converged, Failed
 from pyswarm.errors import FailedPrecondition, InvalidArgument, UnknownKeyword
@@ -144,6 +145,37 @@ async def test_a_stack_repeats_its_job_only_for_other_work(tmp_path):
         assert jobs.started("shop_migrate") == [0, 0]
 
 
+async def test_a_stack_and_its_diff_refuse_to_discard_results(tmp_path):
+    def files(release):
+        (file := tmp_path / "stack.yml").write_text(
+            f"services:\n  sweep:\n    image: work\n    environment: {{RELEASE: '{release}'}}\n"
+            "    deploy: {mode: replicated-job, labels: {pyswarm.result-limit: 1k}}\n"
+        )
+        return file
+
+    async with job_swarm() as jobs:
+        await jobs.cluster.stacks.deploy("lab", files(1))
+        await jobs.advance(30)
+        for call in (jobs.cluster.stacks.diff, jobs.cluster.stacks.deploy):
+            with pytest.raises(FailedPrecondition, match="has results"):
+                await call("lab", files(2))
+
+
+async def test_a_queued_run_gets_a_rotated_secret():
+    async def run():
+        result = await jobs.cluster.run(["x"], image="work", secrets=["key"], generic={"gpu": 1})
+        exit_codes.append(result.exit_code)
+
+    async with job_swarm() as jobs, trio.open_nursery() as nursery:
+        await jobs.cluster.secrets.create("key", "1")
+        await jobs.submit(generic={"gpu": 1})
+        exit_codes = []
+        nursery.start_soon(run)
+        await jobs.advance(3)
+        await jobs.cluster.secrets.rotate("key", "2")
+    assert exit_codes == [0]
+
+
 async def test_the_removed_keyword_names_its_replacement():
     async with job_swarm() as jobs:
         with pytest.raises(UnknownKeyword, match="force=True"):
@@ -160,7 +192,7 @@ async def test_tasks_without_a_node_get_the_new_settings(mode):
         await jobs.advance(3)
         await job.update(generic={"gpu": 2}, time_limit="5s", restart_condition="none")
         outcome = await job.update(generic={"gpu": 1}).wait_converged()
-        assert [task.exit_code for task in outcome.tasks] == [124]
+        assert [task.is_timed_out for task in outcome.tasks] == [True]
         assert job.job_status.iteration == 0
 
 
@@ -198,6 +230,14 @@ async def test_scaling_keeps_a_limit_and_the_lack_of_one(options, count):
         await (await jobs.submit(replicas=2, **options)).scale(5)
         await jobs.advance(3)
         assert len(jobs.started()) == count
+
+
+async def test_a_job_of_format_12_is_unchanged_if_it_is_applied_without_its_limit():
+    async with job_swarm() as jobs:
+        job = await jobs.submit(replicas=2, max_concurrent=2, **FAILING)
+        await job.wait_converged()
+        options = {"image": "work", "mode": "replicated-job", "replicas": 2, **FAILING}
+        assert (await jobs.cluster.services.apply("job", **options)).version == job.version
 
 
 # -- schedules
