@@ -80,16 +80,16 @@ async def test_a_full_ingress_network_blocks_with_its_subnet() -> None:
         assert isinstance(await web.scale(3).wait_converged(timeout=WAIT_S), Converged)
 
 
-async def test_a_paused_node_blocks_only_the_update_of_a_global_service() -> None:
+async def test_a_paused_node_blocks_a_global_job_and_the_update_of_a_global_service() -> None:
     async with one_node() as cluster:
         agent = await cluster.services.create("agent", image="sleeper", mode="global")
         await agent.wait_converged(timeout=WAIT_S)
         await (await cluster.nodes.get(cluster.node_id)).pause()
         outcome = await agent.update(env_add="A=1").wait_converged(timeout=WAIT_S)
         assert isinstance(outcome, Blocked) and "node-1 is paused" in outcome.reason
-        for mode in ("global", "global-job"):
+        for mode, expected in (("global", Converged), ("global-job", Blocked)):
             new = await cluster.services.create(mode, image="sleeper", mode=mode)
-            assert isinstance(await new.wait_converged(timeout=WAIT_S), Converged)
+            assert isinstance(await new.wait_converged(timeout=WAIT_S), expected)
 
 
 async def test_a_drained_task_that_is_never_restarted_is_a_failure() -> None:
