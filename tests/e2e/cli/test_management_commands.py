@@ -324,7 +324,7 @@ async def test_a_job_is_asked_for_its_outcome_suspended_and_cancelled() -> None:
         for options in ("--force", "--rollback --force", "--rollback --label-add a=b"):
             await run(f"service update {options} done")
         assert (await data("service inspect done"))[0]["job_status"]["iteration"] == 2
-        await run(f"{create} --name bad --retry-exit-codes none missing", 1)
+        await run(f"{create} --name bad --restart-condition none missing", 1)
         assert "bad: failed: " in (await run("service outcome bad", 1)).stdout
         assert "degraded" not in (await run("status --check")).stdout
         assert "75,137" in (await run(f"{create} --retry-exit-codes often greets", 1)).stderr
