@@ -10,6 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from pyswarm._api.sdk.backends.docker.engine import SwarmEngine
+from pyswarm.blocking import Cluster
+from pyswarm.errors import Unimplemented
 from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 from support.sample_stacks import WORDPRESS
 
@@ -57,6 +60,25 @@ def test_a_job_runs_again_only_if_it_is_forced(cli: Cli) -> None:
     cli("n2", "service update --force once")
     assert cli("n2", run) != first
     cli("n2", "service rm once")
+
+
+def test_a_docker_swarm_is_not_asked_to_repeat_a_job_by_accident(cli: Cli, monkeypatch) -> None:
+    async def is_pyswarm(engine: SwarmEngine) -> bool:
+        return False
+
+    monkeypatch.setattr(SwarmEngine, "is_pyswarm", is_pyswarm)
+    with Cluster.connect(f"unix://{cli.daemons.socket('n2')}", write=True) as swarm:
+        options = {"image": "busybox", "command": "true", "mode": "replicated-job"}
+        job = swarm.services.create("on-docker", **options)
+        assert swarm.services.apply("on-docker", **options).spec_version == job.spec_version
+        for change in (lambda: job.update(labels={"a": "b"}), lambda: job.scale(2)):
+            with pytest.raises(Unimplemented, match="would run job on-docker again"):
+                change()
+        job.update(force=True)
+        job.update(args=["other"])
+        with pytest.raises(Unimplemented, match="cannot suspend a job without replicas"):
+            job.update(replicas=0, max_concurrent=0)
+    cli("n2", "service rm on-docker")
 
 
 def test_a_job_without_replicas_runs_when_it_is_scaled_up_unless_it_is_suspended(cli: Cli) -> None:
