@@ -111,7 +111,7 @@ async def test_a_service_is_broken_explained_and_rolled_back() -> None:
         await run("secret rm key")
         assert (await data("ls"), await data("secret ls")) == ([], [])
         assert (await run("run --image greets x")).stdout == "hello\n"
-        assert "no database\\x1b" in (await run("run --image crashes x", 1)).output
+        assert "no database\x1b" in (await run("run --image crashes x", 1)).output
 
 
 @attrs.frozen
