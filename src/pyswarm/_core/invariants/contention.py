@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from pyswarm._core.invariants.policies import is_active, takes_tasks
+from pyswarm._core.invariants.policies import is_active, takes_tasks, tried_nodes
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, TaskState
@@ -141,6 +141,8 @@ class _Decisions:
         need, node_id = _cpus([ahead]), task.node_id
         if any(t.preemptions and t.start_after > self._commit.stamp for t in self._peers(ahead)):
             return  # it backs off
+        if node_id in tried_nodes(previous):
+            return
         lifted = self._tentative_owners(task) if self._may_have_run(task) else []
         is_binding = all(owner.id != ahead.id for owner in lifted)
         has_kept_node = ahead.reserved_on == previous.reserved_on == node_id
@@ -261,6 +263,7 @@ class _Decisions:
         if sum(failure.node_id == task.node_id for failure in recent) < FAILURES_AVOIDED:
             return
         suspects = {failure.node_id for failure in recorded} | {other.node_id for other in siblings}
+        suspects.update(tried_nodes(task))
         if not sickness(self._view.need("node", task.node_id)):  # sickness ranks before failures
             suspects |= {node.id for node in self._view.nodes() if sickness(node)}
         for node in self._view.nodes():

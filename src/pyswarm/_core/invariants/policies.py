@@ -122,13 +122,19 @@ def _as_reliable_nodes(view: Reader, task: Task, now: float) -> list[Node]:
     list(failures.expire(now))
     penalties = failures.penalties.get((task.service_id, task.spec_version), {})
     ranks = {node.id: (bool(sickness(node)), penalties.get(node.id, 0)) for node in view.nodes()}
-    return [node for node in view.nodes() if ranks[node.id] <= ranks[task.node_id]]
+    nodes = (node for node in view.nodes() if node.id not in tried_nodes(task))
+    return [node for node in nodes if ranks[node.id] <= ranks[task.node_id]]
 
 
 def _may_change_affinities(change: Change) -> bool:
     if change.kind != "service" or change.old is None or change.new is None:
         return change.kind == "node"
     return bool(change.old.spec.labels != change.new.spec.labels)
+
+
+def tried_nodes(task: Task) -> tuple[str, ...]:
+    """Return the nodes that a task had to avoid, because its slot could not start there."""
+    return task.tally.tried_nodes if task.tally is not None else ()
 
 
 def takes_tasks(node: Node) -> bool:

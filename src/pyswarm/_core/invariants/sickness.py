@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from pyswarm._base.machine import Effect
-from pyswarm._core.invariants.policies import takes_tasks
+from pyswarm._core.invariants.policies import takes_tasks, tried_nodes
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
 from pyswarm._core.orchestrator.fit import meets_constraints
@@ -55,6 +55,7 @@ def _check_placement(view: Reader, task: Task) -> Iterator[Violation]:
         return
     for other in filter(takes_tasks, view.nodes()):
         is_avoided = sickness(other) or untolerated(other.spec.labels, policy.tolerations)
-        if not is_avoided and meets_constraints(other, placement.constraints):
+        is_open = not is_avoided and other.id not in tried_nodes(task)
+        if is_open and meets_constraints(other, placement.constraints):
             text = f"{task.name} went to the sick {node.hostname}, and not to {other.hostname}"
             yield Violation("sick nodes", text)
