@@ -304,6 +304,8 @@ class _Decisions:
             return
         if sickness(node) and self._is_healthy(successor.reserved_on):
             return  # it preempts there instead
+        if task.job_iteration is not None and node.id in tried_nodes(successor):
+            return  # it waits for another node
         is_outranked = any(
             policy_of(service.spec).priority > policy.priority for service in self._view.services()
         )
