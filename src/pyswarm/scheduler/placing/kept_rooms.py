@@ -80,6 +80,7 @@ class KeptRooms:
             for task in keepers
             if (info := state.by_id.get(state.reservations.kept[task.id].node_id))
             and state.fit.would_leave(task, info)
+            and info.id not in task.avoided_nodes  # it is not about to return there
         ]
         search = Preemption(state, self._answers, group.policy.priority)
         found = yield from search.try_healthy_nodes(group, on_sick_nodes)
