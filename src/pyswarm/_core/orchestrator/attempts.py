@@ -15,6 +15,8 @@ Suspects on one node run one at a time, so that the guilty one takes no others w
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model.backoff import (
@@ -153,7 +155,7 @@ def _after_failed_start(view: Reader, service: Service, task: Task) -> Tally:
         return tally
     tried = (*tally.tried_nodes, task.node_id)
     has_others = len(tried) < SEARCH_NODES_MAX and _may_move(service, task)
-    has_others = has_others and bool(_untried_nodes(view, service, task, tried))
+    has_others = has_others and any(_untried_nodes(view, service, task, tried))
     tally = replace(tally, tried_nodes=tried if has_others else ())
     if has_others and not tally.failed_starts:
         return replace(tally, is_repeated=True)
@@ -198,10 +200,10 @@ def _may_move(service: Service, task: Task) -> bool:
 
 def _untried_nodes(
     view: Reader, service: Service, task: Task, tried: tuple[str, ...]
-) -> list[Node]:
-    """Return the other nodes that suit a task. Only the scheduler can tell which have room."""
+) -> Iterator[Node]:
+    """Yield the other nodes that suit a task. Only the scheduler can tell which have room."""
     needs, tolerations = needs_of(task, {}), policy_of(service.spec).tolerations
-    return [
+    return (
         node
         for node in view.nodes()
         if node.id not in tried and is_up(node) and node.spec.availability is Availability.ACTIVE
@@ -209,4 +211,4 @@ def _untried_nodes(
         if not untolerated(node.spec.labels, tolerations)
         if all(has_plugin(node, plugin) for plugin in needs.plugins)
         if not needs.platforms or any(platform_matches(one, node) for one in needs.platforms)
-    ]
+    )
