@@ -138,6 +138,14 @@ def print_output(text: str, *, err: bool = False) -> None:
     )
 
 
+def print_stream(data: bytes, *, err: bool = False) -> None:
+    """Print a command's output: escaped on a terminal, and otherwise as it was written."""
+    if not (sys.stderr if err else sys.stdout).isatty():
+        click.echo(data, nl=False, err=err)
+    elif data:
+        print_output(data.decode(errors="replace").removesuffix("\n") + "\n", err=err)
+
+
 def print_document(text: str, *, err: bool = False) -> None:
     """Print JSON or YAML, as UTF-8 in any locale."""
     click.echo(printable_document(text).removesuffix("\n").encode(), err=err)

@@ -71,6 +71,7 @@ from pyswarm.errors import (
     PermissionDenied,
     SwarmError,
     Unavailable,
+    Unimplemented,
 )
 from pyswarm.model import (
     Config,
