@@ -13,6 +13,14 @@ def count(task):
     return int(task.task.service_labels["count"])
 
 
+def generates(task):
+    yield
+
+
+def exits_with_256(task):
+    sys.exit(256)
+
+
 def too_large(task):
     return "x" * 2000
 
@@ -119,6 +127,10 @@ async def check_returns_are_final(cluster, **options) -> None:
         assert ("result_limit" in outcome.reason) == (len(codes) == 1)
     outcome, _, tasks = await _ended(cluster, too_large, result_limit="1k", **options)
     assert len(tasks) == 1 and "result_limit is 1024" in outcome.reason
+    outcome, _, tasks = await _ended(cluster, generates, **options)
+    assert len(tasks) == 1 and "is a generator" in outcome.reason
+    _, _, tasks = await _ended(cluster, exits_with_256, **options)
+    assert [task.state.name for task in tasks] == ["FAILED"] * 2
     outcome, _, tasks = await _ended(cluster, fail, **options)
     assert [task.err for task in tasks] == ["task: non-zero exit (1): KeyError"] * 2
     assert "KeyError: 'hunter2'" in outcome.last_lines

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Sequence
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
 from pyswarm._core.agent.executor import Exited
@@ -47,12 +48,16 @@ def leaves_file(task: Task) -> bool:
 
 def after_return(task: Task, value: object) -> Exited:
     """Return the end of a task whose function has returned ``value`` without being told to."""
+    is_job = task.job_iteration is not None
+    if isinstance(value, GeneratorType | AsyncGeneratorType):
+        reason = "the function is a generator, so its body has not run; remove its yield"
+        return Exited(1, reason, cause=EndCause.FINAL if is_job else EndCause.NONE)
     labels = task.service_labels
     if result_limit(labels) or not isinstance(value, int) or value is True or not value:
         return Exited(0)
     code = value & 0xFF or 1
     is_retried = RETRY_EXIT_CODES in labels and may_retry(labels, value)
-    if task.job_iteration is None or is_retried:
+    if not is_job or is_retried:
         return Exited(code)
     reason = "the function returned an int, which is an exit code unless the job has a result_limit"
     return Exited(code, reason, cause=EndCause.FINAL)
