@@ -196,6 +196,15 @@ async def test_tasks_without_a_node_get_the_new_settings(mode):
         assert job.job_status.iteration == 0
 
 
+async def test_the_waiting_tasks_of_a_scheduled_run_keep_its_program():
+    async with job_swarm() as jobs:
+        job = await jobs.submit(replicas=2, generic={"gpu": 1}, schedule="@yearly")
+        await job.update(force=True)
+        await jobs.advance(3)
+        await job.update(env={"VERSION": "2"}).wait_converged(check=True)
+        assert not any("VERSION=2" in task.value.spec.container.env for task in await job.tasks())
+
+
 async def test_a_running_task_keeps_its_settings_and_a_waiting_one_does_not():
     async with job_swarm() as jobs:
         job = await jobs.submit(replicas=2, generic={"gpu": 1}, retry_exit_codes=[])
