@@ -176,6 +176,33 @@ async def test_a_service_keeps_its_room_while_it_looks_for_another_node():
         await web.wait_converged(check=True, timeout=15)
 
 
+@pytest.mark.parametrize("policy", [{}, {"restart_condition": "none"}])
+@pytest.mark.parametrize("count", [2, 4])
+async def test_a_queue_passes_through_the_only_node_with_its_image_one_by_one(count, policy):
+    async with Nodes(count, all_but(count, 2), seconds=20).swarm() as swarm:
+        job = await swarm[BAD].services.create("job", replicas=20, reserve_cpu=2, **JOB, **policy)
+        await job.wait_converged(check=True, timeout=20 * 20 + 10)
+
+
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+async def test_a_task_that_cannot_start_preempts_nothing_to_try_another_node(mode):
+    nodes = Nodes(3, all_but(3, 0))
+    async with nodes.swarm() as swarm:
+        create = partial(swarm[BAD].services.create, reserve_cpu=2)
+        await (await create("low", image="other", replicas=2)).wait_converged(check=True)
+        await create("high", image="work", mode=mode, priority=10)
+        await swarm.advance("10m")
+    assert nodes.starts.total() == 2 and nodes.failures.total() > 1
+
+
+async def test_a_run_reports_its_failed_start_although_a_long_job_fills_the_other_node():
+    async with Nodes(2, [BAD], seconds=1e6).swarm() as swarm:
+        options = {"reserve_cpu": 2, "constraints": ["node.role==worker"]}
+        await swarm[BAD].services.create("long", **JOB, **options)
+        with pytest.raises(FailedPrecondition, match="No such image"):
+            await swarm[BAD].run(["x"], image="work", reserve_cpu=2, timeout="6m")
+
+
 async def test_a_queue_waits_for_busy_nodes_and_tries_a_bad_node_ever_more_rarely():
     nodes = Nodes(2, [BAD], seconds=1e6)
     async with nodes.swarm() as swarm:

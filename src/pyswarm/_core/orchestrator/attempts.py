@@ -16,6 +16,7 @@ Suspects on one node run one at a time, so that the guilty one takes no others w
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader, Transaction
@@ -117,16 +118,23 @@ def suspect_ahead(view: Reader, task: Task) -> Task | None:
     return None
 
 
-def expects_room(view: Reader, service: Service, task: Task) -> bool:
-    """Return whether a task is about to stop on a node that a waiting task may try. A job's task
-    also waits for other jobs, which end by themselves."""
-    is_job = task.job_iteration is not None
-    return any(
-        other.desired_state > TaskState.COMPLETE or (is_job and _is_running_job(other))
-        for node in _untried_nodes(view, service, task, task.avoided_nodes)
-        for other in view.tasks_of_node(node.id)
-        if TaskState.ASSIGNED <= other.state <= TaskState.RUNNING
-    )
+def expects_room_until(view: Reader, service: Service, task: Task) -> float:
+    """Return until when a waiting task can expect room on a node that it may try.
+
+    It can while a task is about to stop there, and a job's task also waits for other jobs' tasks,
+    which end by themselves. After such an end, the scheduler needs a moment to give the room away.
+    """
+    is_job, until = task.job_iteration is not None, 0.0
+    for node in _untried_nodes(view, service, task, task.avoided_nodes):
+        for other in view.tasks_of_node(node.id):
+            is_other_job = is_job and other.job_iteration is not None
+            if not is_other_job and other.desired_state <= TaskState.COMPLETE:
+                continue
+            if other.state > TaskState.RUNNING:
+                until = max(until, other.updated_at + SEARCH_DELAY_S)
+            elif other.state >= TaskState.ASSIGNED:
+                return inf
+    return until
 
 
 def avoids_until(task: Task) -> float:

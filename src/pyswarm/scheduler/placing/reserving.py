@@ -152,7 +152,7 @@ class Reserving:
         own = self._taken_over_by(task for _, task in waiting)
         is_ready = is_unfinished = has_rest_of_job = False
         if waiting and (may_preempt or own):
-            search = Preemption(state, self._answers, policy.priority, own)
+            search = Preemption(state, self._answers, self._rank(groups[0]), own)
             yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
             self._agenda.hold_back(search.held_back)
             is_ready = len(search.reservations) == len(waiting)
@@ -291,7 +291,7 @@ class Reserving:
         state = self._state
         if not group.shape.dynamic and not state.filters:
             return False
-        priority = group.policy.priority
+        priority = self._rank(group)
         if state.stopping or not state.may_evict or priority <= state.settings.lowest_priority:
             return bool(state.stopping)
         if self.lowest_placed is None:
@@ -299,6 +299,13 @@ class Reserving:
             policies = map(state.settings.policy, chain(state.services, keepers))
             self.lowest_placed = min((policy.priority for policy in policies), default=priority)
         return self.lowest_placed < priority
+
+    def _rank(self, group: TaskGroup) -> int:
+        """Return the priority with which a group preempts. Tasks that avoid nodes where they could
+        not start preempt nothing, since those nodes had room and the fault may be their own."""
+        task = next(iter(group.tasks.values()), None)
+        is_avoiding = task is not None and bool(task.avoided_nodes)
+        return self._state.settings.lowest_priority if is_avoiding else group.policy.priority
 
     def _may_backfill(self, groups: Sequence[TaskGroup]) -> bool:
         """Return whether any task that :class:`Backfill` expects to end may hold room, or keep it
