@@ -30,6 +30,7 @@ from pyswarm._core.agent import (
     ToManager,
 )
 from pyswarm.errors import SwarmError
+from pyswarm.model.formats import OLDEST_FORMAT, within
 from pyswarm.model.objects import Node, NodeDescription, Task, TaskStatus
 from pyswarm.model.session import (
     Assignments,
@@ -220,8 +221,12 @@ class Line:
             and bool(self.agent.session_id)
             and self.agent.session_id == self.leader.session
             and sorted(ids) == sorted(self.leader.tasks)
-            and all(self.leader.known.get(id) == self.agent.status(id) for id in ids)
+            and all(self.leader.known.get(id) == self.reported(id) for id in ids)
         )
+
+    def reported(self, id: str) -> TaskStatus | None:
+        """Return a status without newer fields, since this leader names no format."""
+        return within(self.agent.status(id), OLDEST_FORMAT)
 
 
 @settings(max_examples=300)
@@ -248,7 +253,7 @@ def test_task_states_are_monotonic_and_every_report_arrives(seed: int) -> None:
             line.tick()
     assert line.is_quiet(), (line.agent.reason, line.bag, line.running)
     for id, task in line.leader.tasks.items():
-        status = line.agent.status(id)
+        status = line.reported(id)
         assert status == line.leader.known[id]
         assert status is not None
         if task.desired_state >= TaskState.SHUTDOWN:
