@@ -1,6 +1,7 @@
 """Contention for resources: queue order, kept and reserved capacity, preemption and moves."""
 
 import random
+import sys
 from collections import Counter
 from contextlib import asynccontextmanager
 
@@ -179,7 +180,8 @@ async def test_a_reservation_outlasts_the_restart_of_the_job_that_it_waits_for()
     async def app(task):
         attempts.append(task.service_name)
         await trio.sleep(5 if task.service_name == "job" else 1e6)
-        return 1 if len(attempts) == 1 else 0
+        if len(attempts) == 1:
+            sys.exit(1)
 
     async with one_worker(app) as swarm:
         services = (await swarm.leader()).services

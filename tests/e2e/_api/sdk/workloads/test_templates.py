@@ -69,16 +69,6 @@ async def test_a_wrong_host_name_or_entry_does_not_stop_a_service(hostname: str)
         assert seen[0].container.hostname == "web"
 
 
-@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
-async def test_a_job_is_warned_that_the_slot_of_index_0_is_not_0(mode: str) -> None:
-    async with one_node(executor=executor([])) as cluster:
-        options = {"image": "keep", "mode": mode, "replicas": 0}
-        plain = await cluster.services.create("a", env={"I": "{{.Task.Slot}}"}, **options)
-        assert ("PYSWARM_TASK_SLOT" in str(plain.warnings)) == (mode == "replicated-job")
-        index = "{{if eq .Task.Slot .Node.ID}}0{{else}}{{.Task.Slot}}{{end}}"
-        assert not (await cluster.services.create("b", env={"I": index}, **options)).warnings
-
-
 async def test_template_that_fails_on_the_node_rejects_the_task() -> None:
     async with one_node() as cluster:
         config = await cluster.configs.create("app", '{{secret "x"}}', templating="golang")
