@@ -314,7 +314,7 @@ def test_an_existing_service_gets_the_variables_only_when_it_restarts_anyway(
     old.scale(2)
     assert first.id in [task.id for task in old.wait_converged(timeout=PATIENCE_S).tasks]
     assert [variables(task) for task in old.running()] == [{}, {}]
-    old.force_update()
+    old.update(force=True)
     old.wait_converged(timeout=PATIENCE_S)
     assert {variables(task)["PYSWARM_TASK_SLOT"] for task in old.running()} == {"1", "2"}
 
