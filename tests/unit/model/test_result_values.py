@@ -70,6 +70,18 @@ def test_an_annotation_changes_no_value(value, hint):
     assert repr(read_back(value, hint)) == repr(read_back(value, hint, hint)) == repr(value)
 
 
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        ({(PRICE, 1): 2}, dict[tuple[Decimal, int], int]),
+        ({(DAY, (PRICE, "a")): DAY}, dict[tuple[date, tuple[Decimal, str]], date]),
+        ({frozenset([PRICE]): 2}, dict[frozenset[Decimal], int]),
+    ],
+)
+def test_the_items_of_a_key_keep_their_types(value, hint):
+    assert repr(read_back(value, hint)) == repr(read_back(value, hint, hint)) == repr(value)
+
+
 def test_the_fields_of_a_class_keep_their_types_without_the_class():
     invoice = Invoice((PRICE,), DAY)
     assert read_back(invoice, Invoice) == {"lines": (PRICE,), "due": DAY}
@@ -149,3 +161,5 @@ def test_numpys_numbers_are_results_and_arguments():
     assert values.unpack_arguments(None, *values.pack_arguments(None, scores, {}))[0] == expected
     with pytest.raises(ConversionError):
         read_back(numpy.timedelta64(5, "ns"), int)
+    with pytest.raises(ConversionError, match=r"a numpy\.bool"):
+        read_back(numpy.True_, Any)
