@@ -68,7 +68,7 @@ def test_asyncio_and_the_swarm_share_one_clock_and_one_thread():
     async def main():
         await use_the_primitives()
         outer = asyncio.create_task(asyncio.sleep(100))
-        due, threads = now() + 100, set()
+        due, threads, before = now() + 100, set(), set(threading.enumerate())
         images = {"plain": lambda task: threads.add(threading.current_thread())}
         async with LocalSwarm(1, 0, images=images) as swarm:
             cluster = await swarm.leader()
@@ -80,7 +80,8 @@ def test_asyncio_and_the_swarm_share_one_clock_and_one_thread():
             assert now() == pytest.approx(due)
             await swarm.advance(5)
             assert now() == pytest.approx(due + 5)
-            assert not [one for one in threading.enumerate() if one.name.startswith("pyswarm")]
+            started = set(threading.enumerate()) - before
+            assert not [one for one in started if one.name.startswith("pyswarm")]
         assert threads == {threading.current_thread()} and now() >= due + 5
         await use_the_primitives()
 
