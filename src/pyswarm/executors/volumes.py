@@ -3,7 +3,7 @@
 ``volumes/NAME/data`` holds what tasks write, ``volumes/NAME/volume.json`` the labels and the
 options of the driver ``local`` (:mod:`.volume_options`). If these name a file system, tasks find it
 mounted at ``data`` (:mod:`.process.volume_mounts`). A volume is created when a task first names it;
-an existing one stays unchanged, whatever later specs say, as with Docker. Only an explicit call
+an existing one stays unchanged, and a task with other options is rejected. Only an explicit call
 removes it. A volume without a name belongs to its task and is removed with it.
 
 ``volume.json`` also marks a directory as pyswarm's. A volume that somebody has made by hand has
@@ -20,7 +20,6 @@ import stat
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -31,7 +30,8 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRe
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volume_options import needs_mount, options_error
 from pyswarm.model.engine import Volume
-from pyswarm.model.specs import VolumeOptions
+from pyswarm.model.specs import Mount, VolumeOptions
+from pyswarm.model.states import MountType
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -70,13 +70,13 @@ class Volumes:
                 f'error looking up volume plugin {options.driver}: plugin "{options.driver}" '
                 "not found"
             )
+        if problem := options_error(options.driver_options):
+            raise TaskRejected(f"create {name}: {problem}")
         with _locks.setdefault(self._root / name, threading.Lock()):
             if not (self._root / name / "data").is_dir():
-                if problem := options_error(options.driver_options):
-                    raise TaskRejected(f"create {name}: {problem}")
                 self._make(name, options)
         volume = self.get(name)
-        warn_if_options_differ(volume, options)
+        reject_other_options(volume, options)
         return volume
 
     def _make(self, name: str, options: VolumeOptions) -> None:
@@ -230,23 +230,29 @@ def allow_search(directory: Path, user: User) -> None:
     logger.info("%s now has mode %04o, so that user %d can pass", directory, mode, user.uid)
 
 
-def warn_if_options_differ(volume: Volume, wanted: VolumeOptions) -> None:
-    """Warn once that an existing volume keeps its options. A mount without options accepts any
-    volume, since that is how a volume is used that was created beforehand."""
+def reject_other_options(volume: Volume, wanted: VolumeOptions) -> None:
+    """Raise :class:`TaskRejected` if a volume is not the storage that a task asks for. A mount
+    without options accepts any volume, since that is how one is used that was made beforehand."""
     options = wanted.driver_options
     keys = {*options, "type", "device", "o"}  # Podman adds keys of its own
     if options and any(options.get(key, "") != volume.options.get(key, "") for key in keys):
-        _warn_about_options(volume.name, volume.path, hash(frozenset(options.items())))
+        raise TaskRejected(  # the options may hold a password
+            f"the volume {volume.name} exists on this node with other driver options than "
+            "requested; give the volume a new name, leave out the options, or remove it from this "
+            "node while no task uses it"
+        )
 
 
-@lru_cache(maxsize=1024)
-def _warn_about_options(name: str, path: str, options_hash: int) -> None:
-    logger.warning(  # the options may hold a password
-        "the volume %s exists on this node with other driver options than requested, and tasks "
-        "use it as it is; to apply the new options, give the volume a new name, or remove it from "
-        "this node while no task uses it",
-        name,
-    )
+def reject_named_volumes(mounts: Iterable[Mount]) -> None:
+    """Raise :class:`TaskRejected` for a named volume whose data would be in the executor's own
+    directory."""
+    for mount in mounts:
+        options = mount.volume.driver_options if mount.volume else {}
+        if mount.type is MountType.VOLUME and mount.source and not needs_mount(options):
+            raise TaskRejected(
+                f"the volume {mount.source} would be lost when this node stops, because the node "
+                "has no directory; give it executor=ProcessExecutor(state_dir=…)"
+            )
 
 
 def anonymous_name(task_id: str, number: int) -> str:

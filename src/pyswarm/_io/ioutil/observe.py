@@ -165,7 +165,7 @@ class JsonFormatter(logging.Formatter):
     * ``backup.recovered``, ``control.failed``, ``daemon.stopped``, ``disk.recovered``,
       ``node.recovering``: none
     * ``backup.restored``: ``version``, ``time``
-    * ``backup.superseded``, ``executor.temporary-state``: ``reason``, ``hint``
+    * ``backup.superseded``: ``reason``, ``hint``
     * ``cache.stopped``, ``watch.waiting``: ``kind``, ``reason``
     * ``callback.blocking``: ``singleton``, ``callback``, ``hint``
     * ``callback.failed``: ``callback``, ``error``

@@ -22,6 +22,9 @@ from pyswarm.model.objects import PREDEFINED_LABEL, Network
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NETWORK_LABEL = "org.pyswarm.network.id"
+CREATED_LABEL = "org.pyswarm.network.created"
+"""A container's label with the engine's ids of the networks that its node has created with
+``config_from``. Such a network can have no label itself."""
 
 PREDEFINED_NETWORKS = frozenset(("bridge", "host", "none", "podman"))
 
@@ -36,12 +39,16 @@ class LocalNetworks:
         self._client = client
         self._by_task: dict[str, list[str]] = {}  # the names of each task's networks
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by network
-        self._own: set[str] = set()  # the networks that were created here, or before a restart
+        self._created: set[str] = set()  # the ids for CREATED_LABEL
 
     def adopt(self, task_id: str, details: Mapping[str, Any]) -> None:
         """Note the networks of a container from before a restart of the node."""
         self._by_task[task_id] = list(fields(details, "NetworkSettings", "Networks"))
-        self._own.update(self._by_task[task_id])
+        self._created.update(fields(details, "Config", "Labels").get(CREATED_LABEL, "").split())
+
+    def labels(self) -> dict[str, str]:
+        """Return the labels from which :meth:`adopt` learns which networks were created here."""
+        return {CREATED_LABEL: " ".join(sorted(self._created))} if self._created else {}
 
     async def ensure(self, task: TaskContext) -> Endpoints:
         """Create the task's node-local networks, and return its container's endpoints there."""
@@ -49,8 +56,7 @@ class LocalNetworks:
         aliases = {network.network_id: list(network.aliases) for network in task.task.networks}
         for network in task.local_networks:
             async with self._locks.setdefault(network.spec.name, trio.Lock()):
-                if await ensure_network(self._client, network):
-                    self._own.add(network.spec.name)
+                await ensure_network(self._client, network, self._created)
         return {
             network.spec.name: {} if _is_predefined(network) else {"Aliases": aliases[network.id]}
             for network in task.local_networks
@@ -62,7 +68,7 @@ class LocalNetworks:
             async with self._locks.setdefault(name, trio.Lock()):
                 self._by_task[task_id].remove(name)
                 if not any(name in names for names in self._by_task.values()):
-                    await remove(self._client, name, is_own=name in self._own)
+                    await remove(self._client, name, self._created)
         self._by_task.pop(task_id, None)
 
 
@@ -75,28 +81,28 @@ async def find_network(client: EngineClient, name: str) -> Mapping[str, Any]:
     return {}
 
 
-async def ensure_network(client: EngineClient, network: Network) -> bool:
-    """Create the engine's network for a node-local network of the swarm, unless it exists. Return
-    whether it was created."""
+async def ensure_network(client: EngineClient, network: Network, created: set[str]) -> None:
+    """Create the engine's network for a node-local network of the swarm, unless it exists. If it
+    can have no label, add its id to ``created``."""
     if _is_predefined(network):
-        return False
+        return
     existing = await find_network(client, network.spec.name)
     if existing and fields(existing, "Labels").get(NETWORK_LABEL, network.id) == network.id:
-        return False
+        return
     if existing:  # it was left by an earlier network of the same name
         await client.ask("DELETE", f"/networks/{existing['Id']}")
-    await client.ask("POST", "/networks/create", None, _create_body(network))
-    return True
+    new = await client.ask("POST", "/networks/create", None, _create_body(network))
+    if network.spec.config_from:
+        created.add(new["Id"])
 
 
-async def remove(client: EngineClient, name: str, *, is_own: bool = True) -> None:
-    """Remove the network that :func:`ensure_network` created, unless a container still uses it. A
-    network with ``config_from`` can have no label, so ``is_own`` decides about it."""
+async def remove(client: EngineClient, name: str, created: set[str]) -> None:
+    """Remove a network if :func:`ensure_network` has created it, and no container uses it."""
     try:
         existing = await find_network(client, name)
-        is_labelled = NETWORK_LABEL in fields(existing, "Labels")
-        if is_labelled or (is_own and fields(existing, "ConfigFrom").get("Network")):
+        if NETWORK_LABEL in fields(existing, "Labels") or existing.get("Id") in created:
             await client.ask("DELETE", f"/networks/{existing['Id']}")
+            created.discard(existing["Id"])
     except EngineRefusal as refusal:
         if refusal.status >= 500:
             logger.warning("the engine keeps the network %s: %s", name, refusal.message)

@@ -18,7 +18,7 @@ from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields,
 from pyswarm._io.docker_client.output import seconds
 from pyswarm._io.ioutil.thread import run_in_own_thread
 from pyswarm.executors.credentials import User
-from pyswarm.executors.volumes import Volumes, warn_if_options_differ
+from pyswarm.executors.volumes import Volumes, reject_other_options
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import ContainerSpec, Mount, VolumeOptions
 from pyswarm.model.states import MountType
@@ -96,7 +96,7 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
                 raise TaskRejected(
                     f"volume {mount.source} already exists with driver {created['Driver']}"
                 )
-            warn_if_options_differ(volume_of(created), requested)
+            reject_other_options(volume_of(created), requested)
 
 
 def _names_storage(volume: VolumeOptions) -> bool:

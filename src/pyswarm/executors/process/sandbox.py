@@ -50,6 +50,7 @@ OPEN_TREE_CLONE, MOVE_FROM_DESCRIPTOR = 1, 4
 AT_FDCWD, AT_EMPTY_PATH, AT_RECURSIVE, ATTR_RDONLY = -100, 0x1000, 0x8000, 1
 RESOLVE_NO_MAGICLINKS, RESOLVE_BENEATH = 2, 8
 PR_CAPBSET_DROP, SIGKILL = 24, 9
+SCRATCH_DIRECTORIES = ("/run", "/tmp", "/var/tmp", "/dev/shm")  # nobody expects files to last here
 ENTRIES_MAX = 4096  # the most entries of a covered directory; each needs a mount
 MOUNTINFO_ESCAPES = {"\\040": " ", "\\011": "\t", "\\012": "\n", "\\134": "\\"}
 
@@ -99,7 +100,7 @@ class _Tree:
     def __init__(self, staging: str) -> None:
         self.staging = staging
         self.own: list[str] = []  # where a missing target may be created: newest last
-        self.covers: list[str] = []
+        self.covers: dict[str, int] = {}  # the device number of each, by path
         self.count: int = 0
 
     def stage(self, options: str) -> str:
@@ -143,7 +144,7 @@ class _Tree:
         else:
             mount(new, directory, "", MS_MOVE)
         self.own.append(directory)
-        self.covers.append(directory)
+        self.covers[directory] = os.stat(directory).st_dev
 
     def enter(self, new: str) -> None:
         """Make ``new`` the root and detach the old one."""
@@ -261,12 +262,12 @@ def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
         apply_mount(tree, planned, source)
     if plan.get("directory") and not os.path.lexists(plan["directory"]):
         tree.place(plan["directory"], True)
+    for path, device in tree.covers.items():  # new files there would be lost with the task
+        if plan["read_only"] or path not in SCRATCH_DIRECTORIES:
+            covers[path] = device
     for path, device in covers.items():
         if os.path.isdir(path) and os.stat(path).st_dev == device:  # no other mount is on top
             mount("", path, "", MS_REMOUNT | MS_RDONLY | MS_NOSUID | MS_NODEV)
-    if plan["read_only"]:
-        for path in tree.covers:
-            set_read_only(path, recursive=False)
     for source in sources:
         if source >= 0:
             os.close(source)

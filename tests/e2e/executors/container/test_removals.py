@@ -243,29 +243,35 @@ async def test_an_unnamed_volume_that_names_no_storage_only_warns(daemon, option
     assert caplog.text.count("Podman ignores") == (daemon.engine.name == "podman")
 
 
-async def test_a_network_without_labels_is_removed_only_by_its_creator():
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_network_without_labels_is_removed_only_by_its_creator(is_restarted):
     def create(name, **body):
         one.ask("POST", "/networks/create", None, {"Name": name, **body})
 
     with engine("docker", has_network=True) as one:
         create("base", ConfigOnly=True)
         create("theirs", ConfigFrom={"Network": "base"})
-        local = LocalNetworks(EngineClient(EngineAddress(one.address)))
+        client = EngineClient(EngineAddress(one.address))
         task = Task("t1", "s1", TaskSpec(ContainerSpec(IMAGE)), networks=(NetworkAttachment("n1"),))
         for name in ("theirs", "ours"):
             network = Network("n1", NetworkSpec(name=name, driver="bridge", config_from="base"))
+            local = LocalNetworks(client)
             await local.ensure(
                 attrs.evolve(task_context(task, hostname=""), local_networks=(network,))
             )
+            if is_restarted:
+                config, local = {"Labels": local.labels()}, LocalNetworks(client)
+                local.adopt("t1", {"Config": config, "NetworkSettings": {"Networks": {name: {}}}})
             await local.release("t1")
         names = {row["Name"] for row in one.ask("GET", "/networks")}
     assert names & {"theirs", "ours"} == {"theirs"}
 
 
-async def test_only_different_options_of_an_existing_volume_are_reported(daemon, caplog):
+async def test_only_different_options_of_an_existing_volume_are_rejected(daemon):
     client = EngineClient(EngineAddress(daemon.engine.address))
-    for size, warnings in (("1m", 0), ("1m", 0), ("2m", 1), ("2m", 1)):
+    for size in ("1m", "1m", "2m"):
         options = {"type": "tmpfs", "device": "tmpfs", "o": f"size={size},uid=7"}
         mount = Mount("/rows", "rows", volume=VolumeOptions(driver_options=options))
-        await prepare_mounts(client, [mount])
-        assert caplog.text.count("the volume rows exists") == warnings
+        refusal = pytest.raises(TaskRejected, match="the volume rows exists")
+        with refusal if size == "2m" else nullcontext():
+            await prepare_mounts(client, [mount])

@@ -164,14 +164,9 @@ def test_a_log_continues_after_a_cleaner_has_removed_it(tmp_path: Path) -> None:
     assert texts(directory) == [b"after"]
 
 
-async def test_a_node_with_a_state_dir_says_how_its_executor_keeps_logs(tmp_path, caplog) -> None:
-    async with Cluster.init(state_dir=tmp_path, executor=ProcessExecutor()):
-        assert f"pass state_dir='{tmp_path}/tasks' to ProcessExecutor" in caplog.text
-    caplog.clear()
-    async with Cluster.open(tmp_path, executor=ProcessExecutor(tmp_path / "tasks")) as cluster:
+async def test_a_given_executor_keeps_logs_in_the_directory_of_its_node(tmp_path) -> None:
+    async with Cluster.init(state_dir=tmp_path, executor=ProcessExecutor()) as cluster:
         job = await cluster.services.create("job", command=["echo", "hi"], mode="replicated-job")
         await job.wait_converged(timeout=60, check=True)
-    async with Cluster.open(tmp_path, executor=ProcessExecutor(tmp_path / "tasks")) as cluster:
+    async with Cluster.open(tmp_path, executor=ProcessExecutor()) as cluster:
         assert [line.text async for line in (await cluster.services.get("job")).logs()] == ["hi"]
-    async with Cluster.init(executor=ProcessExecutor()):
-        assert "temporary-state" not in caplog.text

@@ -167,7 +167,8 @@ async def test_invalid_volume_options_are_rejected(
         assert str(caught.value) == why
         assert await executor.volumes() == []
         await executor.create_volume("vol", {})
-        await executor.prepare(using("t1", "true", options))  # the existing volume is unchanged
+        with pytest.raises(TaskRejected, match="create vol: "):  # also if the volume exists
+            await executor.prepare(using("t1", "true", options))
 
 
 async def test_without_root_nothing_is_mounted(
@@ -302,18 +303,6 @@ async def test_a_subpath_cannot_be_moved_out_of_its_volume(tmp_path: Path) -> No
         (data / "sub").symlink_to("/etc")
         with pytest.raises(TaskFailed, match="mount sub: invalid cross-device link"):
             await executor.start("t1")
-
-
-async def test_other_options_for_an_existing_volume_are_reported_once(caplog) -> None:
-    async with ProcessExecutor() as executor:
-        await executor.create_volume("vol", {})
-        await told(executor, using("t0", "true", {}))
-        assert not caplog.messages
-        for id in ("t1", "t2"):
-            await told(executor, using(id, "true", {**TMPFS, "o": "password=hunter2"}))
-    (message,) = caplog.messages
-    assert "volume vol exists on this node with other driver options" in message
-    assert "hunter2" not in message
 
 
 @pytest.mark.parametrize("kind", ["nfs", "nfs4", "cifs", "smb3"])

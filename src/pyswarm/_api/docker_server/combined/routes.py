@@ -326,7 +326,8 @@ class CombinedRoutes:
         removed = await call.to_swarm()
         if removed.status < 300 and swarm_network["Driver"] != "overlay":
             with suppress(Unavailable):
-                await local_networks.remove(self._client, swarm_network["Name"])
+                created = self.standalone.wiring.created_networks
+                await local_networks.remove(self._client, swarm_network["Name"], created)
         return removed
 
     async def _prune_networks(self, call: Exchange) -> Response:

@@ -68,6 +68,7 @@ class Wiring:
         self._node = node
         self._holders = Holders(client)
         self._requested: dict[str, TaskSpec] = {}  # the last request of each container
+        self.created_networks: set[str] = set()  # the ids of those that can have no label
         self._creating = trio.Lock()
 
     def swarm_network(self, reference: str) -> Network | None:
@@ -91,7 +92,7 @@ class Wiring:
             if not network.spec.attachable:
                 raise Refused(403, f"network {network.spec.name} not manually attachable")
             async with self._creating:
-                await local_networks.ensure_network(self._client, network)
+                await local_networks.ensure_network(self._client, network, self.created_networks)
             return network.spec.name, False
         with suppress(NoSuchObject):
             details = await self._client.ask("GET", f"/networks/{quote(reference, safe='')}")

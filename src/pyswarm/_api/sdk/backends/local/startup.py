@@ -6,7 +6,6 @@ periods, its storage is closed, and its executor cleans up.
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -113,28 +112,12 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
             yield member
 
 
-def _warn_of_temporary_logs(prepared: PreparedNode) -> None:
-    """The default executor keeps its files in the node's state directory, but a given one does not.
-    Moving it there would also make the volumes persistent, which its owner has not chosen."""
-    state_dir = prepared.settings.state_dir
-    is_temporary = getattr(prepared.executor, "_has_temporary_state", False)
-    if is_temporary and isinstance(state_dir, str | os.PathLike):
-        prepared.settings.observe(
-            "executor.temporary-state",
-            "warning",
-            reason="the node has a state_dir and its executor has none, so the logs and volumes of "
-            "tasks are lost when the node stops",
-            hint=f"pass state_dir={os.path.join(state_dir, 'tasks')!r} to ProcessExecutor",
-        )
-
-
 @asynccontextmanager
 async def run_prepared(prepared: PreparedNode) -> AsyncIterator[Member]:
     """Run a prepared node with its background tasks for the duration of the block."""
     settings = prepared.settings
     stream: BackupStream | None = None
     is_replica = isinstance(prepared.network, NodeNetwork) and bool(prepared.network.secret_keys)
-    _warn_of_temporary_logs(prepared)
     try:
         restore_commit_hint(prepared.machine, prepared.disk)
         async with (
