@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from pyswarm._base.deadlines import Deadlines
-from pyswarm.errors import UndecodableObject
+from pyswarm.errors import SwarmError, UndecodableObject
 
 S = TypeVar("S")
 D = TypeVar("D")
@@ -113,6 +113,7 @@ class Contents(Generic[S]):
         # For each object with a deadline, the function that adds it again after it was dropped.
         self._restorers: dict[str, Callable[[], None]] = {}
         self._dropped_at = 0.0
+        self._failure: SwarmError | None = None
         self._specs: dict[str, S] = {}
         self._errors: dict[str, UndecodableObject] = {}
         self._names: dict[str, str] = {}
@@ -182,11 +183,23 @@ class Contents(Generic[S]):
                         specs[name] = content
                     else:
                         specs[name] = self._shared[name] = lower[key] = content
-            self.unlocked = self._shared
-            needs_lock = errors or self._mutable or self._restorers or self._case_sensitive
-            self.unlocked_lower = None if needs_lock else lower
+            self._allow_unlocked_reads()
 
-    def _drop_expired(self) -> None:
+    def _allow_unlocked_reads(self) -> None:
+        self.unlocked = self._shared
+        needs_lock = self._errors or self._mutable or self._restorers or self._case_sensitive
+        self.unlocked_lower = None if needs_lock else self._lower
+
+    def set_failure(self, failure: SwarmError | None) -> None:
+        """Make every read raise ``failure``, or with None, work again."""
+        with self._lock:
+            self._failure, self.unlocked, self.unlocked_lower = failure, {}, None
+            if failure is None:
+                self._allow_unlocked_reads()
+
+    def _begin_read(self) -> None:
+        if (failure := self._failure) is not None:
+            raise type(failure)(failure.message, hint=failure.hint, details=failure.details)
         if not self._restorers:
             return
         if (now := self._now()) < self._dropped_at - CLOCK_JITTER_S:  # the clock was wrong
@@ -202,19 +215,19 @@ class Contents(Generic[S]):
     def find(self, name: object) -> S | None:
         """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""
         with self._lock:
-            self._drop_expired()
+            self._begin_read()
             return self._current._find(name)
 
     def has(self, name: object) -> bool:
         """Return whether there is a spec with any spelling of this name."""
         with self._lock:
-            self._drop_expired()
+            self._begin_read()
             return name in self._current
 
     def status(self, name: str) -> bytes:
         """Return the stored status of an object. Raises ``KeyError``."""
         with self._lock:
-            self._drop_expired()
+            self._begin_read()
             if isinstance(name, str) and self.key(name) in self._names:
                 return self._statuses[self.key(name)]
         raise KeyError(name)
@@ -222,13 +235,13 @@ class Contents(Generic[S]):
     def count(self) -> int:
         """Return the number of specs."""
         with self._lock:
-            self._drop_expired()
+            self._begin_read()
             return len(self._specs)
 
     def snapshot(self) -> Mapping[str, S]:
         """Return a read-only copy of the specs."""
         with self._lock:
-            self._drop_expired()
+            self._begin_read()
             if self._snapshot is None:
                 self._snapshot = Snapshot(
                     self._specs.copy(),
@@ -242,7 +255,7 @@ class Contents(Generic[S]):
     def errors(self) -> Mapping[str, UndecodableObject]:
         """Return a read-only copy of the errors, by any spelling of their names."""
         with self._lock:
-            self._drop_expired()
+            self._begin_read()
             names = {self.key(name): name for name in self._errors}
             return Snapshot(self._errors.copy(), {}, names, {}, self.key)
 

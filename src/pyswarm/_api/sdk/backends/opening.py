@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,7 @@ import trio
 from pyswarm._api import sdk
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._io.ioutil.host.paths import absolute_path, absolute_url
-from pyswarm._io.ioutil.loops import SHUTDOWN_S
+from pyswarm._io.ioutil.loops import SHUTDOWN_S, is_unattended
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.tracing import Untraced
@@ -92,6 +93,10 @@ async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
     try:
         yield cluster
     finally:
+        # Only a failure of the node cancels a block that has no body to interrupt.
+        cluster._was_closed_by_program = not (
+            is_unattended.get() and trio.current_effective_deadline() == -inf
+        )
         with trio.CancelScope(shield=True):
             with trio.move_on_after(SHUTDOWN_S):
                 await cluster._candidates.aclose()

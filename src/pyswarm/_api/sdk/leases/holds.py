@@ -48,7 +48,7 @@ class Holds:
     """The sessions of one cluster, which its views share."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+        self.cluster = cluster
         self._sessions: dict[tuple[str, float], _Session] = {}
 
     @asynccontextmanager
@@ -99,12 +99,12 @@ class Holds:
         queue = core.objects.hold_queue(kind, name, case_sensitive)
         while True:
             if (session := self._sessions.get((kind, ttl))) is None or session.is_ending:
-                session = _Session(self._cluster, kind, case_sensitive, ttl)
+                session = _Session(self.cluster, kind, case_sensitive, ttl)
                 self._sessions[kind, ttl] = session
                 session.backend.loop.spawn(session.run, on_done=partial(self._forget, session))
             claim = Claim(session, name, view)
             try:
-                async with hold_lock(self._cluster._view(view), queue, ttl, None if wait else 0):
+                async with hold_lock(self.cluster._view(view), queue, ttl, None if wait else 0):
                     await session.create(claim, creation, wait)
                 if claim.is_held:
                     return claim
@@ -122,7 +122,7 @@ class Holds:
 
     def _is_transient(self, view: Backend, error: BaseException) -> bool:
         """Return whether an election or a partition may have caused ``error``."""
-        cluster, scope = self._cluster, view.scope
+        cluster, scope = self.cluster, view.scope
         if not isinstance(error, LeaseLost | Unavailable | DeadlineExceeded):
             return False
         enclosing = [fence.name for fence in scope.fences] if scope is not None else []

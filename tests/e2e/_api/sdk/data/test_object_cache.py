@@ -159,7 +159,8 @@ async def test_a_cache_follows_a_new_leader_and_serves_without_a_quorum():
 
             await swarm.crash(cluster)
             await swarm.advance(0.1)
-            assert flags["a"] == Flag(2)
+            with pytest.raises(Unavailable, match="can no longer be updated"):
+                flags["a"]
             assert flags.stale_since is not None
             with pytest.raises(Unavailable):
                 await flags.sync()
