@@ -267,7 +267,8 @@ class Judge:
         rejected = {one.node for nodes in explanation.rejections.values() for one in nodes}
         set_aside = {other.reserved_on for other in world.tasks.values()}
         set_aside |= {other.kept_room.node_id for other in world.tasks.values() if other.kept_room}
-        for id in (id for id in layout if task.node_id in ("", id)):
+        only = task.node_id or world.home(task)
+        for id in (id for id in layout if only in ("", id)):
             name, rule = world.machines[id].name, world.refusal(task, id, layout)
             may_be_rejected = rule or id in set_aside or need.per_zone or world.needs_licence(task)
             if not may_be_rejected if name in rejected else rule:

@@ -56,6 +56,13 @@ class World:
 
     # Filters
 
+    def home(self, task):
+        """Return the node to which a task's slot is bound, or ""."""
+        need = self.need(task)
+        by_data = task.volume_node if need.has_volume and need.mode == "replicated" else ""
+        home = self.homes.get((task.service_name, task.slot), by_data)
+        return home if home in self.machines else ""
+
     def refusal(self, task, node_id, layout):
         """Return the first rule that keeps a task off a node, or ""."""
         machine, need, others = self.machines[node_id], self.need(task), layout[node_id]
@@ -73,8 +80,7 @@ class World:
             return "GPUs"
         if need.zone not in ("", machine.zone) or not self._neighbours_agree(task, others):
             return "constraints"
-        home = self.homes.get((task.service_name, task.slot))
-        if home in self.machines and home != node_id:
+        if self.home(task) not in ("", node_id):
             return "sticky slot"
         if need.port and any(other.port == need.port for other in theirs):
             return "ports"

@@ -136,7 +136,7 @@ def returns_to_a_failing_node(patch: Patch) -> None:
 @scenario("contention", workers=1)
 def tasks_with_volumes_are_rebalanced(swarm: Swarm) -> None:
     swarm.update_node(2, "pause")
-    swarm.create("database", replicas=2, mounts=[Mount("/data", "data")])
+    swarm.create("database", replicas=2, mounts=[Mount("/data", "data")], sticky=False)
     swarm.update_node(2, "active")
     if moves := plan_moves(swarm.store, now=swarm.store.stamp):
         swarm.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))

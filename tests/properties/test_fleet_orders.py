@@ -16,6 +16,7 @@ from pyswarm.testing.placement.balance import are_complete, balance_of
 pytestmark = pytest.mark.long
 
 NAMES = ["api", "batch", "cache", "db"]
+STICKY = ({"sticky": True}, {"mounts": ["data:/data"]})
 
 
 def random_spec(rng, name, is_global):
@@ -41,7 +42,7 @@ def random_spec(rng, name, is_global):
         max_replicas_per_node=0 if is_global else policies.choice([0, 0, 0, 1, 2]),
         priority=policies.choice([0, 0, 0, 1]),
         gang=rare() and not is_global,
-        sticky=rare() and not is_global,
+        **STICKY[len(name) != 3] if rare() and not is_global else {},
         restart_condition="none" if policies.random() < 0.05 else "any",
         update_order=order,
         update_parallelism=policies.choice([1, 2]),

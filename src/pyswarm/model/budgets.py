@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from math import inf
 
 import attrs
 
@@ -55,6 +56,15 @@ def max_unavailable(spec: ServiceSpec, replicas: int) -> int | None:
         return int(match[1])
     percent = int(match[2])
     return max(replicas * percent // 100, min(percent, 1))
+
+
+def paced_limit(spec: ServiceSpec) -> float:
+    """Return how many tasks of a service may be unavailable in a paced drain."""
+    if not isinstance(spec.mode, Replicated):
+        return inf
+    if (limit := max_unavailable(spec, spec.mode.replicas)) is not None:
+        return limit
+    return (spec.update.parallelism if spec.update else 1) or inf
 
 
 def rollback_config(spec: ServiceSpec) -> UpdateConfig:

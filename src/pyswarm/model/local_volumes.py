@@ -15,18 +15,34 @@ NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 def is_local_volume(mount: Mount) -> bool:
     """Return whether a mount is a volume on the node's own disk."""
     options = mount.volume or VolumeOptions()
-    is_remote = options.driver_options.get("type", "").lower() in NETWORK_FILE_SYSTEMS
+    is_remote = _file_system(mount) in NETWORK_FILE_SYSTEMS
     return mount.type is MountType.VOLUME and options.driver in ("", "local") and not is_remote
 
 
-def named_local_volumes(spec: TaskSpec) -> list[str]:
-    """Return the names of the local volumes that a task's successor would use again."""
+def _named_local_mounts(spec: TaskSpec) -> list[Mount]:
     return [
-        mount.source
+        mount
         for mount in (spec.container.mounts if spec.container is not None else ())
         if mount.source and is_local_volume(mount)
         if ".Task.ID" not in mount.source and ".Task.Name" not in mount.source
     ]
+
+
+def named_local_volumes(spec: TaskSpec) -> list[str]:
+    """Return the names of the local volumes that a task's successor would use again."""
+    return [mount.source for mount in _named_local_mounts(spec)]
+
+
+def writes_local_data(spec: TaskSpec) -> bool:
+    """Return whether a task can write to one of these volumes, and that volume is on a disk."""
+    return any(
+        not mount.read_only and _file_system(mount) not in ("tmpfs", "ramfs")
+        for mount in _named_local_mounts(spec)
+    )
+
+
+def _file_system(mount: Mount) -> str:
+    return mount.volume.driver_options.get("type", "").lower() if mount.volume else ""
 
 
 def left_volume_warnings(tasks: Iterable[Task], node_of: Callable[[str], Node | None]) -> list[str]:
@@ -48,6 +64,5 @@ def describe_move(task: Task, move: str, node: str) -> str:
     names = named_local_volumes(task.spec)
     return (
         f"{task.service_name}.{task.slot} {move}, but the data in the "
-        f"volume{'s' * (len(names) > 1)} {', '.join(names)} stays on {node}; "
-        "make the service sticky if its tasks should wait for their nodes instead"
+        f"volume{'s' * (len(names) > 1)} {', '.join(names)} stays on {node}"
     )

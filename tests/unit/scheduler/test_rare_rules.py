@@ -84,7 +84,7 @@ def test_a_free_slot_of_a_sticky_gang_leaves_the_other_slot_its_node():
 
 def test_a_task_that_keeps_no_room_goes_elsewhere_if_the_node_of_its_volume_is_too_small():
     scheduler = scheduler_with(a={"cpus": 1}, b={"cpus": 4})
-    spec = service_spec("db", image="work", reserve_cpu=2, mounts=["data:/data"])
+    spec = service_spec("db", image="work", reserve_cpu=2, mounts=["data:/data"], sticky=False)
     scheduler.upsert_service(spec)
     scheduler.upsert_task(replace(pending_task(spec, 1), volume_node="a"))
     assert [one.new.node_id for one in scheduler.schedule(1)] == ["b"]

@@ -74,10 +74,10 @@ async def test_assertions_agree_with_the_health_of_a_swarm_after_the_same_loss(e
 
 
 def test_surviving_without_a_local_volume_warns():
-    db = service_spec("db", image="db", mounts=["data:/data"])
+    db = service_spec("db", image="db", mounts=["data:/data"], sticky=False)
     agent = service_spec("agent", image="agent", mounts=["cache:/cache"], mode="global")
     fleet = placement.fleet(edge_nodes(""), [db, agent]).settled()
-    with pytest.warns(PlacementWarning, match="db survives only .* data behind; make it sticky"):
+    with pytest.warns(PlacementWarning, match="db survives only .* data behind"):
         fleet.assert_survives()
     fleet.assert_survives(services="agent")
     with pytest.warns(PlacementWarning, match="db survives only .* data behind"):
@@ -213,7 +213,7 @@ def test_load_explains_a_confusion_of_stack_and_stacks(keywords):
 
 
 def fleet_with_a_cache():
-    proxy = service_spec("proxy", image="nginx", replicas=2, mounts=["cache:/cache"])
+    proxy = service_spec("proxy", image="nginx", replicas=2, mounts=["cache:/cache"], sticky=False)
     return placement.fleet(placement.nodes(3), [proxy])
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
-from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.policies import policy_of, slot_node, untolerated
 from pyswarm.model.sickness import sickness
 from pyswarm.scheduler.matching.constraint import Constraint
 from pyswarm.scheduler.ranking.failures import Failures
@@ -74,9 +74,10 @@ def _check_sticky(
     view: Reader, commit: Commit, service: Service, task: Task
 ) -> Iterator[Violation]:
     before = next((change.old for change in commit.changes if change.id == service.id), service)
-    slot_nodes = before.slot_nodes if before is not None and before.spec is service.spec else ()
-    slot_node = slot_nodes[task.slot - 1] if 0 < task.slot <= len(slot_nodes) else ""
-    if slot_node and slot_node != task.node_id and view.node(slot_node) is not None:
+    if before is None or before.spec is not service.spec or not policy_of(service.spec).is_sticky:
+        return
+    home = slot_node(task, before.slot_nodes, view.swarm.format)
+    if home != task.node_id and view.node(home) is not None:
         yield Violation("sticky slots", f"{task.name} did not return to its node")
 
 

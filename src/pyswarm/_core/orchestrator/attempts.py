@@ -30,7 +30,7 @@ from pyswarm.model.backoff import (
 from pyswarm.model.format_gates import ATTEMPTS_FORMAT
 from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.objects import Node, Service, Tally, Task
-from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.policies import is_sticky_by_label, policy_of, untolerated
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import Global, GlobalJob, RestartPolicy
 from pyswarm.model.states import Availability, EndCause, NodeState, RestartCondition, TaskState
@@ -201,9 +201,9 @@ def _is_running_job(task: Task) -> bool:
 
 def _may_move(service: Service, task: Task) -> bool:
     """Return whether a slot may avoid its node. A gang may need all of them."""
-    policy = policy_of(service.spec)
     is_global = isinstance(service.spec.mode, (Global, GlobalJob))
-    return not (is_global or policy.is_sticky or policy.is_gang or task.volume_node == task.node_id)
+    is_bound = is_sticky_by_label(service.spec) or task.volume_node == task.node_id
+    return not (is_global or is_bound or policy_of(service.spec).is_gang)
 
 
 def _untried_nodes(

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING
 
 from pyswarm._core.orchestrator.leaving import is_paced, stays_for_successor
+from pyswarm._core.orchestrator.task import tasks_waiting_for
 from pyswarm.model.budgets import (
     MAX_UNAVAILABLE,
     Budget,
@@ -171,5 +172,8 @@ def unfinished_drains(view: Reader, nodes: Iterable[Node]) -> dict[str, str]:
             if task.slot and service is not None and service.spec.name not in reasons:
                 waits = budget_waits(service, view.tasks_of_service(service.id), view.node)
                 no_room = f"the drain of {node.hostname or node.id} waits for room on other nodes"
-                reasons[service.spec.name] = waits.get(task.id, no_room)
+                sticky = tasks_waiting_for(view, service.id, node.id)
+                reasons[service.spec.name] = (
+                    sticky[0].err if sticky else waits.get(task.id, no_room)
+                )
     return reasons

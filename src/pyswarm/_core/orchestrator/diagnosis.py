@@ -51,7 +51,7 @@ from pyswarm.model.backoff import (
 )
 from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
-from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.policies import STICKY_WAIT, policy_of, untolerated
 from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
@@ -497,6 +497,8 @@ def specific_reason(found: Explanation) -> str:
 
     Only the nodes that fail the fewest filters are described, because they are the easiest to fix.
     """
+    if STICKY_WAIT in found.reason:
+        return found.reason
     rejected = [rejection for group in found.rejections.values() for rejection in group]
     fewest = min((len(rejection.also) for rejection in rejected), default=0)
     closest = (

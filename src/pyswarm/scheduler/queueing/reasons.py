@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pyswarm.model.policies import STICKY_HINT, STICKY_WAIT
 from pyswarm.model.replace import replace
+from pyswarm.model.states import Availability
 from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
+from pyswarm.scheduler.matching.node import NodeInfo, is_up
 from pyswarm.scheduler.matching.shape import Shape
 from pyswarm.scheduler.matching.verdicts import (
     LABEL_LIMITS,
@@ -61,7 +64,7 @@ class Reasons:
             common = ""  # shared by the groups whose reason depends only on the shape
             for group in groups.values():
                 yield GROUP_WORK
-                if state.filters or not self._reserving.is_plain(group):
+                if state.filters or group.policy.is_sticky or not self._reserving.is_plain(group):
                     text = yield from self.text_for(group, verdicts, pending.refusals)
                 else:
                     text = common = common or finish(self.text_for(group, verdicts))
@@ -105,6 +108,8 @@ class Reasons:
         if self._agenda.is_postponed(group):
             return MESSAGE_BACKOFF
         own = state.without_own_room(group)
+        if (home := state.slot_node(group.task)) is not None:
+            return self._sticky_text(group, own.get(home.index, home))
         totals = list(verdicts.counts)
         for index, info in own.items():
             totals[verdicts.by_node[index]] -= 1
@@ -136,3 +141,20 @@ class Reasons:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
         explanation += self._reserving.budget_note(group)
         return f"no suitable node ({explanation})" if explanation else "no suitable node"
+
+    def _sticky_text(self, group: TaskGroup, home: NodeInfo) -> str:
+        """Return the reason of a slot that waits for its node. The other nodes do not matter."""
+        state, node = self._state, home.node
+        group.counts = state.counts_of(group.service_id)
+        state.note_full_labels(group)
+        if not is_up(node):
+            why = f", which is {node.state}"
+        elif not home.ready:
+            is_drained = node.spec.availability is Availability.DRAIN
+            why = f", which is {'drained' if is_drained else 'paused'}"
+        elif rejecter := state.fit.rejected_by(home, group):
+            why = ": " + rejecter.explain(1).replace("1 node", "that node")
+        else:
+            why = f": {MESSAGE_GANG}" if group.policy.is_gang else ""
+        why += self._reserving.budget_note(group)
+        return f"no suitable node ({STICKY_WAIT} {home.name}{why}; {STICKY_HINT})"

@@ -6,8 +6,9 @@ from collections import Counter
 from collections.abc import Mapping
 from operator import attrgetter
 
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.objects import Task
-from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels
+from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels, slot_node
 
 
 class ServiceSettings:
@@ -17,6 +18,7 @@ class ServiceSettings:
         self.labels: dict[str, Mapping[str, str]] = {}
         self.policies: dict[str, Policy] = {}  # only of the services that have any
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
+        self.format: int = FORMAT  # of the swarm, which decides whether volumes bind a slot
         self.global_jobs: dict[str, None] = {}
         self.lowest_priority: int = 0
         self.infers_policies: bool = True
@@ -66,6 +68,12 @@ class ServiceSettings:
     def policy(self, service_id: str) -> Policy:
         """Return the scheduling policies of a service."""
         return self.policies.get(service_id, NO_POLICY)
+
+    def slot_node(self, task: Task) -> str:
+        """Return the id of the node to which a task's slot is bound; "" if there is none."""
+        if not self.policy(task.service_id).is_sticky:
+            return ""
+        return slot_node(task, self.slot_nodes.get(task.service_id, ()), self.format)
 
     def can_evict(self, task: Task) -> bool:
         """Return whether a task can move to another node. Tasks of global services and global jobs

@@ -85,8 +85,7 @@ class Shapes:
 
     def _with_policy(self, task: Task, needs: Needs) -> Needs:
         """Add the service's tolerations, and the node to which a sticky slot must return."""
-        slot_nodes = self._settings.slot_nodes.get(task.service_id, ())
-        node_id = slot_nodes[task.slot - 1] if 0 < task.slot <= len(slot_nodes) else ""
+        node_id = self._settings.slot_node(task)
         pinned = (f"node.id=={node_id}",) if node_id in self._by_id else ()
         tolerations = self._settings.policies[task.service_id].tolerations
         if not pinned and not tolerations:

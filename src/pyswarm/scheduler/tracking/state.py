@@ -18,7 +18,7 @@ from operator import attrgetter
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Network, Node, Service, Task
-from pyswarm.model.policies import NO_POLICY, Policy, parse_policy, policy_of
+from pyswarm.model.policies import NO_POLICY, STICKY, Policy, parse_policy, policy_of
 from pyswarm.model.sickness import sickness
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import NodeState, TaskOrigin, TaskState
@@ -180,7 +180,7 @@ class ClusterState:
                 continue
             mode = ReplicatedJob() if is_job(task) else Replicated(len(slots[id]))
             policy = parse_policy(ServiceSpec(id, task.spec, labels=task.service_labels, mode=mode))
-            if policy.is_sticky:
+            if policy.is_sticky and STICKY in task.service_labels:
                 raise InvalidArgument(
                     f"service {task.service_name or id} is sticky, but the scheduler does not know "
                     "the nodes of its slots",
@@ -370,7 +370,7 @@ class ClusterState:
             self.node_index.add_names(info)
             for task in self.orphans.pop(node.id, {}).values():
                 self.count(info, task)
-            self._regroup_sticky()
+            self.regroup_sticky()
         else:
             if info.class_id != class_id:
                 self.layout += 1
@@ -382,7 +382,7 @@ class ClusterState:
         self.touch_altered(info)
         self.nodes_changed.record(info.index, len(self.by_id))
         self._note_sickness(info, sickness(node))
-        if self.filters:
+        if self.filters or self._sticky_groups():  # their reasons state the node's condition
             self.agenda.review_reasons()
 
     def _note_sickness(self, info: NodeInfo, cause: str) -> None:
@@ -414,7 +414,7 @@ class ClusterState:
         self.nodes[info.index] = None
         self._note_sickness(info, "")
         self.layout += 1
-        self._regroup_sticky()
+        self.regroup_sticky()
         kept = self.reservations.kept
         if keepers := [id for id, room in kept.items() if room.node_id == node_id]:
             for group in self.waiting.groups.values():  # these tasks must give up their room
@@ -425,11 +425,23 @@ class ClusterState:
         """Leave the next index unused, as that of a removed node. The indexes break ties."""
         self.nodes.append(None)
 
-    def _regroup_sticky(self) -> None:
+    def regroup_sticky(self) -> None:
         """Regroup the sticky services after a node was added or removed, because a sticky slot
         waits for its node only while that node is in the swarm."""
-        for service_id in self.settings.slot_nodes if self.waiting.group_by_task else ():
-            self.waiting.regroup(service_id)
+        for group in self._sticky_groups():
+            self.waiting.regroup_one(group)
+
+    def _sticky_groups(self) -> list[TaskGroup]:
+        groups = self.waiting.groups.values() if self.settings.policies else ()
+        return [group for group in groups if self.settings.slot_node(group.task)]
+
+    def slot_node(self, task: Task) -> NodeInfo | None:
+        """Return the only node that a task of a sticky slot may get; None if it may get others."""
+        return self.by_id.get(self.settings.slot_node(task))
+
+    def only_node(self, task: Task) -> str:
+        """Return the id of the only node that matters for a pending task; "" if all do."""
+        return task.node_id or (info.id if (info := self.slot_node(task)) else "")
 
     def touch_freed(self, info: NodeInfo) -> None:
         """Note that a node may rank better, or fit where it did not."""

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
 from pyswarm.model.budgets import max_unavailable, rollback_config
+from pyswarm.model.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.local_volumes import describe_move, left_volume_warnings, named_local_volumes
 from pyswarm.model.objects import Task
-from pyswarm.model.policies import policy_of
+from pyswarm.model.policies import STICKY_HINT, is_sticky_by_label, policy_of
 from pyswarm.model.specs import Replicated, ServiceSpec, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder
 
@@ -21,7 +22,7 @@ def unmet_limits(spec: ServiceSpec, swarm: Reader) -> Iterator[str]:
     policy = policy_of(spec)
     if named_local_volumes(spec.task) and (current := swarm.by_name("service", spec.name)):
         yield from _volume_warnings(spec, swarm.tasks_of_service(current.id), swarm)
-    if policy.is_sticky and _starts_first(spec.update):
+    if _is_sticky(spec, swarm) and _starts_first(spec.update):
         yield (
             f"service {spec.name}: a sticky task cannot start on another node, so a start-first "
             "drain will wait for ever; use the update order stop-first, or drain with that order"
@@ -60,11 +61,25 @@ def unmet_limits(spec: ServiceSpec, swarm: Reader) -> Iterator[str]:
 def _volume_warnings(spec: ServiceSpec, tasks: list[Task], swarm: Reader) -> Iterator[str]:
     """Yield the tasks that have left their volumes, or that the constraints of ``spec`` move."""
     yield from left_volume_warnings(tasks, swarm.node)
-    for task in () if policy_of(spec).is_sticky else tasks:
+    for task in tasks:
         node = swarm.node(task.node_id) if task.slot and task.takes_traffic else None
-        must_move = node and not meets_constraints(node, spec.task.placement.constraints)
-        if node and must_move and named_local_volumes(task.spec):
-            yield describe_move(task, "must move to meet its constraints", node.hostname or node.id)
+        if node is None or meets_constraints(node, spec.task.placement.constraints):
+            continue
+        name, volumes = node.hostname or node.id, named_local_volumes(task.spec)
+        if _is_sticky(spec, swarm) and any(
+            one in volumes for one in named_local_volumes(spec.task)
+        ):
+            yield (
+                f"{spec.name}.{task.slot} is sticky, and will wait for {name}, which does not meet "
+                f"its constraints; {STICKY_HINT}"
+            )
+        elif volumes:
+            yield describe_move(task, "must move to meet its constraints", name)
+
+
+def _is_sticky(spec: ServiceSpec, swarm: Reader) -> bool:
+    is_by_volume = policy_of(spec).is_sticky and swarm.swarm.format >= STICKY_VOLUMES_FORMAT
+    return is_by_volume or is_sticky_by_label(spec)
 
 
 def _starts_first(config: UpdateConfig | None) -> bool:

@@ -1,9 +1,13 @@
-"""A task stays with its named local volumes, and the swarm says so when it cannot."""
+"""A task stays with its named local volumes, and the swarm says so when it waits or moves."""
+
+from contextlib import asynccontextmanager
 
 import pytest
 
-from pyswarm import service_spec
+from pyswarm import Blocked, Drain, FailedPrecondition, service_spec
+from pyswarm.model.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.testing import LocalSwarm, placement
+from support.format_versions import found_swarms_in
 
 
 def nodes_of_db(*updates, **keywords):
@@ -29,13 +33,16 @@ def nodes_of_db(*updates, **keywords):
         ({"reserve_cpu": 3, "gang": True}, {}, "a"),
         ({"max_replicas_per_node": 1}, {}, "a"),
         ({"max_replicas_per_node": 1, "gang": True}, {}, "a"),
-        ({"reserve_cpu": 3}, {"reserve_cpu": 5}, "b"),
-        ({}, {"constraints": ["node.hostname==b"]}, "b"),
+        ({"reserve_cpu": 3}, {"reserve_cpu": 5}, ""),
+        ({}, {"constraints": ["node.hostname==b"]}, ""),
+        ({"sticky": False}, {}, "a"),
+        ({"sticky": False, "reserve_cpu": 3}, {"reserve_cpu": 5}, "b"),
+        ({"sticky": False}, {"constraints": ["node.hostname==b"]}, "b"),
         ({}, {"mounts": ["other:/data"]}, "b"),
         ({"mounts": ["/data"]}, {}, "b"),
     ],
 )
-def test_a_replacement_stays_with_its_volume_while_the_node_can_take_it(keywords, update, node):
+def test_a_replacement_stays_with_its_volume_or_waits_unless_it_may_move(keywords, update, node):
     assert nodes_of_db(update, update, **keywords) == 2 * node
 
 
@@ -47,10 +54,10 @@ async def test_the_plan_the_service_and_the_log_name_a_volume_that_stays_behind(
     fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
         cluster = await swarm.leader()
-        db = await cluster.services.create("db", image="db", mounts=["rows:/data"])
+        db = await cluster.services.create("db", image="db", mounts=["rows:/data"], sticky=False)
         (task,) = (await db.wait_converged(timeout=60)).tasks
         node = await cluster.nodes.get(task.node_id)
-        warning = f"volume rows stays on {node.name}; make the service sticky"
+        warning = f"volume rows stays on {node.name}"
         assert warning in str(await cluster.plan(drain=node.name))
         assert warning not in caplog.text
 
@@ -80,7 +87,145 @@ async def test_a_slot_remembers_its_volume_after_scaling_to_zero_and_between_run
         await swarm.advance(5)
         await db.scale(1)
         await swarm.advance(5)
-        if is_drained:
+        if is_drained and mode == "replicated":
+            assert "the sticky slot waits for" in str(await db.explain())
+        elif is_drained:
             assert "volume rows stays on" in caplog.text
         else:
             assert {task.node_id for task in await db.tasks()} == {home}
+
+
+def waits_for(node, why):
+    return (
+        f"no suitable node (the sticky slot waits for {node.name}{why}; to let it move without its "
+        "data, set sticky=False (the label pyswarm.scheduling.sticky=false))"
+    )
+
+
+@asynccontextmanager
+async def database(workers=2, **keywords):
+    """Yield a swarm, its leader, a running service with a volume, and its first task's node."""
+    fleet = placement.fleet([placement.node("a", role="manager"), *placement.nodes(workers)], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        keywords = {"mounts": ["rows:/data"], "constraints": ["node.role==worker"], **keywords}
+        db = await cluster.services.create("db", image="db", **keywords)
+        tasks = (await db.wait_converged(timeout=60)).tasks
+        yield swarm, cluster, db, await cluster.nodes.get(tasks[0].node_id)
+
+
+async def running_on(db):
+    return [task.node_id for task in await db.running()]
+
+
+@pytest.mark.parametrize("remedy", ["return", "sticky=False", "other volume", "remove the node"])
+async def test_a_slot_waits_for_its_lost_node_and_says_how_it_can_move(remedy):
+    async with database() as (swarm, cluster, db, home):
+        await swarm.crash(home.name)
+        await swarm.advance("5m")
+        reason = waits_for(home, ", which is down")
+        (explanation,) = await db.explain()
+        assert explanation.reason == reason
+        assert list(explanation.rejections) == ["ready"]
+        assert reason in str(await cluster.health())
+
+        if remedy == "return":
+            await swarm.restart(home.name)
+        elif remedy == "remove the node":
+            await home.remove()
+        else:
+            await db.update(
+                **{"sticky": False} if "sticky" in remedy else {"mounts": ["new:/data"]}
+            )
+        await swarm.advance("1m")
+        (node_id,) = await running_on(db)
+        assert (node_id == home.id) == (remedy == "return")
+
+
+@pytest.mark.parametrize(
+    "mount",
+    [
+        "rows:/data:ro",
+        "/data",
+        "type=volume,src=rows-{{.Task.ID}},dst=/data",
+        "type=volume,src=rows,dst=/data,volume-opt=type=nfs,volume-opt=device=:/rows",
+        "type=volume,src=rows,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs",
+    ],
+)
+async def test_a_volume_without_data_of_its_own_does_not_bind_a_slot(mount):
+    async with database(mounts=[mount]) as (swarm, _, db, home):
+        await home.drain()
+        await swarm.advance("1m")
+        assert await running_on(db) not in ([], [home.id])
+
+
+async def test_the_reason_follows_the_condition_of_the_node(caplog):
+    async with database() as (swarm, _, db, home):
+        await home.drain(wait=True)
+        assert f"db.1 has stopped: {waits_for(home, ', which is drained')}" in caplog.text
+        await home.pause()
+        assert (await db.explain())[0].reason == waits_for(home, ", which is paused")
+        await home.activate()
+        await swarm.advance("1m")
+        await db.update(constraints=[f"node.id!={home.id}"])
+        assert f"db.1 is sticky, and will wait for {home.name}" in " ".join(db.warnings)
+        await swarm.advance("1m")
+        why = ": scheduling constraints not satisfied on that node"
+        assert (await db.explain())[0].reason == waits_for(home, why)
+
+
+async def test_a_wait_is_blocked_although_a_job_will_free_another_node():
+    async with database() as (_, cluster, db, home):
+        await home.drain(wait=True)
+        await cluster.services.create("job", image="job", mode="replicated-job", replicas=2)
+        assert isinstance(await db.wait_converged(timeout=30, check=False), Blocked)
+
+
+@pytest.mark.parametrize("keywords", [{"update_order": "start-first"}, {"replicas": 2}])
+async def test_a_maintenance_that_needs_a_sticky_slot_to_move_fails_and_names_it(keywords):
+    async with database(workers=1, **keywords) as (swarm, cluster, db, home):
+        reason = waits_for(home, ", which is drained")
+        assert (await cluster.plan(Drain(home.name, graceful=True))).unfinished_drains[
+            "db"
+        ] == reason
+        with pytest.raises(FailedPrecondition) as caught:
+            await home.maintenance(timeout="10m").start()
+        assert reason in str(caught.value)
+        await swarm.advance("1m")
+        assert await running_on(db) == [home.id] * db.replicas
+
+
+async def test_a_maintenance_stops_one_sticky_replica_and_gets_it_back():
+    async with database(replicas=2) as (swarm, _, db, home):
+        before = sorted(await running_on(db))
+        async with home.maintenance(timeout="10m"):
+            await swarm.advance("1m")
+            assert len(await running_on(db)) == 1
+        await swarm.advance("1m")
+        assert sorted(await running_on(db)) == before
+
+
+def test_a_fleet_names_only_the_node_that_a_slot_waits_for():
+    db = service_spec("db", image="db", mounts=["rows:/data"], replicas=3)
+    fleet = placement.fleet(placement.nodes(40), [db])
+    placement.assert_placed(fleet, "db")
+    with pytest.raises(AssertionError, match=r"sticky slot waits for .*, which is down") as caught:
+        fleet.assert_survives()
+    assert "constraints" not in str(caught.value)
+    fleet.assert_drains()
+
+
+async def test_volumes_bind_a_slot_only_from_the_move_to_the_new_format(monkeypatch):
+    found_swarms_in(monkeypatch, STICKY_VOLUMES_FORMAT - 1)
+    async with database() as (swarm, cluster, db, first):
+        await first.drain(wait=True)
+        (task,) = (await db.wait_converged(timeout=60)).tasks
+        second = await cluster.nodes.get(task.node_id)
+        await second.drain(wait=True)
+        assert (await cluster.status()).format < STICKY_VOLUMES_FORMAT
+        assert "sticky" not in str(await db.explain())
+
+        await swarm.advance("20m")
+        await first.activate()
+        await swarm.advance("1m")
+        assert (await db.explain())[0].reason == waits_for(second, ", which is drained")
