@@ -13,20 +13,25 @@ turn is based on shows which of the two happened, and the leases of a dropped tu
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
 import attrs
 
+from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.orchestrator.address_usage import awaits_subnets
 from pyswarm._core.orchestrator.ports import PublishedPorts, published_ports
 from pyswarm._core.orchestrator.recent import RecentHolders
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journal, Subnet, VxlanIds
+from pyswarm.ipam.pool import LARGE_PREFIX
+from pyswarm.model.format_gates import LARGE_SUBNETS_FORMAT
+from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.node_addresses import sites_of
 from pyswarm.model.objects import VXLAN_OPTION, Network, Swarm
-from pyswarm.model.specs import IPAMConfig, ServiceSpec
+from pyswarm.model.specs import IPAMConfig, NetworkSpec, ServiceSpec
 
 
 class Leases:
@@ -39,6 +44,7 @@ class Leases:
         # VXLAN id -> the number of additional networks that use it.
         self._shared: dict[int, int] = {}
         self._recent: RecentHolders[int] = RecentHolders()  # by network: the last id chosen for it
+        self._loopbacks: Counter[str] = Counter()  # the first ones of large networks
         self._published = PublishedPorts()
         self._ingress: dict[str, None] = {}  # the id of the ingress network, if there is one
         self._tx: Transaction | None = None
@@ -70,8 +76,8 @@ class Leases:
         The request that creates the network calls this, so that it fails at once if nothing is
         free. Subnets in the spec are taken as given. Otherwise the network gets the lowest free
         subnet of the swarm's pools, and ``ingress`` the highest. In the default pool, it avoids the
-        nodes' own subnets. A network with a custom IPAM driver stays as it is until the driver has
-        ``granted`` its subnets.
+        nodes' own subnets, and may get a larger subnet. A network with a custom IPAM driver stays
+        as it is until the driver has ``granted`` its subnets.
 
         Raises:
             PoolExhausted: the pools have no free subnet.
@@ -85,10 +91,11 @@ class Leases:
         wanted = granted or network.spec.ipam.configs or (IPAMConfig(),)
         state = dict(network.driver_state)
         sites = sites_of(tx.nodes()) if self._pool.pools == DEFAULT_POOLS else []
+        is_large = not granted and _gets_large_subnet(tx, self._pool, network.spec)
         mark = self._journal.checkpoint()
         try:
             configs = tuple(
-                _allocate_config(self._pool, requested, network.spec.ingress, sites)
+                _allocate_config(self._pool, requested, network.spec.ingress, is_large, sites)
                 for requested in wanted
             )
             if network.spec.driver == "overlay":
@@ -96,6 +103,11 @@ class Leases:
         finally:
             self._journal.rollback(mark)
         return attrs.evolve(network, ipam=configs, driver_state=state)
+
+    def shares_loopbacks(self, network: Network) -> bool:
+        """Return whether a newly allocated, large network would have the loopback addresses of
+        another. They have room for only 11 bits of its id, so that is not rare."""
+        return any(self._loopbacks[address] for address in _large_loopbacks(network))
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
         """Refuse ports that other services publish; see :meth:`.PublishedPorts.check`."""
@@ -187,6 +199,8 @@ class Leases:
         self._journal.note(self._published.move, service_key, after, before)
 
     def _lease(self, network: Network) -> None:
+        self._loopbacks.update(loopbacks := _large_loopbacks(network))
+        self._journal.note(self._loopbacks.subtract, loopbacks)
         if network.spec.ingress:
             self._ingress[network.id] = None
             self._journal.note(self._ingress.pop, network.id)
@@ -207,6 +221,8 @@ class Leases:
             self._journal.note(self._recent.drop, network.id)
 
     def _release(self, network: Network) -> None:
+        self._loopbacks.subtract(loopbacks := _large_loopbacks(network))
+        self._journal.note(self._loopbacks.update, loopbacks)
         if network.spec.ingress:
             self._ingress.pop(network.id)
             self._journal.note(self._ingress.__setitem__, network.id, None)
@@ -240,13 +256,29 @@ class Leases:
         return ",".join(map(str, chosen))
 
 
+def _gets_large_subnet(tx: Transaction, pool: AddressPool, spec: NetworkSpec) -> bool:
+    """Return whether nobody has chosen the size of a network. Lost tasks keep their addresses for a
+    day, so a /24 cannot even replace a third of 200 tasks. A network from the Engine API, which
+    always names its IPAM driver, has Docker's size unless it belongs to a stack."""
+    is_default_pool = (pool.pools, pool.subnet_size) == (DEFAULT_POOLS, DEFAULT_SUBNET_SIZE)
+    is_default = not spec.ipam.configs and (not spec.ipam.driver or NAMESPACE in spec.labels)
+    return is_default_pool and is_default and tx.format >= LARGE_SUBNETS_FORMAT
+
+
+def _large_loopbacks(network: Network) -> list[str]:
+    subnets = (config.subnet.partition("/") for config in network.ipam)
+    return [loopback_of(network, first) for first, _, size in subnets if size == str(LARGE_PREFIX)]
+
+
 def _allocate_config(
-    pool: AddressPool, config: IPAMConfig, ingress: bool, sites: list[str]
+    pool: AddressPool, config: IPAMConfig, ingress: bool, is_large: bool, sites: list[str]
 ) -> IPAMConfig:
     if config.subnet:
         cidr = pool.allocate(config.subnet)
+    elif ingress:
+        cidr = pool.allocate_ingress()
     else:
-        cidr = pool.allocate_ingress() if ingress else pool.allocate_outside(sites)
+        cidr = (pool._allocate_large(sites) if is_large else "") or pool.allocate_outside(sites)
     subnet = Subnet(cidr, config.gateway or None, config.range or None)
     return attrs.evolve(config, subnet=cidr, gateway=subnet.gateway)
 

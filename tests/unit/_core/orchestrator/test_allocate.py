@@ -73,12 +73,12 @@ def test_fresh_subnet_allocates_gateway_service_tasks_then_nodes() -> None:
     world = ReconcilerHarness(2)
     world.network("a")
     service_id = world.create(make_spec(replicas=3, networks=on("a")))
-    assert vips(world, service_id) == {"net-a": "10.0.0.2/24"}
-    assert addresses(world, service_id) == ["10.0.0.3/24", "10.0.0.4/24", "10.0.0.5/24"]
+    assert vips(world, service_id) == {"net-a": "10.255.224.2/20"}
+    assert addresses(world, service_id) == ["10.255.224.3/20", "10.255.224.4/20", "10.255.224.5/20"]
     balancers = [a.addresses for n in world.store.nodes() for a in n.attachments[1:]]
-    assert balancers == [("10.0.0.6/24",), ("10.0.0.7/24",)]
+    assert balancers == [("10.255.224.6/20",), ("10.255.224.7/20",)]
     other = world.create(make_spec("other", replicas=1, networks=on("a")))
-    assert vips(world, other) == {"net-a": "10.0.0.8/24"}
+    assert vips(world, other) == {"net-a": "10.255.224.8/20"}
 
 
 def test_every_node_has_an_address_on_ingress() -> None:
@@ -145,7 +145,7 @@ def test_a_task_that_waits_gets_the_same_address_from_a_new_leader() -> None:
     world.run(10)
     served = world.store.task(waits.id)
     assert served is not None and served.state is TaskState.RUNNING
-    assert [one.addresses for one in served.networks] == [("10.0.0.6/24",), ("192.168.0.6/29",)]
+    assert [one.addresses for one in served.networks] == [("10.255.224.6/20",), ("192.168.0.6/29",)]
 
 
 def test_dnsrr_has_no_virtual_address_and_comes_back_with_a_new_one() -> None:

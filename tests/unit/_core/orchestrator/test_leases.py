@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from ipaddress import ip_address
 from typing import Any
 
 import pytest
@@ -177,7 +178,8 @@ def test_a_create_looks_at_no_other_network_or_service(others: int) -> None:
     leases.follow(counting)
     counting.looked = 0
     network = Network(id="new", spec=NetworkSpec(name="new"))
-    assert leases.allocate(counting, network).ipam[0].subnet == f"10.0.{others}.0/24"
+    first = ip_address("10.255.224.0") - 4096 * others
+    assert leases.allocate(counting, network).ipam[0].subnet == f"{first}/20"
     leases.check_ports(counting, publishing("new", 90).spec, "")
     assert leases.ingress(counting) == ""
     assert counting.looked == 0

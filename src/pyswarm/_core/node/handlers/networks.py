@@ -33,6 +33,7 @@ from pyswarm.model.validate import validate_name
 
 PREDEFINED = ("bridge", "host")
 INGRESS = "ingress"
+IDS_TRIED_MAX = 20
 
 
 def create_network(tx: Transaction, request: CreateNetwork, context: Context) -> Network:
@@ -66,7 +67,12 @@ def create_predefined(tx: Transaction, context: Context) -> None:
 
 def _create(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
     network = Network(id=free_id(tx, "network", context.rng), spec=spec)
-    return tx.create(context.leases.allocate(tx, network), Reason("create-network", (spec.name,)))
+    network = context.leases.allocate(tx, network)
+    for _ in range(IDS_TRIED_MAX):
+        if not context.leases.shares_loopbacks(network):
+            break
+        network = replace(network, id=free_id(tx, "network", context.rng))
+    return tx.create(network, Reason("create-network", (spec.name,)))
 
 
 def assign_subnets(tx: Transaction, request: AssignSubnets, context: Context) -> Network:
