@@ -58,8 +58,6 @@ services:
     secrets: [db.password]
     configs: [{source: postgres.sh, target: /srv/postgres.sh}]
     healthcheck: {test: "/usr/lib/postgresql/*/bin/pg_isready -h 127.0.0.1", start_period: 5m}
-    deploy:
-      labels: {pyswarm.scheduling.sticky: "true"} # wait for the node that has the volume
 
 volumes:
   rows:
