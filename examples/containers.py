@@ -24,7 +24,7 @@ async def main(engine: str | None = None, image: str = "busybox:latest") -> None
     )
     async with Cluster.init(executor=ContainerExecutor(engine)) as cluster:
         service = await cluster.services.create(spec)
-        await service.wait_converged(check=True)
+        await service.wait_converged()
         tasks = await service.running()
         for task in tasks:
             print(f"{task.name} is container {task.container_id[:12]}")

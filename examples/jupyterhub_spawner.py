@@ -22,7 +22,7 @@ from hashlib import sha256
 from jupyterhub.spawner import Spawner
 from traitlets import Dict, Instance, Unicode
 
-from pyswarm import Cluster, Converged, NotFound
+from pyswarm import Cluster, NotFound
 
 TOKEN_VARIABLES = ("JUPYTERHUB_API_TOKEN", "JPY_API_TOKEN")
 # The node chooses the port and the volume's path, so a shell has to pass them on.
@@ -65,8 +65,7 @@ class PyswarmSpawner(Spawner):
                 restart_condition="none",  # a replacement would have another address
                 **options,
             )
-            if not isinstance(outcome := await service.wait_converged(), Converged):
-                raise RuntimeError("\n".join([outcome.reason, *getattr(outcome, "last_lines", ())]))
+            outcome = await service.wait_converged()
             node = await cluster.nodes.get(outcome.tasks[0].node_id)
             await node.update(label_add={self.service_name: "volume"})
             return await cluster.address(outcome.tasks[0], 8888)

@@ -37,11 +37,11 @@ async def main() -> None:
     async with Cluster.init(executor=executor, listen_addr="127.0.0.1:0") as cluster:
         await cluster.networks.create("back")
         db = await cluster.services.create("db", image="db", networks=["back"])
-        await db.wait_converged(check=True)
+        await db.wait_converged()
         web = await cluster.services.create(
             "web", image="web", networks=["back"], mode="replicated-job"
         )
-        await web.wait_converged(check=True)
+        await web.wait_converged()
         [task] = await web.tasks()
         async for line in task.logs():
             print(line)

@@ -17,7 +17,7 @@ from pyswarm.testing import LocalSwarm
 
 async def show(cluster: Cluster, service: ServiceHandle) -> None:
     """Wait until all tasks of the service run, and print how many each node has."""
-    await service.wait_converged(timeout=60, check=True)
+    await service.wait_converged(timeout=60)
     names = {node.id: node.name for node in await cluster.nodes.list()}
     counts = Counter(names[task.node_id] for task in await service.running())
     print(f"   {service.name}:", ", ".join(f"{n} on {name}" for name, n in sorted(counts.items())))
@@ -61,7 +61,7 @@ async def main() -> None:
         db = await cluster.services.create(
             "db", command=["sleep", "3600"], constraints=["node.labels.disk==ssd"]
         )
-        if isinstance(outcome := await db.wait_converged(timeout=60), Blocked):
+        if isinstance(outcome := await db.wait_converged(timeout=60, check=False), Blocked):
             print("   db:", outcome.reason)
         await (await cluster.nodes.get("node-5")).label(disk="ssd")
         await show(cluster, db)

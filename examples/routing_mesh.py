@@ -54,7 +54,7 @@ async def main(port: int, *, keep: bool) -> None:
         service = await cluster.services.create(
             "web", image="web", replicas=3, ports=[f"{port}:80"], ready="tcp:80"
         )
-        await service.wait_converged(check=True)
+        await service.wait_converged()
         for host in NODES:
             print(f"{host}:{port}  {await asyncio.to_thread(ask, host, port)}")
         if keep:

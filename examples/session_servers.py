@@ -7,7 +7,7 @@ import asyncio
 import os
 import sys
 
-from pyswarm import Cluster, Converged, TaskContext
+from pyswarm import Cluster, TaskContext
 
 
 async def serve(task: TaskContext) -> None:
@@ -32,8 +32,6 @@ async def open_session(cluster: Cluster, user: str) -> tuple[str, int]:
         ready="tcp:7777",
     )
     outcome = await service.wait_converged(timeout=60)
-    if not isinstance(outcome, Converged):
-        raise RuntimeError(outcome.reason)
     return await cluster.address(outcome.tasks[0], 7777)
 
 

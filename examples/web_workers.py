@@ -47,7 +47,7 @@ async def main(port: int = 8000) -> None:
         workers = await cluster.services.create(
             "workers", image="worker", replicas=4, restart_delay=0.1
         )
-        await workers.wait_converged(check=True)
+        await workers.wait_converged()
         async with await asyncio.start_server(respond, "127.0.0.1", port) as server:
             print(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/42", flush=True)
             await server.serve_forever()

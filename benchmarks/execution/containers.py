@@ -22,6 +22,7 @@ import trio
 
 import harness
 from harness import Row, row
+from harness.waits import wait_running
 from pyswarm import Cluster, ContainerExecutor, service_spec
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 
@@ -60,7 +61,7 @@ async def by_pyswarm(address: EngineAddress, image: str, replicas: int) -> tuple
             stop_grace_period="0s",
         )
         service = await cluster.services.create(spec)
-        await service.wait_converged()
+        await wait_running(service, 600)
         return time.perf_counter() - began, cpu_seconds(address) - cpu
 
 

@@ -46,7 +46,7 @@ async def run_job(cluster: Cluster, replicas: int, has_results: bool, **options:
         result_limit=size if has_results else None,
         **options,
     )
-    await job.wait_converged(check=True)
+    await job.wait_converged()
     return job.name
 
 

@@ -15,6 +15,7 @@ import trio
 import harness
 from harness import Row, row
 from harness.processes import raise_open_files_limit
+from harness.waits import wait_running
 from pyswarm import Cluster
 from pyswarm._core.agent import TaskContext, task_context
 from pyswarm._core.agent.executor import TaskFile
@@ -95,7 +96,7 @@ async def replicas() -> list[Row]:
         spec = ServiceSpec("many", TaskSpec(container), Replicated(REPLICAS))
         begun = time.perf_counter()
         service = await cluster.services.create(spec)
-        await service.wait_converged(timeout=60)
+        await wait_running(service, 60)
         took = time.perf_counter() - begun
     work = f"{REPLICAS} replicas on a node, bare"
     return [row("a service created until it runs", took, "s", work)]

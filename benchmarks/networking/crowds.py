@@ -67,7 +67,7 @@ async def serve(port: int) -> None:
     async with Cluster.init(listen_addr=f"{HERE}:0", executor=executor) as cluster:
         ports = [f"{port}:80", f"{port}:80/udp"]
         service = await cluster.services.create("task", image="task", ports=ports, ready="tcp:80")
-        await service.wait_converged(check=True)
+        await service.wait_converged()
         answer([cluster.addr, await cluster.join_token("worker")])
         await trio.sleep_forever()
 

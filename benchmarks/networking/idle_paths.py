@@ -54,7 +54,7 @@ def run_swarm(nodes: int, seconds: float) -> list[list[float]]:
         cluster.networks.create("back")
         cluster.services.create(
             "web", command=["sleep", "1d"], mode="global", networks=["back"], ports=["8080:80"]
-        ).wait_converged(timeout=600, check=True)
+        ).wait_converged(timeout=600)
         time.sleep(15 + 3 * nodes)  # until the probes, four in 10 s, have opened all tunnels
         return [empty, percent_of_a_core(pids, seconds)]
 

@@ -37,14 +37,14 @@ def measure(connections: int = 20_000, rounds: int = 3) -> list[Row]:
         web = cluster.services.create(
             "web", command=[*python, SERVER], networks=["back"], ready="tcp:8000"
         )
-        web.wait_converged(check=True)
+        web.wait_converged()
 
         def replace_after(count: int) -> float:
             done = cluster.run([*python, CLIENT, str(count)], networks=["back"])
             assert done.exit_code == 0, done
             began = time.process_time()
             web.update(force=True)
-            web.wait_converged(check=True)
+            web.wait_converged()
             time.sleep(1)  # the node changes its virtual IPs in the background
             return time.process_time() - began
 

@@ -31,7 +31,8 @@ import trio
 import harness
 from harness import Row, row
 from harness.processes import Child, answer, free_ports, memory_bytes
-from pyswarm import CallableExecutor, Cluster, Converged, TaskContext
+from harness.waits import wait_running
+from pyswarm import CallableExecutor, Cluster, TaskContext
 from pyswarm._core.store import records
 
 MANAGER, WORKER = "127.0.4.1", "127.0.4.2"
@@ -48,8 +49,7 @@ async def finish(task: TaskContext) -> None:
 
 
 async def converge(service: Any) -> None:
-    outcome = await service.wait_converged(timeout=TIMEOUT_S)
-    assert isinstance(outcome, Converged), outcome
+    await wait_running(service, TIMEOUT_S)
 
 
 async def cycle(cluster: Cluster, name: str, port: int, size: int) -> None:

@@ -14,6 +14,7 @@ import trio
 
 import harness
 from harness import Row, row
+from harness.waits import wait_running
 from pyswarm import LocalSwarm
 from pyswarm._core.agent import TaskContext
 from pyswarm.model import TaskState
@@ -38,7 +39,7 @@ async def one_round(swarm: LocalSwarm, name: str, replicas: int) -> dict[str, fl
     assert len(tasks) == replicas and len(versions) == 1, "more than one commit"
     assert all(task.state >= TaskState.ASSIGNED for task in tasks)
     collections = sum(generation["collections"] for generation in gc.get_stats()[2:]) - collections
-    await service.wait_converged(timeout=120.0)
+    await wait_running(service, 120)
     running_s = time.perf_counter() - start
     await service.remove()
     while True:

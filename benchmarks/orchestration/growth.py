@@ -29,7 +29,8 @@ import harness
 from harness import Row, row
 from harness.pauses import Steps
 from harness.processes import in_new_process, memory_bytes, raise_open_files_limit
-from pyswarm import CallableExecutor, Cluster, Converged, ProcessExecutor, TaskContext
+from harness.waits import wait_running
+from pyswarm import CallableExecutor, Cluster, ProcessExecutor, TaskContext
 
 MANAGER, WORKER = "127.0.3.1", "127.0.3.2"
 FIRST_PORT = 12_000
@@ -60,8 +61,7 @@ async def finish(task: TaskContext) -> None:
 
 async def run_service(cluster: Cluster, name: str, **options: Any) -> Any:
     service = await cluster.services.create(name, **{"image": "idle", **options})
-    outcome = await service.wait_converged(timeout=TIMEOUT_S)
-    assert isinstance(outcome, Converged), outcome
+    await wait_running(service, TIMEOUT_S)
     return service
 
 
@@ -91,7 +91,7 @@ async def replicas(cluster: Cluster, size: int) -> Operation:
 
     async def scale(number: int) -> None:
         await web.scale(number + 1)
-        await web.wait_converged(timeout=TIMEOUT_S)
+        await wait_running(web, TIMEOUT_S)
 
     return scale
 

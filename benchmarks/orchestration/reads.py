@@ -136,7 +136,7 @@ async def fill(cluster: Cluster, tasks: int) -> None:
 
 async def reads_of(cluster: Cluster) -> dict[str, Operation]:
     return {
-        "a stack's wait": (await cluster.stacks.get("shop")).wait_converged,
+        "a stack's wait": partial((await cluster.stacks.get("shop")).wait_converged, check=False),
         "plan": partial(cluster.plan, scale={"web-1": REPLICAS + 1}),
         "stacks.diff": partial(cluster.stacks.diff, "shop", blocked_stack(2)),
         "explain": partial(cluster.explain, "web-1"),

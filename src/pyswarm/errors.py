@@ -221,12 +221,12 @@ class ContractViolation(FailedPrecondition, AssertionError):
 
 
 class NotConverged(FailedPrecondition):
-    """``wait_converged(check=True)`` has found that a service or a stack cannot converge."""
+    """``wait_converged`` has found that a service or a stack cannot converge."""
 
     reason: str
     """Why it cannot converge."""
     outcome: pyswarm.Failed | pyswarm.Blocked | pyswarm.StackOutcome
-    """What the call would have returned without ``check``."""
+    """What the call would have returned with ``check=False``."""
 
 
 class LeaseLost(FailedPrecondition):

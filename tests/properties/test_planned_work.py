@@ -247,7 +247,9 @@ async def test_overlapping_planned_work_keeps_every_budget_and_finishes(seed):
             assert (str(node.availability), set(node.labels)) == ("active", {"zone", "disk"})
         await seen.rest()
         for name, image in images.items():
-            outcome = await (await cluster.services.get(name)).wait_converged(timeout=30)
+            outcome = await (await cluster.services.get(name)).wait_converged(
+                timeout=30, check=False
+            )
             running = {t.container.image for t in seen.alive.values() if t.service_name == name}
             is_done = running == {image} and not seen.missing()[name]
             assert is_done or outcome.reason, f"{name} neither finishes nor says why"

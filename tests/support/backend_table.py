@@ -64,7 +64,7 @@ class Trial:
     async def output(self, script: str, **options: Any) -> str:
         """Run a job. Return its sorted output, or else how it failed."""
         job = await self.create(script, **{"mode": "replicated-job", **ONCE, **options})
-        outcome = await job.wait_converged(timeout=PATIENCE_S)
+        outcome = await job.wait_converged(timeout=PATIENCE_S, check=False)
         if not isinstance(outcome, Converged):
             codes = {task.exit_code for task in outcome.tasks if task.state is TaskState.FAILED}
             return f"exit {codes.pop()}" if any(codes) else outcome.reason
@@ -73,7 +73,9 @@ class Trial:
     async def failure(self, service: ServiceHandle) -> Failed:
         """Wait for ``Failed``. A task that is about to fail may be seen running."""
         while True:
-            if isinstance(outcome := await service.wait_converged(timeout=PATIENCE_S), Failed):
+            if isinstance(
+                outcome := await service.wait_converged(timeout=PATIENCE_S, check=False), Failed
+            ):
                 return outcome
             await trio.sleep(0.05)
 
@@ -148,7 +150,7 @@ def waits_for_health(**timing: float) -> Callable[[Trial], Awaitable[str]]:
             return f"too early: {await service.wait_converged(timeout=1)}"
         except DeadlineExceeded:
             await trial.output(f"touch {flag}", mounts=mounts)
-        return type(await service.wait_converged(timeout=PATIENCE_S)).__name__
+        return type(await service.wait_converged(timeout=PATIENCE_S, check=False)).__name__
 
     return observe
 
@@ -216,7 +218,7 @@ async def deploys_a_program_that_exits(trial: Trial) -> str:
     file = trial.directory / "exits.yml"
     file.write_text(json.dumps({"services": {"web": service}}))
     stack = await trial.cluster.stacks.deploy("exits", file, resolve_image="never")
-    (outcome,) = (await stack.wait_converged(timeout=PATIENCE_S)).outcomes
+    (outcome,) = (await stack.wait_converged(timeout=PATIENCE_S, check=False)).outcomes
     return type(outcome).__name__
 
 

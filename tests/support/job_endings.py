@@ -105,7 +105,7 @@ async def _ended(cluster, function, **options):
     job = await cluster.services.create(
         "job", function=function, mode="replicated-job", restart_delay=0.01, **options
     )
-    outcome = await job.wait_converged(timeout=120)
+    outcome = await job.wait_converged(timeout=120, check=False)
     results = await job.results() if "result_limit" in options else None
     tasks = sorted(await job.tasks(), key=lambda task: task.value.created_at)
     await job.remove(wait=True, timeout=120)

@@ -31,7 +31,7 @@ async def check_result_files(cluster: Cluster, cases=CASES, **options) -> None:
         retry_exit_codes=[],
         **options,
     )
-    assert not isinstance(await job.wait_converged(timeout=120), Converged)
+    assert not isinstance(await job.wait_converged(timeout=120, check=False), Converged)
     results, errors = await job.results(), {task.slot: task.err for task in await job.tasks()}
     for index, (script, expected) in enumerate(cases.items()):
         if isinstance(expected, bytes):

@@ -38,7 +38,8 @@ async def correct(cluster: Cluster) -> None:
         healthcheck={"test": "true", "retries": 3},
     )
     assert_type(web.spec, ServiceSpec)
-    assert_type(await web.scale(3).wait_converged(), Converged | Failed | Blocked)
+    assert_type(await web.scale(3).wait_converged(), Converged)
+    assert_type(await web.wait_converged(check=False), Converged | Failed | Blocked)
     await web.update(image="v2", update_parallelism=2, env_add={"A": "b"}, secret_rm=[key])
     assert_type(await cluster.services.list(mode="global", label=["a", "b"]), list[ServiceHandle])
     (task,) = await web.tasks(desired_state="running", slot=1)

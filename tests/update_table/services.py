@@ -72,7 +72,7 @@ async def run(world, state, actions):
     if needs_way_out and "last_good" in inspect.signature(web.rollback).parameters:
         await web.scale(REPLICAS)
         await web.rollback(last_good=True)
-        await web.wait_converged(timeout=60, monitored=True)
+        await web.wait_converged(timeout=60, monitored=True, check=False)
         world.require([*world.working.values()] == [REPLICAS], "last_good is no way out")
     return outcome
 

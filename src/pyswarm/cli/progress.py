@@ -324,9 +324,9 @@ class Deadline:
     def wait_converged(self, service: ServiceHandle) -> Outcome:
         """Wait until the service has converged and kept running, or cannot."""
         if self._timeout is None:
-            return service.wait_converged(monitored=True)
+            return service.wait_converged(monitored=True, check=False)
         try:
-            return service.wait_converged(timeout=self.remaining(), monitored=True)
+            return service.wait_converged(timeout=self.remaining(), monitored=True, check=False)
         except DeadlineExceeded as error:
             raise DeadlineExceeded(
                 f"{service.name} did not converge within {self._timeout:g} s",

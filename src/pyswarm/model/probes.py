@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.specs import Healthcheck, ServiceSpec
+from pyswarm.model.specs import Healthcheck, ServiceSpec, TaskSpec
 
 FORMS = ("TCP", "HTTP")
 
@@ -20,6 +20,12 @@ _PATH = re.compile(r"/[!-~]*")
 def is_probe(check: Healthcheck | None) -> bool:
     """Return whether a health check is a TCP or HTTP probe."""
     return check is not None and bool(check.test) and check.test[0] in FORMS
+
+
+def has_health_check(task: TaskSpec) -> bool:
+    """Return whether the spec has a probe or a check's command. An image may have its own."""
+    check = task.container.healthcheck if task.container is not None else None
+    return check is not None and bool(check.test) and check.test[0] in (*FORMS, "CMD", "CMD-SHELL")
 
 
 def has_probe(spec: object) -> bool:

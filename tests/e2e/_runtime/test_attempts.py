@@ -54,7 +54,7 @@ async def test_failed_starts_leave_a_program_all_its_attempts(limit):
     options = {"mode": "replicated-job", "restart_max_attempts": limit, "restart_delay": 1}
     async with LocalSwarm(1, 0, executor=executor, virtual_time=True) as swarm:
         job = await swarm["node-1"].services.create("job", image="work", **options)
-        assert isinstance(await job.wait_converged(timeout=60), Failed)
+        assert isinstance(await job.wait_converged(timeout=60, check=False), Failed)
     assert counts["runs"] == limit + 1
 
 

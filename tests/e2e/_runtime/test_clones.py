@@ -49,7 +49,7 @@ async def test_a_copy_gets_tasks_only_if_the_original_has_stopped(
             web = await manager.services.create(
                 "web", image="app", constraints=["node.role==worker"]
             )
-            await web.wait_converged(timeout=60)
+            await web.wait_converged(timeout=60, check=False)
             if original_runs:
                 nursery.start_soon(run, *COPY)
                 with trio.fail_after(60):

@@ -119,7 +119,7 @@ async def test_a_job_that_starts_nowhere_fails_for_good_after_it_has_tried_each_
     nodes = Nodes(3, all_but(3, None), reason)
     async with nodes.swarm() as swarm:
         job = await swarm[BAD].services.create("job", **JOB, **policy)
-        assert isinstance(await job.wait_converged(timeout="7m"), Failed)
+        assert isinstance(await job.wait_converged(timeout="7m", check=False), Failed)
         await swarm.join("node-4")
         await swarm.advance("1m")
         assert isinstance(await job.outcome(), Failed)
@@ -130,7 +130,7 @@ async def test_a_start_that_may_have_had_an_effect_is_not_repeated_without_resta
     nodes = Nodes(2, all_but(2, None), OWN_FAULT, "start")
     async with nodes.swarm() as swarm:
         job = await swarm[BAD].services.create("job", restart_condition="none", **JOB)
-        assert isinstance(await job.wait_converged(timeout=60), Failed)
+        assert isinstance(await job.wait_converged(timeout=60, check=False), Failed)
     assert nodes.failures.total() == 1
 
 
@@ -214,7 +214,7 @@ async def test_a_queue_waits_for_busy_nodes_and_tries_a_bad_node_ever_more_rarel
         assert not waiting.node and f"it avoids {BAD}, where it could not start" in waiting.note
         assert await job.outcome() is None
         await cluster.services.create("other", image="other", reserve_cpu=2)
-        await (other := await cluster.services.get("other")).wait_converged(check=True, timeout=1)
+        await (other := await cluster.services.get("other")).wait_converged(timeout=2)
         await other.remove()
         await swarm.advance("26m")
         assert nodes.failures[BAD] == failures + 3
@@ -263,5 +263,5 @@ async def test_a_job_outlasts_a_drivers_outage_but_not_its_refusal(error, outcom
         with pytest.raises(FailedPrecondition, match="driver vault"):
             await swarm[BAD].run(["x"], image="work", secrets=["licence"], timeout=5)
         is_failing = False
-        assert isinstance(await job.wait_converged(timeout=20), outcome)
+        assert isinstance(await job.wait_converged(timeout=20, check=False), outcome)
         assert any(task.state is TaskState.REJECTED for task in await job.tasks())

@@ -70,7 +70,7 @@ async def reports(cluster):
 
 
 async def on_sick_node(cluster, service):
-    await service.wait_converged(timeout=60)
+    await service.wait_converged(timeout=60, check=False)
     return sum(task.node_id == cluster.node_id for task in await service.running())
 
 

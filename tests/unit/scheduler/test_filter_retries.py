@@ -319,7 +319,7 @@ async def test_a_wait_gives_up_if_no_task_that_ends_would_satisfy_the_filter():
     async with LocalSwarm(1, 0, virtual_time=True, **options) as swarm:
         create = partial((await swarm.leader()).services.create, image="work")
         await create("job", mode="replicated-job")
-        outcome = await (await create("api")).wait_converged(timeout=10)
+        outcome = await (await create("api")).wait_converged(timeout=10, check=False)
         assert isinstance(outcome, Blocked) and "after_database" in outcome.reason
 
 

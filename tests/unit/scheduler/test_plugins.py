@@ -182,7 +182,7 @@ async def test_reschedule_asks_a_filter_on_outside_data_again():
     executor = CallableExecutor({"idle": idle}, own_thread=False)
     async with Cluster.init(executor=executor, filters=[lambda node, group: is_open]) as cluster:
         web = await cluster.services.create("web", image="idle")
-        assert isinstance(await web.wait_converged(timeout=30), Blocked)
+        assert isinstance(await web.wait_converged(timeout=30, check=False), Blocked)
         is_open = True
         await cluster.reschedule()
         assert isinstance(await web.wait_converged(timeout=30), Converged)

@@ -146,7 +146,7 @@ async def test_a_gang_stops_when_it_loses_a_node_and_returns_with_it():
         worker = await cluster.nodes.get("node-2")
         await worker.update(availability="drain")
         await runs(gang, 0)
-        assert isinstance(await gang.wait_converged(timeout=WAIT_S), Blocked)
+        assert isinstance(await gang.wait_converged(timeout=WAIT_S, check=False), Blocked)
         await worker.update(availability="active")
         await runs(gang, 2)
 
@@ -162,6 +162,6 @@ async def test_a_sticky_slot_waits_for_its_node():
         worker = await cluster.nodes.get(task.node_id)
         await worker.update(availability="drain")
         await runs(db, 0)
-        assert isinstance(await db.wait_converged(timeout=WAIT_S), Blocked)
+        assert isinstance(await db.wait_converged(timeout=WAIT_S, check=False), Blocked)
         await db.update(sticky=False)
         await runs(db, 1)

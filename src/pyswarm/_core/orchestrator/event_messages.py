@@ -16,6 +16,7 @@ from pyswarm._core.orchestrator.reasons import CODES, plain_sentence, sentence
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.backoff import exited_early, retry_note
 from pyswarm.model.objects import UNHEALTHY_REASON
+from pyswarm.model.probes import has_health_check
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.step_notes import split_note
 from pyswarm.model.strings import quantity
@@ -86,19 +87,12 @@ def describe_problem(task: Task) -> str:
     waiting."""
     note = split_note(task.message)[1]
     if task.state is TaskState.STARTING and not task.err:
-        return note or ("waits for its health check" if _has_health_check(task) else "")
+        return note or ("waits for its health check" if has_health_check(task.spec) else "")
     if note and task.err.endswith(UNHEALTHY_REASON):
         return note
     if exited_early(task):
         return "the program ended with exit code 0, but a service must keep running"
     return describe_error(task.err)
-
-
-def _has_health_check(task: Task) -> bool:
-    """Return whether the service gives the task a health check; its image may have one too."""
-    container = task.spec.container
-    check = container.healthcheck if container is not None else None
-    return check is not None and check.test[:1] not in ((), ("NONE",))
 
 
 def short_task_name(task: Task, nodes: Mapping[str, str]) -> str:

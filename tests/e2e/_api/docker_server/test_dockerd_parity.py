@@ -74,7 +74,8 @@ def failure(service: Any) -> Failed:
     """Wait for ``Failed``. A task that is about to fail may be seen running."""
     return until(
         lambda: (
-            isinstance(outcome := service.wait_converged(timeout=PATIENCE_S), Failed) and outcome
+            isinstance(outcome := service.wait_converged(timeout=PATIENCE_S, check=False), Failed)
+            and outcome
         )
     )
 
@@ -118,13 +119,13 @@ def test_a_drain_that_uses_up_the_restart_attempts_ends_a_wait(swarm: Cluster) -
         node.drain(wait=True, timeout=PATIENCE_S)
         node.activate()
         until(lambda: not any(task.state is TaskState.PENDING for task in web.tasks()))
-    assert isinstance(web.wait_converged(timeout=PATIENCE_S), Failed)
+    assert isinstance(web.wait_converged(timeout=PATIENCE_S, check=False), Failed)
 
 
 def test_a_full_network_blocks_a_service(swarm: Cluster) -> None:
     swarm.networks.create("tiny", subnet="10.99.0.0/29")
     web = swarm.services.create("web", **SLEEP, networks=["tiny"], replicas=7)
-    outcome = web.wait_converged(timeout=PATIENCE_S)
+    outcome = web.wait_converged(timeout=PATIENCE_S, check=False)
     assert isinstance(outcome, Blocked) and "no address" in outcome.reason
 
 

@@ -172,7 +172,7 @@ async def test_explain_reports_why_a_task_is_not_running(dockerd: EngineProcess,
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         constraints = ["node.labels.disk==ssd"]
         web = await swarm.services.create(name, **SLEEP, constraints=constraints, replicas=2)
-        outcome = await web.wait_converged(timeout=PATIENCE_S)
+        outcome = await web.wait_converged(timeout=PATIENCE_S, check=False)
         assert isinstance(outcome, Blocked)
         assert outcome.reason == "no suitable node (scheduling constraints not satisfied on 1 node)"
         [first, _] = explained = await swarm.explain(name)

@@ -334,7 +334,7 @@ async def test_missing_image_is_reported_as_a_failed_outcome() -> None:
     """The task is rejected with the reason; the service says what it waits for."""
     async with one_node() as cluster:
         service = await cluster.services.create("web", image="nowhere", restart_condition="none")
-        outcome = await service.wait_converged(timeout=WAIT_S)
+        outcome = await service.wait_converged(timeout=WAIT_S, check=False)
         assert type(outcome).__name__ == "Failed"
         assert "nowhere" in outcome.reason
         [task] = await service.tasks()

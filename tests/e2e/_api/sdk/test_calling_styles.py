@@ -40,7 +40,7 @@ def test_a_job_is_suspended_and_cancelled(caller: Caller) -> None:
         assert "max_concurrent is 0" in (await done(job.outcome())).reason
         await done(job.cancel())
         assert job.job_status.is_cancelled and job.job_status.iteration == 0
-        assert (await done(job.wait_converged(timeout=0))).is_cancelled
+        assert (await done(job.wait_converged(timeout=0, check=False))).is_cancelled
 
     caller.run(behaviour)
 

@@ -115,13 +115,13 @@ async def test_an_update_that_fails_is_paused_or_rolled_back() -> None:
         )
         await converged(web)
         await web.update(image="failer")
-        outcome = await web.wait_converged(timeout=WAIT_S, monitored=True)
+        outcome = await web.wait_converged(timeout=WAIT_S, monitored=True, check=False)
         assert isinstance(outcome, Failed)
         assert "update paused" in outcome.reason
         await web.update(image="sleeper", update_failure_action="rollback")
         await converged(web)
         await web.update(image="failer")
-        outcome = await web.wait_converged(timeout=WAIT_S, monitored=True)
+        outcome = await web.wait_converged(timeout=WAIT_S, monitored=True, check=False)
         assert isinstance(outcome, Failed)
         assert "the update was undone: rollback" in outcome.reason
         assert web.value.spec.task.container.image == "sleeper"
@@ -133,7 +133,7 @@ async def test_blocked_service_reports_why_and_runs_once_a_node_fits() -> None:
         db = await cluster.services.create(
             "db", image="sleeper", constraints=["node.labels.disk==ssd"]
         )
-        outcome = await db.wait_converged(timeout=WAIT_S)
+        outcome = await db.wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked)
         sentence = "no suitable node (scheduling constraints not satisfied on 1 node)"
         assert outcome.reason == sentence
@@ -192,7 +192,7 @@ async def test_jobs_converge_when_they_are_done() -> None:
         lost = await cluster.services.create(
             "lost", image="failer", mode="replicated-job", restart_condition="none"
         )
-        assert isinstance(await lost.wait_converged(timeout=WAIT_S), Failed)
+        assert isinstance(await lost.wait_converged(timeout=WAIT_S, check=False), Failed)
 
 
 async def test_logs_are_read_to_the_end_or_followed() -> None:

@@ -20,7 +20,7 @@ def local_swarm(managers: int = 1, workers: int = 1) -> LocalSwarm:
 async def started(cluster, replicas: int = 4, **options):
     """Return a new service, and its tasks in the order of their slots."""
     web = await cluster.services.create("web", image="sleeper", replicas=replicas, **options)
-    await web.wait_converged()
+    await web.wait_converged(check=False)
     return web, await running(web)
 
 

@@ -162,7 +162,9 @@ def test_importable_parts_run_in_the_child_and_report_to_the_application(caplog,
             async with web.logs(follow=True) as lines:
                 assert (await anext(lines)).text == f"pid {child.pid}"
             excluded = await cluster.services.create("excluded", image="task")
-            assert isinstance(await excluded.wait_converged(timeout=WAIT_S), pyswarm.Blocked)
+            assert isinstance(
+                await excluded.wait_converged(timeout=WAIT_S, check=False), pyswarm.Blocked
+            )
             registry = CollectorRegistry()
             registry.register(cluster.collector())
             assert registry.get_sample_value("swarm_manager_services_total") == 2

@@ -156,7 +156,7 @@ async def test_a_wait_for_a_service_is_not_woken_by_other_services(waits):
         await cluster.services.create("other", image="idle", replicas=3)
         await swarm.advance("1s")
         assert not any(waits)
-        await job.cancel()  # the nursery ends with the wait
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_wait_misses_no_commit_that_arrives_while_its_query_pauses():

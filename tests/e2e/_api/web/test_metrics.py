@@ -151,7 +151,7 @@ async def test_metrics_count_the_offered_and_the_reserved_devices() -> None:
         labels = {"node_id": node.id, "node": node.hostname, "kind": "gpu"}
         for name, gpus in (("whole", 1), ("share", 0.25), ("pending", 4)):
             service = await cluster.services.create(name, image="model", generic={"gpu": gpus})
-            await service.update(force=True).wait_converged(timeout=60)
+            await service.update(force=True).wait_converged(timeout=60, check=False)
         assert registry.get_sample_value("pyswarm_devices_offered", labels) == 3
         assert registry.get_sample_value("pyswarm_devices_reserved", labels) == 1.25
 

@@ -222,7 +222,7 @@ def cluster(host: Path):
 def output_of(cluster, spec) -> str:
     job = cluster.services.create(spec)
     try:
-        print(job.wait_converged(timeout=WAIT_S))  # pytest shows it if the test fails
+        print(job.wait_converged(timeout=WAIT_S, check=False))  # pytest shows it if the test fails
         return " ".join(line.text.strip() for line in job.logs(stderr=False))
     finally:
         job.remove()

@@ -199,5 +199,5 @@ def test_a_second_stop_signal_does_not_interrupt_a_functions_cleanup(tmp_path, n
     options = {"workdir": str(tmp_path), "mode": "replicated-job", "restart_condition": "none"}
     with Cluster.init() as cluster:
         job = cluster.services.create("job", function=f"cleans_up:{name}", **options)
-        job.wait_converged(timeout=120)
+        job.wait_converged(timeout=120, check=False)
         assert [line.text for line in job.logs()] == ["saved"]

@@ -40,7 +40,7 @@ async def test_a_function_returns_its_result_unless_that_cannot_be_encoded(tmp_p
         ]
         await count.wait_converged(timeout=WAIT_S, check=True)
         assert await count.results() == {0: 9}
-        reason = (await unencodable.wait_converged(timeout=WAIT_S)).reason
+        reason = (await unencodable.wait_converged(timeout=WAIT_S, check=False)).reason
         assert "a result of type list cannot be encoded" in reason
 
 

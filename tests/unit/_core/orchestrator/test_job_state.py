@@ -94,7 +94,7 @@ async def test_everything_agrees_on_the_state_of_a_job(state, options, action):
             with pytest.raises(DeadlineExceeded):
                 await job.wait_converged(timeout=0)
         else:
-            assert await job.wait_converged(timeout=0) == outcome
+            assert await job.wait_converged(timeout=0, check=False) == outcome
             assert getattr(outcome, "is_cancelled", False) == (state is JobState.CANCELLED)
         dependent = Service("dependent", job.spec, after=((job.id, COMPLETED),))
         assert (awaited_services(store, dependent) == []) == releases

@@ -16,6 +16,7 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
+from pyswarm._api.sdk.workloads.convergence import proving_time_left
 from pyswarm._base.exports import exported_by
 from pyswarm._base.steps import Steps, compute
 from pyswarm.model import Service, TaskState, UpdateState
@@ -118,7 +119,7 @@ class UpdateSource:
         size = len(view.tasks_of_service(self._id))
         status = service.update_status
         seconds_left = yield from compute(size, _verify_seconds_left, service, view, now)
-        if outcome is not None and (remaining := core.convergence.monitor_time_left(outcome, now)):
+        if outcome is not None and (remaining := proving_time_left(outcome, now, monitored=True)):
             outcome, seconds_left = None, ceil(remaining)  # new tasks that no update has monitored
         return UpdateStep(
             done=progress.done,

@@ -67,7 +67,7 @@ from pyswarm.model import (
     TaskState,
     UpdateOrder,
 )
-from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.backoff import ended_by_itself, exited_early
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.step_notes import split_note
@@ -428,12 +428,30 @@ def repeated_failure(
         if any(is_live(task) and is_searching(task) and not task.running_at for task in tasks):
             continue  # another node may start it
         current = [task for task in tasks if task.spec_version == service.spec_version]
-        failed = [task for task in current if task.state in states and ended_by_itself(task)]
+        failed = [
+            task
+            for task in filter(ended_by_itself, current)
+            if task.state in states or (not only_rejected and _exited_at_once(task))
+        ]
         if len(failed) >= FAILURES_MAX:
             last = max(failed, key=lambda task: task.status_at)
-            reason = f"{_with_indexes(last.err, [last])} (failed {len(failed)} times in a row)"
-            return Failed(service, reason, (last,))
+            cause = _with_indexes(last.err or "its program exits at once with code 0", [last])
+            return Failed(service, f"{cause} (failed {len(failed)} times in a row)", (last,))
     return None
+
+
+def _exited_at_once(task: Task) -> bool:
+    """Return whether a task has succeeded too soon for a wait to count it as running."""
+    return exited_early(task) and (
+        not task.running_at or task.status_at < task.running_at + MONITOR_S
+    )
+
+
+def keeps_failures(view: Reader) -> bool:
+    """Return whether the history of a slot is long enough for :func:`repeated_failure`."""
+    return not (
+        view.has_swarm and 0 <= view.swarm.spec.task_history_retention_limit <= FAILURES_MAX
+    )
 
 
 def recent_crash(view: Reader, service: Service) -> Steps[Failed | None]:
@@ -442,7 +460,8 @@ def recent_crash(view: Reader, service: Service) -> Steps[Failed | None]:
     slots = yield from compute(_size(view, service), _retrying_slots, view, service)
     tasks = [task for slot in slots for task in slot if task.spec_version == service.spec_version]
     for task in tasks:
-        if task.crash_counts_until and is_live(task) and task.state < TaskState.RUNNING:
+        is_retry = task.crash_counts_until and not is_searching(task)  # another node may start it
+        if is_retry and is_live(task) and task.state < TaskState.RUNNING:
             ended = [t for t in tasks if slot_key(t) == slot_key(task) and ended_by_itself(t)][-1:]
             cause = "".join(f": {_error_message(t) or 'exit code 0'}" for t in ended)
             return Failed(service, f"its tasks keep ending{cause}", tuple(ended))

@@ -102,7 +102,7 @@ async def test_health_does_not_read_again_what_has_not_changed(monkeypatch):
             await trio.sleep(1)
         assert read == ["c"]
         blocked = await cluster.services.create("d", image="sleeper", constraints=["node.id==x"])
-        await blocked.wait_converged()
+        await blocked.wait_converged(check=False)
         for _ in range(3):
             assert not (await cluster.health()).is_healthy
             await trio.sleep(1)

@@ -12,7 +12,7 @@ from support.swarms import IMAGES, WAIT_S
 async def survivors(web, **change) -> int:
     old = {task.id for task in (await web.wait_converged(timeout=WAIT_S)).tasks}
     await web.update(**change)
-    assert isinstance(await web.wait_converged(timeout=WAIT_S), Failed)
+    assert isinstance(await web.wait_converged(timeout=WAIT_S, check=False), Failed)
     return len(old & {task.id for task in await web.running()})
 
 

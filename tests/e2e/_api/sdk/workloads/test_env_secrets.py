@@ -195,7 +195,7 @@ async def test_an_impossible_value_rejects_the_task_without_being_shown(swarm, s
         web = await swarm["node-1"].services.create(
             "web", image="app", env_secrets={"A": "token"}, restart_condition="none"
         )
-        assert isinstance(outcome := await web.wait_converged(), Failed)
+        assert isinstance(outcome := await web.wait_converged(check=False), Failed)
         assert "secret token cannot be the variable A" in outcome.reason
         assert "tulip" not in outcome.reason
 

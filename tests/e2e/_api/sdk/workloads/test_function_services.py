@@ -50,7 +50,7 @@ def test_a_missing_module_is_named_in_the_log(cluster) -> None:
     service = cluster.services.create(
         "absent", function="absent:serve", mode="replicated-job", restart_condition="none"
     )
-    assert isinstance(service.wait_converged(timeout=WAIT_S), Failed)
+    assert isinstance(service.wait_converged(timeout=WAIT_S, check=False), Failed)
     assert "No module named 'absent'" in list(service.logs())[-1].text
 
 

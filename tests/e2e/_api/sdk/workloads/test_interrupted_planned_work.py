@@ -152,6 +152,6 @@ async def test_an_update_says_that_it_waits_for_a_slot_that_a_maintenance_has_em
         web = await world.create(replicas=2, max_replicas_per_node=1)
         async with world.nodes["a1"].maintenance():
             await web.update(env_add="MODE=fast")
-            outcome = await web.wait_converged(timeout=20)
+            outcome = await web.wait_converged(timeout=20, check=False)
             assert "the update waits for the update parallelism" in outcome.reason
         await converged(web)

@@ -58,7 +58,7 @@ async def test_a_global_job_is_blocked_until_a_node_is_eligible():
         job = await swarm["node-1"].services.create(
             "job", image="long", mode="global-job", constraints=["node.labels.role==db"]
         )
-        outcome = await job.wait_converged()
+        outcome = await job.wait_converged(check=False)
         assert isinstance(outcome, Blocked) and "node.labels.role==db" in outcome.reason
         await (await swarm["node-1"].nodes.get("node-1")).label(role="db")
         assert isinstance(await job.wait_converged(), Converged)

@@ -104,7 +104,7 @@ async def test_a_lost_job_succeeds_when_its_node_reports_the_completion():
         job = await jobs.submit(constraints=ON_WORKERS, restart_condition="none")
         await jobs.advance(3)
         jobs.network.isolate("node-2")
-        assert "its node is down" in (await job.wait_converged()).reason
+        assert "its node is down" in (await job.wait_converged(check=False)).reason
         assert "was lost with its node" in str(await job.progress())
         await jobs.advance(30)
         jobs.network.heal()
@@ -188,7 +188,7 @@ async def test_a_job_is_blocked_if_an_interrupted_index_waits_behind_one_without
         for node in await jobs.cluster.nodes.list():
             await node.drain()
         await jobs.advance(30)
-        outcome = await job.wait_converged(timeout=5)
+        outcome = await job.wait_converged(timeout=5, check=False)
         assert isinstance(outcome, Blocked) and "no suitable node" in outcome.reason
 
 
@@ -214,7 +214,7 @@ async def test_a_checked_wait_lets_a_job_use_all_its_attempts():
 async def test_only_the_listed_exit_codes_are_retried(mode):
     async with job_swarm() as jobs:
         job = await jobs.submit(mode=mode, env={"CODE": "75,76,1,0"}, retry_exit_codes=[76, 75])
-        outcome = await job.wait_converged()
+        outcome = await job.wait_converged(check=False)
         assert (outcome.tasks[0].exit_code, outcome.last_lines) == (1, ("working",))
         await jobs.advance(100)
         assert jobs.started() == [0, 0, 0]
@@ -244,7 +244,7 @@ async def test_a_job_without_retries_survives_what_is_not_its_fault(fault):
 async def test_a_task_that_exceeds_its_time_limit_is_retried_as_124(code, attempts):
     async with job_swarm() as jobs:
         job = await jobs.submit(time_limit=1, retry_exit_codes=[code], restart_max_attempts=1)
-        assert isinstance(await job.wait_converged(timeout=30), Failed)
+        assert isinstance(await job.wait_converged(timeout=30, check=False), Failed)
         await jobs.advance(1)  # the signal's code arrives in a later report
         assert [task.exit_code for task in await job.tasks()] == [124] * attempts
         assert isinstance(await job.outcome(), Failed) and jobs.started() == [0] * attempts
@@ -253,7 +253,7 @@ async def test_a_task_that_exceeds_its_time_limit_is_retried_as_124(code, attemp
 async def test_removing_the_failed_tasks_retries_their_indexes():
     async with job_swarm() as jobs:
         job = await jobs.submit(replicas=3, env={"CODE_1": "1,0"}, retry_exit_codes=[])
-        for task in (await job.wait_converged()).tasks:
+        for task in (await job.wait_converged(check=False)).tasks:
             await (await jobs.cluster.tasks.get(task.id)).remove()
         assert isinstance(await job.wait_converged(), Converged)
         assert jobs.started() == [0, 1, 1, 2]
@@ -263,9 +263,9 @@ async def test_the_failures_of_five_runs_are_kept():
     async with job_swarm() as jobs:
         job = await jobs.submit(env={"SECONDS": "0", "CODE": "1"}, restart_max_attempts=1)
         for _ in range(5):
-            await job.wait_converged()
+            await job.wait_converged(check=False)
             await job.update(force=True)
-        await job.wait_converged()
+        await job.wait_converged(check=False)
         assert sorted(task.job_iteration for task in await job.tasks()) == sorted(
             [*range(1, 6)] * 2
         )
@@ -276,7 +276,7 @@ async def test_a_drained_job_names_the_drain():
         job = await jobs.submit(restart_condition="none")
         await jobs.advance(3)
         await (await jobs.node("node-1")).drain()
-        assert "because its node was drained;" in (await job.wait_converged()).reason
+        assert "because its node was drained;" in (await job.wait_converged(check=False)).reason
 
 
 async def test_a_clean_restart_of_its_node_leaves_a_stopped_task_alone():
@@ -296,7 +296,7 @@ async def test_health_ignores_a_service_only_if_told_to():
         await jobs.submit("web", **failing, mode="replicated")
         await jobs.advance(30)
         assert (await jobs.cluster.health()).problems == ()
-        await job.update(affects_health=True).wait_converged()
+        await job.update(affects_health=True).wait_converged(check=False)
         assert len(await jobs.problems()) == 1
 
 
@@ -306,7 +306,7 @@ async def test_a_stack_file_sets_retries_and_health_as_labels(tmp_path):
     job = "{image: work, environment: {CODE: '75,1'}, deploy: {mode: replicated-job, labels: {%s}}}"
     async with job_swarm() as jobs:
         path.write_text(f"services: {{job: {job % labels}}}")
-        await (await jobs.cluster.stacks.deploy("site", path)).wait_converged()
+        await (await jobs.cluster.stacks.deploy("site", path)).wait_converged(check=False)
         assert (jobs.started("site_job"), await jobs.problems()) == ([0, 0], [])
         path.write_text(f"services: {{job: {job % 'pyswarm.remove-after: 1h'}}}")
         with pytest.raises(InvalidArgument, match="a stack's job must stay"):
@@ -335,7 +335,7 @@ async def test_a_cancelled_job_stays_cancelled_until_it_is_updated(mode):
         await jobs.cluster.secrets.create("key", "1")
         job = await jobs.submit(**options)
         await jobs.advance(3)
-        assert (await job.cancel().wait_converged()).is_cancelled
+        assert (await job.cancel().wait_converged(check=False)).is_cancelled
         version = job.version
         await job.cancel()
         assert job.version == version
@@ -356,7 +356,7 @@ async def test_a_cancelled_job_stays_cancelled_until_it_is_updated(mode):
 async def test_cancelling_leaves_an_ended_run_alone(code):
     async with job_swarm() as jobs:
         job = await jobs.submit(env={"CODE": code}, retry_exit_codes=[])
-        outcome = await job.wait_converged()
+        outcome = await job.wait_converged(check=False)
         await job.cancel()
         assert await job.outcome() == outcome
 
@@ -372,7 +372,7 @@ async def test_cancelling_stops_waiting_preempted_and_lost_tasks():
         await job.cancel()
         await jobs.advance(0.2)
         assert await job.outcome() is None  # the task on node-2 may still be running
-        assert (await job.wait_converged()).is_cancelled
+        assert (await job.wait_converged(check=False)).is_cancelled
         jobs.network.heal()
         await jobs.advance(300)
         assert (await job.outcome()).is_cancelled
@@ -388,7 +388,7 @@ async def test_the_schedule_starts_a_new_run_after_a_cancellation(overlap):
         assert not job.job_status.is_cancelled
         await jobs.advance(125 - jobs.cluster.now() % 60)
         started = len(jobs.started())
-        assert (await job.cancel().wait_converged()).is_cancelled
+        assert (await job.cancel().wait_converged(check=False)).is_cancelled
         assert await job.running() == []
         await jobs.advance(60)
         assert (await job.outcome(), len(jobs.started())) == (None, started + 1)
@@ -405,7 +405,7 @@ async def test_a_cancelled_job_releases_no_dependents(tmp_path, ordered):
         job = await jobs.cluster.services.get("site_prepare")
         await job.cancel()
         await deploy(jobs, tmp_path, ordered=ordered)
-        outcomes = (await stack.wait_converged()).outcomes
+        outcomes = (await stack.wait_converged(check=False)).outcomes
         assert sorted(type(outcome).__name__ for outcome in outcomes) == ["Blocked", "Failed"]
         await jobs.advance(60)
         assert (jobs.started("site_prepare"), jobs.started("site_app")) == ([0], [])
@@ -423,7 +423,7 @@ async def test_a_suspended_job_continues_where_it_was(at_once):
         await (await jobs.node("node-3")).pause()
         job = await jobs.submit(replicas=6, max_concurrent=at_once, **GPU)
         await jobs.advance(3)
-        outcome = await job.update(max_concurrent=0).wait_converged()
+        outcome = await job.update(max_concurrent=0).wait_converged(check=False)
         assert (type(outcome), jobs.finished()) == (Blocked, [0, 1])
         await jobs.replace_leader()
         await jobs.advance(200)
@@ -444,7 +444,7 @@ async def test_a_suspension_delays_retries_and_keeps_their_count():
         await job.update(max_concurrent=0)
         await jobs.advance(200)
         assert (type(await job.outcome()), jobs.started()) == (Blocked, [0, 0])
-        outcome = await job.update(max_concurrent=1).wait_converged()
+        outcome = await job.update(max_concurrent=1).wait_converged(check=False)
         assert (type(outcome), jobs.started()) == (Failed, [0, 0, 0])
 
 
@@ -467,7 +467,7 @@ async def test_a_rotation_does_not_start_a_suspended_job_over():
     async with job_swarm() as jobs:
         await jobs.cluster.secrets.create("key", "1")
         job = await jobs.submit(replicas=2, max_concurrent=1, secrets=["key"], env={"SECONDS": "1"})
-        await job.update(max_concurrent=0).wait_converged()
+        await job.update(max_concurrent=0).wait_converged(check=False)
         await jobs.cluster.secrets.rotate("key", "2")
         await job.update(max_concurrent=1).wait_converged(check=True)
         assert jobs.started() == [0, 1]
@@ -553,7 +553,7 @@ async def test_the_period_of_a_cancelled_job_begins_when_its_node_is_given_up():
         job = await jobs.submit(remove_after="10s", constraints=ON_WORKERS)
         await jobs.advance(3)
         await jobs.swarm.crash("node-2")
-        await job.cancel().wait_converged()
+        await job.cancel().wait_converged(check=False)
         await jobs.advance(9)
         assert (await job.outcome()).is_cancelled
         await jobs.advance(2)
@@ -608,7 +608,7 @@ async def test_a_suspended_job_stays_so_when_it_is_scaled_up(options, changes):
         job = await jobs.submit(**options)
         for change in changes:
             await job.update(**change)
-        assert isinstance(await job.scale(3).wait_converged(), Blocked)
+        assert isinstance(await job.scale(3).wait_converged(check=False), Blocked)
         assert jobs.started() == []
 
 

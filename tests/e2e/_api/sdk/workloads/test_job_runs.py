@@ -88,8 +88,8 @@ async def test_a_setting_repeats_a_failed_run_only_if_nothing_has_completed(code
     async with job_swarm() as jobs:
         env = FAILING["env"] | {"CODE_1": code_1}
         job = await jobs.submit(**FAILING | {"env": env}, replicas=2)
-        await job.wait_converged()
-        assert isinstance(await job.update(limit_memory="1g").wait_converged(), Failed)
+        await job.wait_converged(check=False)
+        assert isinstance(await job.update(limit_memory="1g").wait_converged(check=False), Failed)
         assert jobs.started() == started
 
 
@@ -100,7 +100,7 @@ async def test_rotations_and_their_rollbacks_continue_a_completed_run_or_a_faile
         await jobs.cluster.configs.create("settings", "1")
         given = QUICK | options | {"secrets": ["key"], "configs": ["settings"]}
         job = await jobs.submit(**given)
-        await job.wait_converged()
+        await job.wait_converged(check=False)
         await jobs.cluster.secrets.rotate("key", "2")
         await jobs.cluster.configs.rotate("settings", "2", remove_old=False)
         await jobs.cluster.services.apply("job", image="work", mode="replicated-job", **given)
@@ -191,7 +191,7 @@ async def test_tasks_without_a_node_get_the_new_settings(mode):
         job = await jobs.submit(mode=mode, generic={"gpu": 2})
         await jobs.advance(3)
         await job.update(generic={"gpu": 2}, time_limit="5s", restart_condition="none")
-        outcome = await job.update(generic={"gpu": 1}).wait_converged()
+        outcome = await job.update(generic={"gpu": 1}).wait_converged(check=False)
         assert [task.is_timed_out for task in outcome.tasks] == [True]
         assert job.job_status.iteration == 0
 
@@ -209,7 +209,7 @@ async def test_a_running_task_keeps_its_settings_and_a_waiting_one_does_not():
     async with job_swarm() as jobs:
         job = await jobs.submit(replicas=2, generic={"gpu": 1}, retry_exit_codes=[])
         await jobs.advance(3)
-        await job.update(time_limit="5s").wait_converged()
+        await job.update(time_limit="5s").wait_converged(check=False)
         assert (jobs.started(), jobs.finished()) == ([0, 1], [0])
 
 
@@ -244,7 +244,7 @@ async def test_scaling_keeps_a_limit_and_the_lack_of_one(options, count):
 async def test_a_job_of_format_12_is_unchanged_if_it_is_applied_without_its_limit():
     async with job_swarm() as jobs:
         job = await jobs.submit(replicas=2, max_concurrent=2, **FAILING)
-        await job.wait_converged()
+        await job.wait_converged(check=False)
         options = {"image": "work", "mode": "replicated-job", "replicas": 2, **FAILING}
         assert (await jobs.cluster.services.apply("job", **options)).version == job.version
 
@@ -257,13 +257,13 @@ async def test_removing_a_schedule_does_not_run_the_job(options):
     async with job_swarm() as jobs:
         job = await jobs.submit(schedule="@yearly", **options or QUICK)
         if options:
-            await job.update(force=True).wait_converged()
+            await job.update(force=True).wait_converged(check=False)
         await job.scale(3)
-        outcome = await job.update(schedule=None).wait_converged(timeout=60)
+        outcome = await job.update(schedule=None).wait_converged(timeout=60, check=False)
         await jobs.advance(60)
         assert type(outcome) is (Failed if options is FAILING else Converged)
         assert jobs.started() == [0] * bool(options)
-        await job.update(force=True).wait_converged()
+        await job.update(force=True).wait_converged(check=False)
         assert jobs.started()[-2:] == [1, 2]
 
 

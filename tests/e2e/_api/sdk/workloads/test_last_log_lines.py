@@ -14,7 +14,7 @@ LAST = "RuntimeError: this function always fails"
 async def test_failed_service_outcome_includes_the_last_log_lines() -> None:
     async with one_node() as cluster:
         service = await cluster.services.create("web", image="failer", restart_delay=0.01)
-        outcome = await service.wait_converged(timeout=WAIT_S, monitored=True)
+        outcome = await service.wait_converged(timeout=WAIT_S, monitored=True, check=False)
         assert isinstance(outcome, Failed) and outcome.last_lines[-1] == LAST
         assert LAST in str(await cluster.explain(outcome.tasks[0]))
 
@@ -69,5 +69,5 @@ async def test_failed_stack_outcome_includes_the_last_log_lines(tmp_path) -> Non
     file.write_text("services: {web: {image: failer, deploy: {restart_policy: {condition: none}}}}")
     async with one_node() as cluster:
         stack = await cluster.stacks.deploy("shop", file)
-        (outcome,) = (await stack.wait_converged(timeout=WAIT_S)).outcomes
+        (outcome,) = (await stack.wait_converged(timeout=WAIT_S, check=False)).outcomes
         assert isinstance(outcome, Failed) and outcome.last_lines[-1] == LAST

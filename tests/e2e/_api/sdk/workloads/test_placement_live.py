@@ -133,7 +133,7 @@ async def test_managers_use_a_custom_strategy_and_filters() -> None:
         assert "manages on 1 nodes" in why
         for worker in swarm.workers:
             await (await cluster.nodes.get(worker.node_id)).drain()
-        outcome = await web.wait_converged(timeout=WAIT_S)
+        outcome = await web.wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked) and "manages on 1 nodes" in outcome.reason
         (rejected,) = outcome.explanations[0].rejections["workers only"]
         assert rejected.missing == "node-1 is a manager"

@@ -68,7 +68,7 @@ async def test_a_budget_of_zero_warns_and_blocks_until_it_is_removed():
             async with world.nodes["a1"].maintenance():
                 pytest.fail("the node is not empty")
         await web.update(env_add="MODE=fast")
-        outcome = await web.wait_converged(timeout=60)
+        outcome = await web.wait_converged(timeout=60, check=False)
         assert isinstance(outcome, Blocked) and "the update waits for the budget" in outcome.reason
         await web.update(max_unavailable=None)
         await converged(web)
@@ -281,7 +281,7 @@ async def test_a_wait_ends_if_a_gang_fits_nowhere_and_its_budget_is_below_its_pa
         options = {"gang": True, "max_unavailable": 1, "update_parallelism": 2}
         gang = await world.create(replicas=2, reserve_cpu=4, **options)
         await gang.update(reserve_cpu=5)
-        outcome = await gang.wait_converged(timeout=60)
+        outcome = await gang.wait_converged(timeout=60, check=False)
         assert isinstance(outcome, Blocked) and "the gang needs room" in outcome.reason
 
 
@@ -382,7 +382,10 @@ async def test_a_drained_task_preempts_only_when_the_budget_of_its_victim_allows
         db = await world.create("db", reserve_cpu=4, priority=10)
         web = await world.create(reserve_cpu=1, max_unavailable=0, update_order="start-first")
         await world.nodes["a1"].drain(wait=True)
-        assert "exceed the budget max_unavailable of web" in (await db.wait_converged()).reason
+        assert (
+            "exceed the budget max_unavailable of web"
+            in (await db.wait_converged(check=False)).reason
+        )
         assert len(await web.running()) == 1
         await web.update(max_unavailable=1)
         await converged(db)

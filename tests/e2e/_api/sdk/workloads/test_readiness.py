@@ -69,7 +69,7 @@ def test_a_task_that_fails_its_probe_is_stopped(cluster) -> None:
     sick = cluster.services.create(
         "sick", command=["sleep", "1000"], healthcheck=check, restart_condition="none"
     )
-    outcome = sick.wait_converged(timeout=WAIT_S)
+    outcome = sick.wait_converged(timeout=WAIT_S, check=False)
     assert isinstance(outcome, Failed)
     assert "nothing listens on port 81" in outcome.tasks[0].message
     with pytest.raises(Unavailable, match="no address"):

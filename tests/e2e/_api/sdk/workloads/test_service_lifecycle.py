@@ -403,7 +403,7 @@ async def test_an_update_pauses_until_it_is_resumed_or_rolled_back() -> None:
         steps = [step async for step in web.update_progress()]
         words = "update paused after 1 of 3 slots, to be resumed or rolled back"
         assert str(steps[-1]) == words
-        outcome = await web.wait_converged(timeout=WAIT_S)
+        outcome = await web.wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked) and outcome.reason == words
 
         await web.scale(4)  # replaces no task, so the update goes on waiting
@@ -423,9 +423,9 @@ async def test_an_update_pauses_until_it_is_resumed_or_rolled_back() -> None:
         assert web.value.spec.mode.replicas == 4
 
         await web.update(env_add="V=3", pause_after=2)
-        assert isinstance(await web.wait_converged(timeout=WAIT_S), Blocked)
+        assert isinstance(await web.wait_converged(timeout=WAIT_S, check=False), Blocked)
         await web.update(env_add="V=4")  # replaces the paused update
-        assert isinstance(await web.wait_converged(timeout=WAIT_S), Blocked)
+        assert isinstance(await web.wait_converged(timeout=WAIT_S, check=False), Blocked)
         assert web.value.previous_spec.task.container.env == ()
         await web.resume()
         await settled(web)

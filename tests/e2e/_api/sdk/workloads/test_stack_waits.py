@@ -31,16 +31,16 @@ async def stack_that_crashes(seconds, **settings):
         yield await (await swarm.leader()).stacks.deploy("shop", stack)
 
 
-async def test_a_plain_wait_outlasts_a_slow_database():
+async def test_a_wait_with_a_timeout_outlasts_a_slow_database():
     async with stack_that_crashes(90) as shop:
-        assert (await shop.wait_converged()).is_converged
+        await shop.wait_converged(timeout=300)
 
 
-async def test_a_wait_with_check_gives_up_after_a_minute():
+async def test_a_wait_gives_up_after_a_minute():
     async with stack_that_crashes(inf) as shop:
         began = trio.current_time()
         with pytest.raises(NotConverged, match="the database is starting"):
-            await shop.wait_converged(check=True)
+            await shop.wait_converged()
         assert 60 <= trio.current_time() - began < 62  # no commit is needed to end it
 
 
@@ -49,17 +49,5 @@ async def test_a_wait_for_one_job_lasts_until_it_has_used_its_attempts():
     async with stack_that_crashes(inf, deploy=deploy) as shop:
         began, (app,) = trio.current_time(), await shop.services()
         with pytest.raises(NotConverged, match="the database is starting"):
-            await app.wait_converged(check=True)
+            await app.wait_converged()
         assert trio.current_time() - began == pytest.approx(374, abs=1)
-
-
-def test_a_plain_wait_gives_up_after_15_minutes():
-    async def main():  # it takes longer than the time limit of an async test
-        async with stack_that_crashes(inf) as shop:
-            began = trio.current_time()
-            with trio.fail_after(1300):
-                outcome = await shop.wait_converged()
-            assert trio.current_time() - began >= 900
-            assert "the database is starting" in str(outcome)
-
-    trio.run(main)

@@ -150,7 +150,7 @@ async def test_a_rollback_looks_past_writes_that_changed_nothing() -> None:
 async def test_the_outcome_says_what_failed() -> None:
     async with one_node() as cluster:
         shop = await cluster.stacks.deploy("shop", stack(service("web"), service("db", "none:1")))
-        outcome = await shop.wait_converged(timeout=WAIT_S)
+        outcome = await shop.wait_converged(timeout=WAIT_S, check=False)
         assert not outcome.is_converged
         assert [type(one) for one in outcome.outcomes] == [Converged, Failed]
         assert str(outcome).startswith("shop_db failed: ")
@@ -172,7 +172,7 @@ services:
 """)
     async with one_node() as cluster:
         shop = await cluster.stacks.deploy("shop", file, env={"DB": "nothing:1"})
-        outcome = await shop.wait_converged(timeout=WAIT_S)
+        outcome = await shop.wait_converged(timeout=WAIT_S, check=False)
         assert str(outcome).splitlines()[-1] == "shop_web blocked: it starts after shop_db"
         await cluster.stacks.deploy("shop", file, env={"DB": "sleeper"})
         assert (await shop.wait_converged(timeout=WAIT_S)).is_converged
@@ -398,7 +398,7 @@ async def test_outcome_explains_why_a_stack_did_not_converge(
     file.write_text(f"services:\n  web: {service}\n{small}\n")
     async with one_node() as cluster:
         shop = await cluster.stacks.deploy("shop", file)
-        outcome = str(await shop.wait_converged(timeout=WAIT_S))
+        outcome = str(await shop.wait_converged(timeout=WAIT_S, check=False))
         assert all(words in outcome for words in said), outcome
 
 
@@ -477,7 +477,7 @@ async def test_automatically_rolled_back_update_is_not_reapplied(tmp_path: Path)
         for more, services in (("", []), ("  new: {image: sleeper}\n", ["shop_new"])):
             file.write_text(text % "nothing" + more)
             await cluster.stacks.deploy("shop", file)
-            outcome = await shop.wait_converged(timeout=WAIT_S)
+            outcome = await shop.wait_converged(timeout=WAIT_S, check=False)
             assert "shop_web failed: the update was undone" in str(outcome)
             assert [one.name for one in await shop.services()] == ["shop_web", *services]
             if services:

@@ -48,7 +48,7 @@ async def test_a_running_job_does_not_hide_that_a_task_fits_nowhere() -> None:
     async with one_node(executor=one_cpu()) as cluster:
         await cluster.services.create("job", image="sleeper", reserve_cpu=1, mode="replicated-job")
         big = await cluster.services.create("big", image="sleeper", reserve_cpu=2)
-        outcome = await big.wait_converged(timeout=WAIT_S)
+        outcome = await big.wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked) and "insufficient resources" in outcome.reason
 
 
@@ -65,7 +65,7 @@ async def test_an_update_that_finds_no_room_is_blocked(options, changes, reason:
             "web", image="sleeper", replicas=2, reserve_cpu=0.5, **options
         )
         await web.wait_converged(timeout=WAIT_S)
-        outcome = await web.update(**changes).wait_converged(timeout=WAIT_S)
+        outcome = await web.update(**changes).wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked) and reason in outcome.reason
         assert await web.running(), "the update has not stopped every task"
 
@@ -75,7 +75,7 @@ async def test_a_full_ingress_network_blocks_with_its_subnet() -> None:
         await (await cluster.networks.get("ingress")).remove()
         await cluster.networks.create("ingress", subnet="192.168.0.0/29", ingress=True)
         web = await cluster.services.create("web", image="sleeper", ports=[80], replicas=4)
-        outcome = await web.wait_converged(timeout=WAIT_S)
+        outcome = await web.wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked) and "192.168.0.0/29" in outcome.reason
         assert isinstance(await web.scale(3).wait_converged(timeout=WAIT_S), Converged)
 
@@ -85,11 +85,11 @@ async def test_a_paused_node_blocks_a_global_job_and_the_update_of_a_global_serv
         agent = await cluster.services.create("agent", image="sleeper", mode="global")
         await agent.wait_converged(timeout=WAIT_S)
         await (await cluster.nodes.get(cluster.node_id)).pause()
-        outcome = await agent.update(env_add="A=1").wait_converged(timeout=WAIT_S)
+        outcome = await agent.update(env_add="A=1").wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Blocked) and "node-1 is paused" in outcome.reason
         for mode, expected in (("global", Converged), ("global-job", Blocked)):
             new = await cluster.services.create(mode, image="sleeper", mode=mode)
-            assert isinstance(await new.wait_converged(timeout=WAIT_S), expected)
+            assert isinstance(await new.wait_converged(timeout=WAIT_S, check=False), expected)
 
 
 async def test_a_drained_task_that_is_never_restarted_is_a_failure() -> None:
@@ -97,7 +97,7 @@ async def test_a_drained_task_that_is_never_restarted_is_a_failure() -> None:
         web = await cluster.services.create("web", image="sleeper", restart_condition="none")
         await web.wait_converged(timeout=WAIT_S)
         await (await cluster.nodes.get(cluster.node_id)).drain()
-        outcome = await web.wait_converged(timeout=WAIT_S)
+        outcome = await web.wait_converged(timeout=WAIT_S, check=False)
         assert isinstance(outcome, Failed) and "does not replace it" in outcome.reason
 
 
@@ -110,7 +110,9 @@ async def test_a_service_is_blocked_by_the_one_that_it_starts_after(tmp_path: Pa
     )
     async with one_node() as cluster:
         await cluster.stacks.deploy("s", file)
-        outcome = await (await cluster.services.get("s_web")).wait_converged(timeout=WAIT_S)
+        outcome = await (await cluster.services.get("s_web")).wait_converged(
+            timeout=WAIT_S, check=False
+        )
         assert isinstance(outcome, Blocked)
         assert outcome.reason == "it starts after s_db"
 
@@ -140,7 +142,7 @@ async def test_monitoring_covers_the_first_tasks_of_a_service() -> None:
         # On a busy machine, a crash can take longer than a short period to be reported.
         options = {"update_monitor": WAIT_S, "restart_delay": 0.05}
         bad = await cluster.services.create("bad", image="crashes", **options)
-        outcome = await bad.wait_converged(timeout=WAIT_S, monitored=True)
+        outcome = await bad.wait_converged(timeout=WAIT_S, monitored=True, check=False)
         assert (
             isinstance(outcome, Failed)
             and "RuntimeError (failed 3 times in a row)" in outcome.reason
@@ -165,7 +167,7 @@ async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:
         await bad.wait_converged(timeout=WAIT_S)
         nursery.start_soon(crash_later)
         with trio.fail_after(WAIT_S):
-            assert isinstance(await bad.wait_converged(monitored=True), Failed)
+            assert isinstance(await bad.wait_converged(monitored=True, check=False), Failed)
 
 
 @pytest.mark.long
