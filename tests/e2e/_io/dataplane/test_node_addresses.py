@@ -111,12 +111,17 @@ def test_a_subnet_is_chosen_outside_the_nodes_sites_if_possible(hosts, subnet):
 
 
 @pytest.mark.parametrize(
-    ("pool", "subnet"), [("10.0.0.0/8", "10.255.239.0/24"), ("10.0.0.0/12", "10.0.0.0/24")]
+    ("pool", "host", "size", "subnet"),
+    [
+        ("10.0.0.0/8", "10.0.0.5/24", 25, "10.255.239.128/25"),
+        ("10.0.0.0/8", "10.255.0.5/24", 24, "10.254.240.0/20"),
+        ("10.0.0.0/12", "10.0.0.5/24", 24, "10.0.0.0/24"),
+    ],
 )
-async def test_only_the_default_pool_avoids_the_hosts_subnet(pool, subnet, monkeypatch):
-    monkeypatch.setattr(bootstrap, "host_addresses", lambda: ["10.0.0.5/24"])
+async def test_only_the_default_pool_avoids_the_hosts_subnet(pool, host, size, subnet, monkeypatch):
+    monkeypatch.setattr(bootstrap, "host_addresses", lambda: [host])
     behind_nat = {"listen_addr": "127.0.0.1:0", "advertise_addr": "192.0.2.1"}
-    async with Cluster.init(default_addr_pools=[pool], **behind_nat) as cluster:
+    async with Cluster.init(default_addr_pools=[pool], subnet_size=size, **behind_nat) as cluster:
         back = await cluster.networks.create("back")
         await cluster.networks.create("explicit", subnet="10.1.0.0/16")
         assert back.value.ipam[0].subnet == subnet

@@ -274,6 +274,18 @@ def test_docker_refuses_what_it_cannot_do_with_a_job(mirror: Mirror) -> None:
             call_for(attrs.evolve(update, spec=spec), mirror)
 
 
+def test_docker_lets_a_task_leave_its_volume_but_cannot_make_it_wait(mirror: Mirror) -> None:
+    service = next(mirror.store.services())
+
+    def update(sticky: str) -> UpdateService:
+        spec = attrs.evolve(service.spec, labels={"pyswarm.scheduling.sticky": sticky})
+        return UpdateService(service.id, service.version, spec)
+
+    assert call_for(update("false"), mirror).method == "POST"
+    with pytest.raises(Unimplemented, match="does not have the setting"):
+        call_for(update("true"), mirror)
+
+
 def test_a_change_names_the_version_that_was_read(mirror: Mirror) -> None:
     node = next(mirror.store.nodes())
     call = call_for(UpdateNode(node.id, node.version, node.spec), mirror)
