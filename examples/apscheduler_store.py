@@ -42,7 +42,7 @@ class StoredJob:
 
 
 def name_of(job_id: str) -> str:
-    """Job IDs are case-sensitive and of any length, and the names of objects are not."""
+    """Job IDs can have any length, but the names of objects cannot."""
     return sha256(job_id.encode()).hexdigest()
 
 

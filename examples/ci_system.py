@@ -88,7 +88,7 @@ async def archive(run: ObjectHandle[Pipeline], cluster: Cluster) -> None:
         except Unavailable:
             lines.append("[a node with a part of this log is unavailable]")
     record = Record(str(run.status.get("result")), logs)
-    await cluster.without_owner().objects(Record).apply(run.name, record, ttl="7d")
+    await cluster.objects(Record).apply(run.name, record, ttl="7d")
 
 
 async def main() -> None:

@@ -29,7 +29,6 @@ import pyswarm
 from pyswarm.blocking import Cluster, Objects
 
 
-@pyswarm.kind("CacheEntry", case_sensitive=True)
 @dataclass(frozen=True)
 class CacheEntry:
     data: bytes

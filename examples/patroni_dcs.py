@@ -11,7 +11,6 @@ this section in each member's configuration, the members form the swarm among th
 
 The leader's key has a ``ttl`` and is renewed by Patroni's main loop, so a primary that hangs loses
 it. Each call ends within ``retry_timeout``, so a primary that is cut off demotes itself in time.
-Names ignore case, so the names of members must differ in more than that.
 """
 
 import json

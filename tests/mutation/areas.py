@@ -89,6 +89,7 @@ AREAS = {
     "objects": _area(
         """
         _core/node/turns/turn.py _core/node/turns/chained_turns.py _core/node/handlers/batch.py
+        _core/node/coordination/ownership.py
         _core/node/coordination/objects.py _core/store/transaction.py _api/sdk/data/transactions.py
         _api/sdk/data/object_removal.py
         """,

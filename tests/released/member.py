@@ -20,6 +20,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import pyswarm
 from pyswarm import Cluster
 from released.objects import SPECS
+from released.socket_peer import renew_by_writing
 from released.stored import (
     FORM_SECRET,
     STACK,
@@ -111,6 +112,8 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return sorted(node.id for node in await cluster.nodes.list())
         case "exercise":
             return await exercise(cluster)
+        case "renew":
+            return await renew_by_writing(cluster)
         case "peers":  # the tasks on this node's networks, and the removed nodes
             node = cluster._store_backend.node
             members = [m for view in node.networks.networks.values() for m in view.members.values()]

@@ -24,6 +24,12 @@ class Session:
     user: str = ""
 
 
+@kind("Mailbox", case_sensitive=False)
+@dataclass(frozen=True)
+class Mailbox:
+    size: int = 0
+
+
 @asynccontextmanager
 async def one_node(**options):
     async with LocalSwarm(1, 0, virtual_time=True, **options) as swarm:

@@ -7,7 +7,8 @@ from support.credentials import Report
 NAMES = [a + b + c for a in ("a", "B", "é") for b in ("", "/", "*", " x") for c in ("", "1", "Z")]
 LABELS = [{}, {"a": "1"}, {"a": "2", "b": "1"}, {"a": "1", "b": "1"}, {"a": ""}, {"a=1": "2"}]
 FILTERS = {
-    (): lambda labels: True,
+    None: lambda labels: True,
+    (): lambda labels: False,
     "a": lambda labels: "a" in labels,
     "a=1": lambda labels: labels.get("a") == "1",
     ("a=1", "a=2", "b"): lambda labels: labels.get("a") in ("1", "2") or "b" in labels,
@@ -21,14 +22,17 @@ def names(objects):
     return [one.name for one in objects]
 
 
-def some_filter(rng):
+def some_filter(rng, fold=str):
     """Return the keywords of a filter, and a function that tests a name and its labels."""
-    prefix, label = rng.choice(["", "", "A", "b/", "a*", "É", "b ", "c"]), rng.choice([*FILTERS])
+    prefix, label = (
+        rng.choice(["", "", "A", "b/", "B/", "a*", "É", "é", "B ", "c"]),
+        rng.choice([*FILTERS]),
+    )
     is_mapping = bool(label) and isinstance(label[0], tuple)
     keywords = {"prefix": prefix, "label": dict(label) if is_mapping else label}
     return (
         keywords,
-        lambda name, labels: name.lower().startswith(prefix.lower()) and FILTERS[label](labels),
+        lambda name, labels: fold(name).startswith(fold(prefix)) and FILTERS[label](labels),
     )
 
 
@@ -48,17 +52,16 @@ async def change_some(cluster, stored, rng):
                 tx.objects(Report).create(name, Report(), labels=stored[name])
 
 
-async def check_lists(reports, stored, rng):
-    keywords, matches = some_filter(rng)
+async def check_lists(reports, stored, rng, *, fold=str, order=str):
+    """``fold`` is how the class compares names, and ``order`` how the stored kind sorts them."""
+    keywords, matches = some_filter(rng, fold)
     expected = [name for name, labels in stored.items() if matches(name, labels)]
     assert names(await reports.list(**keywords)) == expected, keywords
     limit, after = rng.choice([1, 2, 5, None]), rng.choice([None, "", "A/", "b", "B/z"])
-    rest = sorted(
-        (name for name in expected if name.lower() > (after or "").lower()), key=str.lower
-    )
+    rest = sorted((name for name in expected if order(name) > order(after or "")), key=order)
     while limit or after is not None:
         page = names(await reports.list(**keywords, limit=limit, after=after))
         assert page == rest[:limit], (keywords, limit, after)
         if not page:
             return
-        after, rest = page[-1].swapcase(), rest[len(page) :]
+        after, rest = page[-1] if order is str else page[-1].swapcase(), rest[len(page) :]

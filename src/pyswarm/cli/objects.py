@@ -29,6 +29,7 @@ from pyswarm.cli.output import (
 )
 from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model.custom_objects.kinds import kind as declare_kind
+from pyswarm.model.labels import checked_label_filter
 from pyswarm.model.object_names import shown_name
 from pyswarm.model.selectors import parse_selector
 from pyswarm.model.strings import quantity
@@ -98,10 +99,11 @@ def _connected_for(kind: str, *, write: bool = False, stale: bool = False) -> It
             raise
 
 
-def _combined(selectors: tuple[str, ...]) -> tuple[str, ...]:
+def _combined(selectors: tuple[str, ...]) -> tuple[str, ...] | None:
     """Return a label filter that requires all of the selectors."""
     if len(selectors) < 2:
-        return selectors
+        return selectors or None
+    checked_label_filter(selectors)
     if not all(selectors) or not parse_selector(joined := ",".join(selectors)):
         raise click.BadParameter(
             "a selector cannot be combined with others if it is empty, or if a value contains "
@@ -222,19 +224,14 @@ def get(kind: str, name: str, pretty: bool, stale: bool) -> None:
     required=True,
     help="A JSON or YAML file, or `-` for standard input (repeatable).",
 )
-@click.option(
-    "--skip-owned",
-    is_flag=True,
-    help="Leave out the objects that were held, owned or being removed when they were printed.",
-)
 @CONNECTING
-def apply(files: tuple[BinaryIO, ...], skip_owned: bool) -> None:
+def apply(files: tuple[BinaryIO, ...]) -> None:
     """Create or replace the objects of a file, all or none.
 
-    Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version`, and `ttl`
-    or `expires_at`, which are otherwise kept. A file has one object, a list, or several YAML
-    documents. This command does not know the application's classes, so only admission functions can
-    check a spec.
+    Each object has `kind`, `name` and `spec`, and optionally `labels` and `class_version`, which
+    are otherwise kept. One that expires needs `ttl` or `expires_at`. A file has one object, a list,
+    or several YAML documents. Objects that were held or owned elsewhere are skipped. This command
+    does not know the application's classes, so only admission functions can check a spec.
     """
     from pyswarm._api.sdk.data.object_files import apply_objects, parse_objects
     from pyswarm._base.document.reader import SIZE_MAX
@@ -244,16 +241,12 @@ def apply(files: tuple[BinaryIO, ...], skip_owned: bool) -> None:
         for file in files
         for document in parse_objects(file.read(SIZE_MAX + 1), getattr(file, "name", "<stdin>"))
     ]
-    chosen = [document for document in documents if not (skip_owned and document.is_dependent)]
     with connected(write=True) as cluster:
-        for kind in dict.fromkeys(document.kind for document in chosen):
+        for kind in dict.fromkeys(one.kind for one in documents if not one.is_dependent):
             _report_unknown(cluster, kind, is_new=True)
-        applied = iter(_run(cluster, documents[0].kind, apply_objects, chosen))
+        applied = _run(cluster, documents[0].kind, apply_objects, documents)
     rows = []
-    for document in documents:
-        result, warnings = (
-            ("skipped", ()) if skip_owned and document.is_dependent else next(applied)
-        )
+    for document, (result, warnings) in zip(documents, applied, strict=True):
         print_warning(*warnings)
         rows.append({"kind": document.kind, "name": document.name, "result": result})
     print_result(rows, *("{kind} {name}: {result}".format(**row) for row in rows))
@@ -279,7 +272,9 @@ def renew(kind: str, name: str, ttl: str | None) -> None:
 @_LABEL
 @click.option("--force", is_flag=True, help="Do not wait for the controller's finalizer.")
 @CONNECTING
-def rm(kind: str, names: tuple[str, ...], prefix: str, label: tuple[str, ...], force: bool) -> None:
+def rm(
+    kind: str, names: tuple[str, ...], prefix: str, label: tuple[str, ...] | None, force: bool
+) -> None:
     """Remove objects, and everything that they own.
 
     If their controller has a finalizer, they stay listed as being removed until it has succeeded.

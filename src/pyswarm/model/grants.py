@@ -43,7 +43,7 @@ def _kinds(
         check_kind(name)
         text = _pattern(pattern)
         # The name of a kind does not show whether it is case-sensitive.
-        if isinstance(kind, type) and not kind_of_class(kind).case_sensitive:
+        if isinstance(kind, type) and kind_of_class(kind).case_sensitive is False:
             text = text.lower()
         entries.append(name if text == "*" else f"{name}:{text}")
     return _canonical(entries)

@@ -80,6 +80,21 @@ def has_label(labels: Labels, wanted: str) -> bool:
     return key in labels and (not value or labels[key] == value)
 
 
+def checked_label_filter(wanted: LabelFilter) -> LabelFilter:
+    """Refuse ``KEY=`` in a filter. Docker reads it as any value, so a variable that is empty by
+    mistake would select everybody's objects."""
+    if isinstance(wanted, Mapping):
+        return wanted
+    for text in (alternatives := as_tuple(wanted)):
+        key, equals, value = str(text).partition("=")
+        if equals and not value and not key.endswith("!"):
+            raise InvalidArgument(
+                f"the label {shown(text)} in a filter has no value",
+                hint=f"write {key!r} for any value, or {key + '=='!r} for the empty value",
+            )
+    return alternatives
+
+
 def required_labels(wanted: Mapping[str, object]) -> Labels:
     """Return the mapping of a filter as strings. Raises ``InvalidArgument`` for a collection among
     its values, such as the ``matchLabels`` of Kubernetes, which would match nothing."""

@@ -42,6 +42,12 @@ def key_of(spec: ResourceSpec) -> str:
     return spec.name.partition("/")[2].lower()
 
 
+def name_of(spec: ResourceSpec) -> str:
+    """Return the name that the application gave to an object."""
+    name = spec.name.partition("/")[2]
+    return unescaped(name) if spec.case_sensitive else name
+
+
 def stored_name(kind: str, name: str, case_sensitive: bool = False) -> str:
     """Return the name of the resource that holds an object."""
     return f"{kind}/{_NEEDS_ESCAPE.sub(_escape, name) if case_sensitive else name}"

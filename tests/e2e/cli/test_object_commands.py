@@ -16,6 +16,7 @@ from click.testing import CliRunner
 from pyswarm import InvalidArgument, admit
 from pyswarm.blocking import Cluster
 from pyswarm.cli.commands import pyswarm
+from support.held_objects import Mailbox
 
 FILE = """\
 kind: Database
@@ -81,7 +82,8 @@ def test_a_file_sets_renews_and_ends_a_ttl(cluster, run):
     assert "created" in apply("ttl: 1h")
     printed = json.loads(run("get", "Database", "orders"))
     assert (printed["ttl"], "EXPIRES" in run("ls")) == (3600, True)
-    assert "renewed" in apply()
+    assert "would create a permanent object" in apply(code=1)
+    assert "renewed" in apply("ttl: 1h")
     assert cluster.objects(Database).get("orders").expires_at > printed["expires_at"]
     run("rm", "Database", "orders")
     run("apply", "-f", "-", input=json.dumps(printed))
@@ -100,9 +102,11 @@ def test_a_list_is_filtered_and_paged(cluster, run):
     def listed(*words):
         return run("ls", "--format", "{{.Name}}", *words).split()
 
-    assert listed("--prefix", "eu-") == ["eu-b", "EU-a", "eu-c"]
+    assert listed("--prefix", "eu-") == ["eu-b", "eu-c"]
     assert listed("Database", "--limit", "2") == ["EU-a", "eu-b"]
     assert listed("Database", "--prefix", "eu-", "--after", "eu-b") == ["eu-c"]
+    for labels in ("-l", "team="), ("-l", "team=", "-l", "a"):
+        assert "has no value" in run("ls", *labels, code=1)
     assert "need a KIND" in run("ls", "--limit", "2", code=2)
 
 
@@ -111,7 +115,7 @@ def test_a_list_is_filtered_and_paged(cluster, run):
     [
         ("size_gb: 1}", "size_gb: 101}", "too large"),
         ("size_gb: 1}", "size_gb: 010}", "spec.size_gb: 010 is ambiguous"),
-        ("name: billing", "name: Orders", "given twice"),
+        ("name: billing", "name: orders", "given twice"),
         ("name: billing, ", "", "has no name"),
         ("labels:", "label:", "did you mean 'labels'"),
         ("{size_gb: 1}", "[1]", "not a mapping"),
@@ -276,16 +280,36 @@ def test_a_spec_that_is_no_mapping_is_exported_and_imported(cluster, run):
     assert ports.get("web").spec.root == [80]
 
 
-def test_an_import_reports_or_skips_what_was_held(cluster, run):
+def test_an_import_skips_and_lists_what_was_held_or_being_removed(cluster, run):
     databases = cluster.objects(Database)
     with databases.hold("held", Database(1)):
         exported = run("ls", "--json")
-        assert "Warning" not in run("apply", "-f", "-", input=exported)
-    assert "held: skipped" in run("apply", "-f", "-", "--skip-owned", input=exported)
-    assert databases.list() == []
-    assert "Database held was held or owned" in run("apply", "-f", "-", input=exported)
+        assert "held: unchanged" in run("apply", "-f", "-", input=exported)
     ending = {"kind": "Database", "name": "old", "spec": {"size_gb": 1}, "pending_delete": True}
-    assert "old was being removed" in run("apply", "-f", "-", input=json.dumps(ending))
+    assert "held: skipped" in run("apply", "-f", "-", input=exported)
+    assert "old: skipped" in run("apply", "-f", "-", input=json.dumps(ending))
+    assert databases.list() == []
+    with databases.hold("held", Database(2)):
+        assert "held: skipped" in run("apply", "-f", "-", input=exported)
+
+
+def test_commands_need_the_stored_spelling_and_an_import_keeps_the_rule(cluster, run):
+    cluster.objects(Mailbox).create("Ab", Mailbox(), ttl=60)
+    for command in "get", "renew", "rm":
+        assert "not found" in run(command, "Mailbox", "ab", code=1)
+    exported = run("ls", "--json")
+    assert "ignores letter case" in run(
+        "apply", "-f", "-", input=exported.replace('"Ab"', '"ab"'), code=1
+    )
+    run("apply", "-f", "-", input=exported.replace('"Mailbox"', '"Copy"'))
+    assert cluster.objects(Mailbox, kind="Copy").get("AB").name == "Ab"
+    cluster.objects(Database).create("ab", Database(1))
+    assert "created" in run(
+        "apply",
+        "-f",
+        "-",
+        input=exported.replace('"Mailbox"', '"Database"').replace('"size"', '"size_gb"'),
+    )
 
 
 def test_a_misspelt_kind_is_reported(cluster, run):

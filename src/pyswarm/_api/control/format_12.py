@@ -1,7 +1,7 @@
 """Translates the parts of the control protocol that only pyswarm 1.5 has, for a peer of its format.
 
-Calls are translated in the server. A client may repeat an encoded call on a server of either
-release, so it sends only what both accept, except to keep a job from being repeated.
+Calls are translated in the server. A client sends only what both releases accept, except for the
+names of objects, and to keep a job from being repeated.
 A client of 1.5 also leaves out trailing arguments, for which the methods have defaults.
 """
 
@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from inspect import BoundArguments
 from typing import Any
+
+import attrs
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
@@ -110,6 +112,27 @@ def keywords_to_server(target: Any, method: str, bound: BoundArguments) -> dict[
             feature = f"changing job {job.spec.name} without force=True"
             raise needs_newer_release(feature, FORMAT_12 + 1, "server")
     return kwargs
+
+
+def adapt_names(target: str, method: str, bound: BoundArguments) -> None:
+    """Let a class without ``case_sensitive`` ignore case, as it does for a server of 1.5. The
+    caller checks the spelling of what that server finds."""
+    arguments = bound.arguments
+    if target == "objects" and arguments.get("case_sensitive", False) is None:
+        if method == "_create":
+            core.objects.check_spelling(arguments["kind"], arguments["name"], None)
+        arguments["case_sensitive"] = False
+    if target == "objects" and "where" in arguments:
+        where = arguments["where"]
+        arguments["where"] = attrs.evolve(where, case_sensitive=bool(where.case_sensitive))
+    if target == "transactions":
+        for one in arguments["changes"]:
+            if one[:2] == ("create", "object") and one[-1] is None:
+                core.objects.check_spelling(one[2], one[3], None)
+        arguments["changes"] = [
+            (*one[:-1], bool(one[-1])) if one[:2] == ("create", "object") else one
+            for one in arguments["changes"]
+        ]
 
 
 def _renamed(keywords: Mapping[str, Any]) -> dict[str, Any]:

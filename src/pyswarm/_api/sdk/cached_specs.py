@@ -86,7 +86,7 @@ class Snapshot(Mapping[str, S]):
 
 
 class _Items(ItemsView[str, S]):
-    """The items of a snapshot. Unlike those of a dict, their membership ignores letter case."""
+    """The items of a snapshot. Their membership compares names as lookups do."""
 
     _mapping: Snapshot[S]
 
@@ -108,7 +108,7 @@ class Contents(Generic[S]):
     def __init__(self, case_sensitive: bool = False, now: Callable[[], float] = float) -> None:
         self.key: Callable[[str], str] = str.__str__ if case_sensitive else _folded
         """Returns the form in which names are compared."""
-        self._case_sensitive, self._now = case_sensitive, now
+        self.ignores_case, self._now = not case_sensitive, now
         self._deadlines: Deadlines[str] = Deadlines()  # by key
         # For each object with a deadline, the function that adds it again after it was dropped.
         self._restorers: dict[str, Callable[[], None]] = {}
@@ -120,17 +120,16 @@ class Contents(Generic[S]):
         self._statuses: dict[str, bytes] = {}  # by key
         self._mutable: dict[str, Callable[[], S]] = {}
         self._shared: dict[str, S] = {}  # the immutable specs
-        self._lower: dict[str, S] = {}
+        self._by_key: dict[str, S] = {}
         # This one is read under the lock.
         self._current = Snapshot(self._specs, self._errors, self._names, self._mutable, self.key)
         self._snapshot: Snapshot[S] | None = None
         self._lock = threading.RLock()  # a signal handler may read during another read
         self.unlocked: dict[str, S] = self._shared
         """The specs that may be looked up without the lock."""
-        self.unlocked_lower: dict[str, S] | None = None if case_sensitive else self._lower
-        """The same by their names in lower case, so that one lookup also proves an absence. It is
-        None for a case-sensitive kind, while a batch is being applied, and while an object is
-        undecodable or mutable or has a deadline."""
+        self.unlocked_by_key: dict[str, S] | None = self._by_key
+        """The same by ``key``, so that one lookup also proves an absence. It is None while a batch
+        is being applied, and while an object is undecodable or mutable or has a deadline."""
         self.copies: dict[int, tuple[object, dict[str, S]]] = {}
         """For each thread that is inside ``dict(cache)``, the instruction that makes the copy, and
         the specs that it has yet to look up; see :class:`_Keys`."""
@@ -145,12 +144,12 @@ class Contents(Generic[S]):
         """Apply changes atomically. ``changes`` maps the key of each name to the object's exact
         name and contents, or to None for a removal. The other arguments have the same keys, and
         ``copiers`` has a function for each spec that is mutable."""
-        specs, errors, names, lower = self._specs, self._errors, self._names, self._lower
+        specs, errors, names, by_key = self._specs, self._errors, self._names, self._by_key
         with self._lock:
             self._statuses.update(statuses)
             if not changes:
                 return
-            self.unlocked, self.unlocked_lower, self._snapshot = {}, None, None
+            self.unlocked, self.unlocked_by_key, self._snapshot = {}, None, None
             for key, change in changes.items():
                 if deadline := deadlines.get(key):
                     self._deadlines.set(key, deadline)
@@ -169,7 +168,7 @@ class Contents(Generic[S]):
                     if change is None or change[0] != old:
                         specs.pop(old, None)
                 if change is None:
-                    lower.pop(key, None)
+                    by_key.pop(key, None)
                     self._statuses.pop(key, None)
                 else:
                     name, content = change
@@ -182,18 +181,18 @@ class Contents(Generic[S]):
                     elif deadline:
                         specs[name] = content
                     else:
-                        specs[name] = self._shared[name] = lower[key] = content
+                        specs[name] = self._shared[name] = by_key[key] = content
             self._allow_unlocked_reads()
 
     def _allow_unlocked_reads(self) -> None:
         self.unlocked = self._shared
-        needs_lock = self._errors or self._mutable or self._restorers or self._case_sensitive
-        self.unlocked_lower = None if needs_lock else self._lower
+        needs_lock = self._errors or self._mutable or self._restorers
+        self.unlocked_by_key = None if needs_lock else self._by_key
 
     def set_failure(self, failure: SwarmError | None) -> None:
         """Make every read raise ``failure``, or with None, work again."""
         with self._lock:
-            self._failure, self.unlocked, self.unlocked_lower = failure, {}, None
+            self._failure, self.unlocked, self.unlocked_by_key = failure, {}, None
             if failure is None:
                 self._allow_unlocked_reads()
 
@@ -287,9 +286,9 @@ class CachedSpecs(Mapping[str, S]):
     def get(self, name: str, /, default: S | D) -> S | D: ...
     def get(self, name: str, /, default: object = None) -> object:
         """Return the spec of this name, or ``default`` if there is no such object."""
-        if (specs := self._contents.unlocked_lower) is not None:
+        if (specs := (contents := self._contents).unlocked_by_key) is not None:
             try:
-                return specs.get(name.strip().lower(), default)
+                return specs.get(name.strip().lower() if contents.ignores_case else name, default)
             except AttributeError:  # it is not a string; checking first would cost a fifth more
                 return default
         if (spec := self._contents.unlocked.get(name)) is None:
@@ -300,9 +299,9 @@ class CachedSpecs(Mapping[str, S]):
         contents = self._contents
         if name in contents.unlocked:
             return True
-        if (specs := contents.unlocked_lower) is not None:
+        if (specs := contents.unlocked_by_key) is not None:
             try:
-                return name.strip().lower() in specs
+                return (name.strip().lower() if contents.ignores_case else name) in specs
             except AttributeError:
                 return False
         return contents.has(name)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import builtins
 import inspect
 import sys
-import warnings
 from collections.abc import Awaitable, Callable, Mapping
 from types import FrameType
 from typing import (
@@ -78,8 +77,8 @@ def _is_patching(caller: FrameType) -> bool:
     return is_mock or caller.f_code.co_qualname.startswith("MonkeyPatch.")
 
 
-def assign_with_warning(handle: object, name: str, value: object) -> None:
-    """The ``__setattr__`` of handles, which warns that an assignment does not change the swarm.
+def refuse_assignment(handle: object, name: str, value: object) -> None:
+    """The ``__setattr__`` of handles, which refuses an assignment since it would not be stored.
     Tests may still replace methods and patch attributes, and subclasses may assign anything."""
     if name.startswith("_") or (name in _ASSIGNED_BY_PYSWARM and isinstance(handle, Handle)):
         object.__setattr__(handle, name, value)
@@ -92,8 +91,9 @@ def assign_with_warning(handle: object, name: str, value: object) -> None:
     member = getattr(cls, name, None)
     is_deliberate = cls.__module__.partition(".")[0] != "pyswarm" or _is_patching(sys._getframe(1))
     if not (is_deliberate or callable(member) or isinstance(member, property)):
-        message = f"assigning to {cls.__name__}.{name} does not change the swarm. {advice}."
-        warnings.warn(message, RuntimeWarning, stacklevel=2)
+        raise AttributeError(
+            f"assigning to {cls.__name__}.{name} would not change the swarm. {advice}."
+        )
     try:
         object.__setattr__(handle, name, value)
     except AttributeError as error:  # a property
@@ -134,7 +134,7 @@ class Handle(ApiObject, Generic[T]):
         return {"id": self.id, "name": self.name, **self.value.to_dict()}
 
     if not TYPE_CHECKING:  # type checkers read the annotations of each subclass instead
-        __setattr__ = assign_with_warning
+        __setattr__ = refuse_assignment
 
         def __getattr__(self, name: str) -> object:
             if not name.startswith("_") and name != "value" and hasattr(self.value, name):

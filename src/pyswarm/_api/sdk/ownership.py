@@ -6,7 +6,7 @@ The owner's id travels in the scope of the request, as it does for the requests 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar, cast
 
 import attrs
@@ -16,6 +16,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, require
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
+from pyswarm.model import Resource, Service
 
 S = TypeVar("S")  # the spec of an object that is an owner
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -51,7 +52,7 @@ def with_owner(backend: StoreBackend, owner_id: str) -> StoreBackend:
         return backend
     require(backend, "owners")
     scope = backend.scope or core.requests.RequestScope()
-    return backend.scoped(attrs.evolve(scope, owner=owner_id))
+    return backend.scoped(attrs.evolve(scope, owner=owner_id, is_finalizer=False))
 
 
 def without_owner(backend: Backend) -> Backend:
@@ -72,9 +73,15 @@ def notes_applied(method: A, /) -> A:
     async def apply(collection: Any, /, *args: Any, **kwargs: Any) -> Any:
         handle = await method(collection, *args, **kwargs)
         if (note := collection._backend.note_applied) is not None:
-            value = handle._resource if isinstance(handle, pyswarm.ObjectHandle) else handle.value
-            for applied in getattr(value, "services", (value,)):  # a stack has several
-                note(applied)
+            await note(collection._backend, *_applied_by(handle))
         return handle
 
     return cast("A", apply)
+
+
+def _applied_by(handle: Any) -> tuple[str, Sequence[Resource | Service]]:
+    if isinstance(handle, pyswarm.ObjectHandle):
+        return "resource", [handle._resource]
+    if isinstance(handle, pyswarm.StackHandle):
+        return "service", handle.value.services
+    return "service", [handle.value]

@@ -76,6 +76,8 @@ CODES: dict[str, str] = {
     "reconcile-failed": "its controller failed: {0}",
     "reconcile-slow": "a call of its controller has been running for {0} s",
     "owner-awaited": "its owner was removed, and a new {0} would inherit it",
+    "owner-finalized": "a finalizer has saved it, so it outlives its owner",
+    "owner-shared": "another object uses it too, so it outlives its first owner",
     "owner-inherited": "it was inherited by the new {0}",
     "owner-removed": "the object that owned it ({0}) was removed",
     # allocation
@@ -107,7 +109,7 @@ CODES: dict[str, str] = {
     "lock-granted": "the lock was granted",
     "lock-awaited": "the caller waits for the lock, behind {0} in the queue",
     "object-deadline": "its deadline has passed",
-    "object-expired": "it was not written again within its ttl of {0} s",
+    "object-expired": "it was not renewed within its ttl of {0} s",
     "lock-renewed": "the lease was renewed",
     "lock-released": "the holder released the lock",
     "lock-revoked": "an operator released the lock",

@@ -51,6 +51,10 @@ class Reader:
         """Return the ids that start with ``prefix``, sorted."""
         raise AssertionError("abstract")
 
+    def count_selected(self, kind: str, index: str, key: Any) -> int:
+        """Return the number of objects that :meth:`select` returns."""
+        return len(self.select(kind, index, key))
+
     def select(self, kind: str, index: str, key: Any) -> list[Any]:
         """Return the objects under ``key`` in an index; the methods below use it."""
         raise AssertionError("abstract")

@@ -175,10 +175,8 @@ class JsonFormatter(logging.Formatter):
     * ``certificate.problem``: ``code``, ``reason``
     * ``client.connected``, ``session.found``: ``addr``
     * ``command.lingering``: ``lock``, ``command``, ``pids``, ``reason``
-    * ``controller.discarded``: ``kind``, ``object``, ``created``, ``hint``
     * ``controller.failed``: ``kind``, ``object``, ``error``, ``count``
     * ``controller.outranked``: ``singleton``
-    * ``controller.shared``: ``kind``, ``object``, ``applied``, ``owner``, ``hint``
     * ``controller.slow``: ``kind``, ``object``, ``running_s``
     * ``controller.watch-failed``: ``watch``, ``error``
     * ``daemon.ready``: ``state``, ``control``, ``engine``, ``web``
@@ -209,8 +207,6 @@ class JsonFormatter(logging.Formatter):
     * ``networks.reach``: ``lost``, ``nodes``
     * ``node.began``: ``node_id``, ``addr``
     * ``node.ended``: ``reason``, ``error``
-    * ``object.edit-not-stored``: ``kind``, ``object``, ``hint``
-    * ``object.other-spelling``: ``kind``, ``object``, ``given``
     * ``object.resumed``: ``kind``, ``id``, ``name``
     * ``object.set-aside``: ``kind``, ``id``, ``name``, ``error``
     * ``object.unread``: ``object``, ``reason``

@@ -37,7 +37,7 @@ class Kind:
     version: int = 1
     upgrade: Upgrade | None = None
     downgrade: Callable[[StoredSpec], StoredSpec] | None = None
-    case_sensitive: bool = False
+    case_sensitive: bool | None = None
 
 
 def kind(
@@ -46,7 +46,7 @@ def kind(
     version: int = 1,
     upgrade: Upgrade | None = None,
     downgrade: Downgrade | None = None,
-    case_sensitive: bool = False,
+    case_sensitive: bool | None = None,
 ) -> Callable[[C], C]:
     """Return a decorator that gives a class of objects its stored name and its version.
 
@@ -61,9 +61,10 @@ def kind(
     stored as that version, so that the previous release can read them. It receives that version's
     number if it needs a second argument. A spec that ``upgrade`` would not restore is refused.
 
-    With ``case_sensitive``, a name is any text and is compared exactly. Otherwise names are
-    printable, and ignore letter case and surrounding white space. The kind's first object fixes
-    this choice, and calls with a class that disagrees then raise ``FailedPrecondition``.
+    Names are compared exactly. With ``case_sensitive=False``, they must be printable, and ignore
+    letter case and surrounding white space. The kind's first object fixes that choice, and a class
+    that declares the opposite then raises ``FailedPrecondition``. A class that declares nothing can
+    use any kind, and finds each object only under its stored spelling.
     """
     if isinstance(name, type):
         raise InvalidArgument(
@@ -78,7 +79,7 @@ def kind(
         _check_function("upgrade", upgrade, version, 2)
     if downgrade is not None:
         _check_function("downgrade", downgrade, version, 1, 2)
-    if not isinstance(case_sensitive, bool):
+    if not isinstance(case_sensitive, bool | None):
         raise InvalidArgument(f"case_sensitive must be True or False, not {shown(case_sensitive)}")
     to_previous = downgrade and _to_version(downgrade, version - 1)
     description = Kind(name, version, upgrade, to_previous, case_sensitive)

@@ -24,6 +24,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, UndecodableObject, exception_text
 from pyswarm.model.custom_objects.converters import dumps, from_data, to_data
+from pyswarm.model.custom_objects.immutable import is_immutable
 from pyswarm.model.custom_objects.kinds import Kind, kind_of_class
 from pyswarm.model.custom_objects.round_trip import (
     ConversionError,
@@ -137,6 +138,15 @@ class ObjectCodec(Generic[T]):
                 hint=f"{'correct the upgrade' if is_earlier else 'give new fields a default'}, "
                 "or replace the object's spec",
             ) from problem
+
+    def is_edited(self, spec: T, decode: Callable[[], T]) -> bool:
+        """Return whether ``spec``, which ``decode`` has returned, was changed in place since."""
+        if is_immutable(spec) or spec == (stored := decode()):
+            return False
+        try:  # a class may lack `==`
+            return _differs(*(to_data(one, self.cls, "json") for one in (spec, stored, decode())))
+        except ConversionError:  # an edit has made the spec invalid
+            return True
 
     def check_version(self, version: int, name: str) -> None:
         """Raise ``UndecodableObject`` if ``version`` is later than that of the class."""
@@ -256,6 +266,22 @@ class ObjectCodec(Generic[T]):
             # A conversion between versions cannot keep every type: 2 may come back as 2.0.
             return None if version < self.kind.version and back == spec else problem
         return None
+
+
+def _differs(data: Any, stored: Any, again: Any) -> bool:
+    """Compare ``data`` with two readings of a stored spec. These differ from each other where a
+    missing field gets a new default each time, such as a UUID."""
+    if stored == again:
+        return bool(data != stored)
+    data, stored, again = (untag(one)[1] for one in (data, stored, again))
+    if type(stored) is dict:
+        if type(data) is not dict or data.keys() != stored.keys():
+            return bool(stored.keys() == again.keys())
+        return any(_differs(data[key], stored[key], again.get(key)) for key in stored)
+    if type(stored) is list and len(stored) == len(again):
+        is_resized = type(data) is not list or len(data) != len(stored)
+        return is_resized or any(map(_differs, data, stored, again))
+    return False
 
 
 def _converted(step: str, function: Callable[[Any], Any], data: Any) -> Any:

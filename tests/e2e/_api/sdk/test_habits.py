@@ -97,11 +97,11 @@ def test_assigning_to_a_handle_warns_but_patching_does_not(caller: Caller, monke
         assert web.spec.name == "web"
         monkeypatch.setattr(web, "version", 0)
         web.remove = mock.Mock()
-        with pytest.warns(RuntimeWarning, match="does not change the swarm. Use `scale") as caught:
+        with pytest.raises(AttributeError, match="Use `scale"):
             web.replicas = 5
-        assert web.replicas == 5 and __file__ in [warning.filename for warning in caught]
+        assert web.replicas == 0
         for name in ("on", "value"):
-            with pytest.warns(RuntimeWarning, match="Use `update"):
+            with pytest.raises(AttributeError, match="Use `update"):
                 setattr(flag, name, True)
         with pytest.raises(AttributeError, match="Use `update"):
             flag.spec = Flag(True)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import builtins
 import copy
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property
 from math import inf
@@ -46,6 +46,7 @@ from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S, TimeLimit
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
+from pyswarm.model.labels import checked_label_filter
 
 if TYPE_CHECKING:
     from weakref import WeakSet
@@ -130,8 +131,9 @@ class Backend(Protocol):
     """For each of those fences, the blocks that end with its lease."""
     fenced_views: WeakSet[Backend] | None = None
     """The views whose last fence their lease invalidates as soon as it considers itself lost."""
-    note_applied: Callable[[Any], None] | None = None
-    """Tells a controller's call which service or object it has applied."""
+    note_applied: Callable[[Backend, str, Sequence[Any]], Awaitable[None]] | None = None
+    """Tells a controller's call the view through which it has applied things, their kind, and
+    the things."""
     may_write: bool = True
     """False for a connection with ``write=False``."""
     is_limited: bool = False
@@ -345,6 +347,11 @@ class StoreBackend(Backend, Protocol):
             lambda store: core.lookup.find(store, kind, name, self_id=self.node_id), stale=stale
         )
 
+    @property
+    def serves_old_client(self) -> bool:
+        """Whether the present call comes from a client of 1.5."""
+        return False
+
     async def list(
         self, kind: str, filters: dict[str, Any], *, stale: bool = False
     ) -> builtins.list[Any]:
@@ -353,6 +360,10 @@ class StoreBackend(Backend, Protocol):
             key: value if key.endswith("label") else core.trimmed(getattr(value, "id", value))
             for key, value in filters.items()
         }
+        if not self.serves_old_client:  # which may send `KEY=`
+            for key in ("label", "node_label"):
+                if normalized.get(key) is not None:
+                    normalized[key] = checked_label_filter(normalized[key])
         candidates, matches = await self.read(
             lambda store: core.lookup.search(store, kind, normalized, self_id=self.node_id),
             stale=stale,

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from typing import Any, ClassVar, cast
@@ -30,6 +30,7 @@ from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Node
+from pyswarm.model.formats import within
 
 
 class RemoteBackend(ForwardingBackend):
@@ -114,11 +115,17 @@ class RemoteBackend(ForwardingBackend):
             await operation.prepare(target, bound.arguments)
         if operation.kind == "writes" and not self.may_write:
             raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
-        fields = self._encode_call(operation, target, bound)
         wire = self.wire
-        if self.scope is not None:
-            fields = (*fields, wire.encode(self.scope))
-        number = self.connection.send_call(Op.CALL, *fields, is_write=operation.kind == "writes")
+
+        def encode() -> tuple[Any, ...]:
+            fields, scope = self._encode_call(operation, target, bound), self.scope
+            if scope is None:
+                return fields
+            return *fields, self.wire.encode(within(scope, self.peer_format))
+
+        number = self.connection.send_call(
+            Op.CALL, *encode(), is_write=operation.kind == "writes", encode_again=encode
+        )
         try:
             value, state, _ = await self.connection.answer(number)
         except (InvalidArgument, Internal):
@@ -141,7 +148,10 @@ class RemoteBackend(ForwardingBackend):
         if isinstance(ago := kwargs.get("since"), timedelta):  # a number would mean a timestamp
             kwargs = {**kwargs, "since": f"{ago.total_seconds():f}s"}
         bound = _signature(operation).bind(target, *args, **kwargs)
-        return Stream(self.loop, _RemoteSource(self, self._encode_call(operation, target, bound)))
+        return Stream(
+            self.loop,
+            _RemoteSource(self, functools.partial(self._encode_call, operation, target, bound)),
+        )
 
     def _encode_call(
         self, operation: Operation, target: Target, bound: inspect.BoundArguments
@@ -151,6 +161,7 @@ class RemoteBackend(ForwardingBackend):
         state = encode(target) if has_state(type(target)) else None
         keywords = bound.kwargs
         if self.peer_format == format_12.FORMAT_12:
+            format_12.adapt_names(target._target, operation.name, bound)
             keywords = format_12.keywords_to_server(target, operation.name, bound)
         args, kwargs = encode([*bound.args[1:]]), encode(keywords)
         return target._target, operation.name, state, args, kwargs
@@ -187,10 +198,11 @@ def _refresh(handle: Any, updated: Any, *, is_write: bool) -> None:
 class _RemoteSource:
     """A stream from the daemon. It is requested at once, so that it begins before later calls."""
 
-    def __init__(self, backend: RemoteBackend, call_fields: Sequence[Any]) -> None:
+    def __init__(self, backend: RemoteBackend, encode: Callable[[], tuple[Any, ...]]) -> None:
         self._backend = backend
         self._connection = backend.connection
-        self._call_fields = call_fields
+        self._encode = encode
+        self._call_fields, self._format = encode(), backend.peer_format
         self._number = 0
         self._has_ended = False
         if backend.loop.is_current:
@@ -199,7 +211,9 @@ class _RemoteSource:
             backend.loop.soon(self._try_request)
 
     def _request(self) -> None:
-        self._number = self._connection.send_call(Op.OPEN, *self._call_fields)
+        is_current = self._format == self._backend.peer_format
+        fields = self._call_fields if is_current else self._encode()
+        self._number = self._connection.send_call(Op.OPEN, *fields, encode_again=self._encode)
 
     def _try_request(self) -> None:
         with suppress(Unavailable):  # `open` raises it to the reader

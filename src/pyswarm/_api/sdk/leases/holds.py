@@ -38,7 +38,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Resource
 from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.model.object_names import key_of, name_key, shown_name
+from pyswarm.model.object_names import name_of, shown_name
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -56,7 +56,7 @@ class Holds:
         self,
         view: Backend,
         creation: tuple[Any, ...],
-        case_sensitive: bool,
+        case_sensitive: bool | None,
         ttl: float,
         timeout: float | None,
     ) -> AsyncIterator[Claim]:
@@ -93,10 +93,14 @@ class Holds:
             await claim.release()
 
     async def _acquire(
-        self, view: Backend, creation: tuple[Any, ...], case_sensitive: bool, ttl: float, wait: bool
+        self,
+        view: Backend,
+        creation: tuple[Any, ...],
+        case_sensitive: bool | None,
+        ttl: float,
+        wait: bool,
     ) -> Claim:
         kind, name, *_ = creation
-        queue = core.objects.hold_queue(kind, name, case_sensitive)
         while True:
             if (session := self._sessions.get((kind, ttl))) is None or session.is_ending:
                 session = _Session(self.cluster, kind, case_sensitive, ttl)
@@ -104,6 +108,10 @@ class Holds:
                 session.backend.loop.spawn(session.run, on_done=partial(self._forget, session))
             claim = Claim(session, name, view)
             try:
+                # The stored kind decides, so that all classes of the kind share their queues.
+                if (rule := case_sensitive) is None:
+                    rule = await ObjectRequests(view)._case_rule(kind) is not False
+                queue = core.objects.hold_queue(kind, name, rule)
                 async with hold_lock(self.cluster._view(view), queue, ttl, None if wait else 0):
                     await session.create(claim, creation, wait)
                 if claim.is_held:
@@ -188,7 +196,9 @@ class Claim:
 class _Session:
     """A lease that owns held objects, and a watch on their kind. It ends with its last user."""
 
-    def __init__(self, cluster: Cluster, kind: str, case_sensitive: bool, ttl: float) -> None:
+    def __init__(
+        self, cluster: Cluster, kind: str, case_sensitive: bool | None, ttl: float
+    ) -> None:
         self.backend: Backend = cluster._backend
         self.kind = kind
         self._case_sensitive = case_sensitive
@@ -199,7 +209,7 @@ class _Session:
         self._cluster = cluster
         self._mirror = core.ObjectMirror()
         self._version = 0  # the version of the store that the mirror shows
-        self._creating: set[str] = set()  # the keys of the names whose creation is in progress
+        self._creating: set[str] = set()  # the names whose creation is in progress
         self._held: dict[str, Claim] = {}  # by the object's id
         self._removals: dict[str, trio.Event] = {}  # by the object's id
         self._nursery: trio.Nursery | None = None
@@ -259,7 +269,7 @@ class _Session:
 
     def _is_abandoned(self, resource: Resource) -> bool:
         is_own = self.lease is not None and resource.owner == self.lease._id
-        return is_own and key_of(resource.spec) not in self._creating
+        return is_own and name_of(resource.spec) not in self._creating
 
     async def _wait_changed(self) -> None:
         if not self._ended.is_set():
@@ -292,9 +302,8 @@ class _Session:
 
     async def _try_create(self, claim: Claim, creation: tuple[Any, ...]) -> bool:
         assert self.lease is not None
-        name = name_key(claim.name, self._case_sensitive)
         requests = ObjectRequests(self.lease._cluster_for(self.lease._id, claim.view)._backend)
-        self._creating.add(name)
+        self._creating.add(claim.name)
         try:
             claim.resource = await requests._create(*creation)
             claim.backend = self.lease._cluster_for(None, claim.view)._backend
@@ -306,7 +315,7 @@ class _Session:
                 raise
             return False
         finally:
-            self._creating.discard(name)
+            self._creating.discard(claim.name)
             if not hasattr(claim, "resource"):  # an attempt that failed may have been applied
                 for id in self._mirror.objects:
                     self._check(id)

@@ -25,9 +25,10 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unde
 from pyswarm.model import Labels, Network, Node, ResourceSpec, Service, ServiceSpec, Task, replace
 from pyswarm.model.custom_objects.kinds import check_kind
 from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
+from pyswarm.model.format_gates import RUNS_FORMAT as OBJECTS_FORMAT
 from pyswarm.model.labels import no_labels
 from pyswarm.model.limits import truncated
-from pyswarm.model.object_names import full_name
+from pyswarm.model.object_names import name_of
 
 ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in the caller's error
 _KIND_SEPARATOR = "@"  # as in the plug-in name ``never_shrinks@Database``
@@ -76,7 +77,7 @@ class SwarmView:
         """Return the specs of a kind's objects by name, without those that do not fit ``cls``."""
         codec, specs = ObjectCodec(cls), {}
         for resource in self._reader.select("resource", "kind", kind or codec.kind.name):
-            name = _object_name(resource.spec)
+            name = name_of(resource.spec)
             with suppress(UndecodableObject):
                 specs[name] = codec.decode(resource.spec.payload, name, resource.spec.class_version)
         return specs
@@ -142,7 +143,7 @@ def admit(
     ``function``.
 
     The leader calls ``function(spec, request)`` for every creation and change of such an object. It
-    returns the spec to store, or None to store it unchanged, or raises a ``SwarmError`` to refuse
+    returns the spec to store, or None to store its argument, or raises a ``SwarmError`` to refuse
     it. ``kind`` is as in ``Cluster.objects``. The swarm records the plug-in under a name such as
     ``admission:never_shrinks@Database``.
     """
@@ -177,13 +178,13 @@ class _ObjectAdmission(Generic[T]):
             return codec.decode(old.payload, name, old.class_version)
         return None
 
-    def apply(self, spec: ResourceSpec, request: AdmissionRequest[T]) -> ResourceSpec:
+    def apply(self, spec: ResourceSpec, request: AdmissionRequest[T], format: int) -> ResourceSpec:
         codec = ObjectCodec(self.cls, edits=True)
         stored = StoredForm(spec.payload, spec.class_version)
         decode = partial(codec.decode, spec.payload, request.name, spec.class_version)
-        result = _result(self.function(decode(), request), self.cls)
-        # The function may have modified its argument, so the argument cannot be used for the
-        # comparison.
+        result = _result(self.function(argument := decode(), request), self.cls)
+        if result is None and format >= OBJECTS_FORMAT and codec.is_edited(argument, decode):
+            result = argument
         if result is None or result == decode():
             return spec
         payload, version = codec.write(result, stored, request.name)
@@ -222,12 +223,13 @@ class Admission:
     ) -> ResourceSpec:
         """Pass an object through the functions for its kind in order, and return the result."""
         self._check_none_missing(tx, spec.kind)
-        name = _object_name(spec)
+        name = name_of(spec)
         for function in self.functions:
             if isinstance(function, _ObjectAdmission) and function.kind == spec.kind:
                 with self._blaming(function, f"{spec.kind} {name}"):
                     before = function.read_old(old, name)
-                    spec = function.apply(spec, self._request(tx, before, name, spec.labels))
+                    request = self._request(tx, before, name, spec.labels)
+                    spec = function.apply(spec, request, tx.swarm.format)
         return spec
 
     def _request(
@@ -269,10 +271,6 @@ class Admission:
                 f"cluster.remove_plugin({missing[0]!r})",
                 details={"plugins": missing},
             )
-
-
-def _object_name(spec: ResourceSpec) -> str:
-    return full_name(spec).removeprefix(f"{spec.kind}/")
 
 
 def _guarded_kind(plugin: str) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 from itertools import chain, islice, product
 from typing import TYPE_CHECKING
 
-from pyswarm._core.node.coordination.objects import case_rule, find_object, objects_of, stored_name
+from pyswarm._core.node.coordination.objects import find_object, is_exact, objects_of, stored_name
 from pyswarm._core.store import Store
 from pyswarm.model import Resource
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
@@ -111,15 +111,15 @@ class ObjectSearch:
 
     def _ranges(self, store: Store) -> Iterator[NameRange]:
         """Yield the ranges of the stored names that may match, in order and without overlaps."""
-        kind, after = self.kind.lower(), self.where.after
-        case_sensitive = self._access is not None and bool(case_rule(store, self.kind))
-        wanted = [(prefix, prefix + _HIGHEST) for prefix in self.where.prefixes]
+        kind, case_sensitive = self.kind.lower(), is_exact(store, self.kind)
+        where = self.where.for_kind(case_sensitive)
+        wanted = [(prefix, prefix + _HIGHEST) for prefix in where.prefixes]
         granted = [
             (name[:-1], name[:-1] + _HIGHEST) if name.endswith("*") else (name, name + _LOWEST)
             for name in (name_key(pattern, case_sensitive) for pattern in self._granted())
         ]
         common = [(max(a, b), min(c, d)) for (a, c), (b, d) in product(wanted, granted)]
-        position = "" if after is None else self.where.after_key + _LOWEST
+        position = "" if where.after is None else where.after_key + _LOWEST
         for start, end in sorted(common):
             if (start := max(start, position)) < end:
                 yield stored_name(kind, start), stored_name(kind, end)

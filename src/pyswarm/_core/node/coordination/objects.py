@@ -7,7 +7,7 @@ without decoding it, so managers need the application's classes only for admissi
 Updates are checked against an object's ``generation`` rather than its version, so that a status
 that a controller has written meanwhile causes no conflict.
 
-Every write of an object with a ``ttl`` renews it (:mod:`~pyswarm._core.node.coordination.expiry`).
+A write that names a ``ttl`` renews the object (:mod:`~pyswarm._core.node.coordination.expiry`).
 The store gives a mere renewal a new version like any other write, so the object records the version
 that callers continue to see. An object with a ``deadline`` counts as missing from that time on,
 even if the leader has not removed it yet.
@@ -20,9 +20,8 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.coordination.locks import RENEWED
-from pyswarm._core.orchestrator.owners import discard, owner_exists
+from pyswarm._core.orchestrator.owners import discard
 from pyswarm._core.store import Reader, Store, Transaction
-from pyswarm._core.store.indexes import OWNABLE_KINDS
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
     AlreadyExists,
@@ -33,13 +32,13 @@ from pyswarm.errors import (
     UndecodableObject,
 )
 from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, replace
-from pyswarm.model.code import has_code
 from pyswarm.model.custom_objects.kinds import (
     RESERVED_PREFIX as RESERVED_PREFIX,
     check_kind as check_kind,
 )
 from pyswarm.model.custom_objects.known_fields import can_replace
-from pyswarm.model.formats import check_within
+from pyswarm.model.format_gates import RUNS_FORMAT as OBJECTS_FORMAT
+from pyswarm.model.formats import check_within, within
 from pyswarm.model.limits import (
     LOCK_NAME_CHARACTERS,
     NAME_CHARACTERS,
@@ -52,9 +51,9 @@ from pyswarm.model.limits import (
 from pyswarm.model.object_names import (
     full_name,
     name_key,
+    name_of,
     shown_name,
     stored_name as stored_name,
-    unescaped,
 )
 from pyswarm.model.requests import (
     PERMANENT,
@@ -65,6 +64,7 @@ from pyswarm.model.requests import (
     RenewObject,
     RequestScope,
     SetFinalizer,
+    Together,
     UpdateObject,
 )
 
@@ -83,8 +83,7 @@ unhealthy. That allows for a retry after the controller's longest back-off."""
 
 def object_name(resource: Resource) -> str:
     """Return the name of an object within its kind."""
-    name = resource.spec.name.partition("/")[2]
-    return unescaped(name) if resource.spec.case_sensitive else name
+    return name_of(resource.spec)
 
 
 def describe_object(resource: Resource) -> str:
@@ -98,9 +97,11 @@ def labels_digest(resource: Resource) -> str:
 
 
 def find_object(
-    view: Reader, kind: str, name: str, case_sensitive: bool = False
+    view: Reader, kind: str, name: str, case_sensitive: bool | None = False
 ) -> Resource | None:
-    """Return the object of this kind with this name."""
+    """Return the object that occupies this name, which may have another spelling if the kind
+    ignores case. None stands for the kind's own rule."""
+    case_sensitive = is_exact(view, kind, case_sensitive)
     resource: Resource | None = view.by_name("resource", stored_name(kind, name, case_sensitive))
     if resource is None or resource.spec.kind != kind:
         return None
@@ -108,7 +109,7 @@ def find_object(
 
 
 def find_live(
-    view: Store | Transaction, kind: str, name: str, case_sensitive: bool, now: float
+    view: Store | Transaction, kind: str, name: str, case_sensitive: bool | None, now: float
 ) -> Resource | None:
     """Return the object that a caller finds under a name. An object whose deadline has passed is
     returned only while it waits for its finalizer. Raises as :func:`check_case_rule` does."""
@@ -119,7 +120,7 @@ def find_live(
     return None
 
 
-def case_rule(view: Store | Transaction, kind: str) -> bool | None:
+def case_rule(view: Reader, kind: str) -> bool | None:
     """Return whether a kind is case-sensitive, or None if its first object has yet to decide."""
     extension: Extension | None = view.by_name("extension", kind)
     if extension is None or extension.spec.name != kind:
@@ -129,15 +130,44 @@ def case_rule(view: Store | Transaction, kind: str) -> bool | None:
     return extension.case_sensitive
 
 
-def check_case_rule(view: Store | Transaction, kind: str, case_sensitive: bool) -> bool:
+def is_exact(view: Reader, kind: str, declared: bool | None = None) -> bool:
+    """Return whether names are stored case-sensitively, for a class that has ``declared`` this."""
+    if declared is not None:
+        return declared
+    if (rule := case_rule(view, kind)) is not None:
+        return rule
+    return not view.has_swarm or view.swarm.format >= OBJECTS_FORMAT
+
+
+def declared_rule(request: CreateObject | RenewObject) -> bool | None:
+    """Return the ``case_sensitive`` of the caller's class."""
+    return None if request.follows_kind else request.case_sensitive
+
+
+def check_spelling(kind: str, name: str, stored: Resource | None) -> None:
+    """Refuse to write an exact name that a kind which ignores case would take for another one. The
+    error does not reveal the stored name, which may be a token."""
+    if name != (name.strip() if stored is None else object_name(stored)):
+        problem = (
+            "has surrounding white space" if stored is None else "is taken in another spelling"
+        )
+        raise FailedPrecondition(
+            f"the name {shown_name(name)} {problem}, and the stored kind {kind} ignores letter "
+            "case and such space",
+            hint=f'declare @kind("{kind}", case_sensitive=False) if all spellings mean one object; '
+            "otherwise copy the objects to a new kind",
+        )
+
+
+def check_case_rule(view: Store | Transaction, kind: str, case_sensitive: bool | None) -> bool:
     """Raise ``FailedPrecondition`` if a caller compares names in another way than their kind does,
     since it could take one object for another. Return whether the kind's rule is fixed."""
-    if (rule := case_rule(view, kind)) in (None, case_sensitive):
+    if (rule := case_rule(view, kind)) in (None, case_sensitive) or case_sensitive is None:
         return rule is not None
     if rule:
         raise FailedPrecondition(
-            f"the kind {kind} is case-sensitive, but the caller's class is not",
-            hint="declare the kind with case_sensitive=True",
+            f"the kind {kind} is case-sensitive, but the caller's class ignores case",
+            hint="declare case_sensitive=True, or use a new kind for names that ignore case",
             details={"case_sensitive": True},
         )
     raise FailedPrecondition(
@@ -201,7 +231,8 @@ def object_problem(resource: Resource, now: float) -> str:
 def create_object(tx: Transaction, request: CreateObject, context: Context) -> Resource:
     """Create an object, and register its kind if that is new. For ``apply``, update the existing
     object if possible."""
-    kind, name, case_sensitive = request.kind, request.name, request.case_sensitive
+    kind, name = request.kind, request.name
+    case_sensitive = is_exact(tx, kind, declared_rule(request))
     NAME_CHARACTERS.check(len(name))
     if not name or not (case_sensitive or name.isprintable()):
         raise InvalidArgument(
@@ -215,6 +246,8 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     if existing is not None and existing.deadline:
         expire_at_deadline(tx, existing.id, tx.now)
         existing = tx.get("resource", existing.id)
+    if request.follows_kind and not case_sensitive:
+        check_spelling(kind, name, existing)
     if existing is not None and can_apply(request, existing):
         labels = existing.spec.labels if request.keeps_labels else request.labels
         change = request.payload, labels, request.class_version, request.ttl
@@ -237,23 +270,49 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     return tx.create(resource, Reason("create-object", (full_name(spec),)))
 
 
+def expires(resource: Resource) -> bool:
+    """Return whether an object has a lifetime that has yet to end."""
+    return bool(resource.ttl or resource.deadline) and not resource.pending_delete
+
+
 def can_apply(request: CreateObject, stored: Resource) -> bool:
     """Return whether a request may replace the spec of an object that its caller has not read."""
     if not request.known_fields or stored.spec.class_version != (request.class_version or 1):
         return False
+    if request.has_explicit_expiry and expires(stored) and not (request.ttl or request.deadline):
+        return False
+    if request.follows_kind and object_name(stored) != request.name:
+        return False
     return can_replace(stored.spec.payload, request.payload, request.known_fields)
 
 
-def applied_name(request: object) -> str:
+def objects_in_format_12(view: Store, request: Any) -> Any:
+    """Return a request whose objects follow the rules of 1.5: it declares how its kind compares
+    names, and every write renews."""
+    if isinstance(request, Together):
+        return replace(request, steps=tuple([objects_in_format_12(view, s) for s in request.steps]))
+    if isinstance(request, CreateObject | RenewObject) and request.follows_kind:
+        request = replace(request, case_sensitive=is_exact(view, request.kind))
+        if isinstance(request, CreateObject) and not request.case_sensitive:
+            check_spelling(
+                request.kind, request.name, find_object(view, request.kind, request.name)
+            )
+    if isinstance(request, CreateObject | UpdateObject | RenewObject):
+        return within(request, OBJECTS_FORMAT - 1)
+    return request
+
+
+def applied_name(view: Store, request: object) -> str:
     """Return the stored name of the object of an ``apply``, or "" for any other request."""
     if type(request) is not CreateObject or not request.known_fields:
         return ""
-    return stored_name(request.kind, request.name, request.case_sensitive)
+    case_sensitive = is_exact(view, request.kind, declared_rule(request))
+    return stored_name(request.kind, request.name, case_sensitive)
 
 
 def update_object(tx: Transaction, request: UpdateObject, context: Context) -> Resource:
-    """Replace the spec and labels of an object, and renew it. An update that changes neither writes
-    nothing to a permanent object."""
+    """Replace the spec and labels of an object. An update that changes neither writes nothing,
+    unless it renews the object."""
     current = _get_expected(tx, request)
     if current.pending_delete:
         raise FailedPrecondition(
@@ -276,7 +335,8 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
     )
     if spec != current.spec:
         spec = _admitted_spec(tx, spec, current.spec, context)
-    expiry = _expiry_fields(tx, current, request, context)
+    keeps_expiry = request.has_explicit_expiry and not (request.ttl or request.deadline)
+    expiry = {} if keeps_expiry else _expiry_fields(tx, current, request, context)
     if spec != current.spec:
         return tx.change(
             current,
@@ -295,8 +355,9 @@ def renew_object(tx: Transaction, request: RenewObject, context: Context) -> Res
     """Restart the ``ttl`` of an object, or change when it expires."""
     kind, name = request.kind, request.name
     check_kind(kind)
-    current = find_live(tx, kind, name, request.case_sensitive, tx.now)
-    if current is None or current.pending_delete:
+    current = find_live(tx, kind, name, declared_rule(request), tx.now)
+    is_other = request.follows_kind and current is not None and object_name(current) != name
+    if current is None or current.pending_delete or is_other:
         raise NotFound(
             f"{kind} {shown_name(name)} not found", hint="if it has expired, create it again"
         )
@@ -373,7 +434,7 @@ def expire_at_deadline(tx: Transaction, id: str, now: float) -> None:
 
 
 def expire_object(tx: Transaction, id: str, renewal: int) -> None:
-    """Remove an object whose time is up, unless it was written meanwhile."""
+    """Remove an object whose time is up, unless it was renewed meanwhile."""
     current: Resource | None = tx.get("resource", id)
     if current is not None and current.renewed_version == renewal:
         discard(tx, current, Reason("object-expired", (f"{current.ttl:g}",)))
@@ -462,49 +523,6 @@ def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) 
                 running_since=0.0,
                 unsettled_since=(current.unsettled_since or tx.now) if is_unsettled else 0.0,
             )
-
-
-def adopt(tx: Transaction, mark: int, owner: str) -> None:
-    """Make the object with the id ``owner`` the owner of everything that a request has created
-    since ``mark``. A rotated secret or config keeps the owner of the version that it replaces.
-
-    Raises ``NotFound`` if the request has created something and the owner is gone.
-    """
-    for kind, old, new, because in tx.changes_since(mark):
-        if old is None and kind in OWNABLE_KINDS and (created := tx.get(kind, new.id)) is not None:
-            if getattr(created, "predecessors", None) is not None:
-                continue
-            if kind == "config" and has_code(created.spec):
-                continue  # services of other owners may have the same code
-            if not owner_exists(tx, owner):
-                raise NotFound(
-                    f"the object that would own {kind} {created.spec.name} was removed",
-                    hint="if the owner is a lease, it was released or has expired",
-                )
-            tx.change(created, because, owner=owner)
-
-
-def created_by_finalizer(view: Reader, id: str) -> list[str]:
-    """Name what the object with this id has come to own since its removal began. A job that has
-    ended is left out, because it has done its work."""
-    from pyswarm._core.orchestrator.job_state import read_run_status  # it loads the scheduler
-
-    if (owner := view.get("resource", id)) is None:
-        return []
-    return [
-        describe_owned(obj)
-        for kind in OWNABLE_KINDS
-        for obj in view.select(kind, "owner", id)
-        if obj.created_at >= owner.unsettled_since and not getattr(obj, "predecessors", None)
-        if not (getattr(obj, "job_status", None) and read_run_status(view, obj).state.has_ended)
-    ]
-
-
-def describe_owned(obj: Any) -> str:
-    """Return the kind and name of something that can have an owner."""
-    if isinstance(obj, Resource):
-        return f"{obj.spec.kind} {object_name(obj)}"
-    return f"{type(obj).__name__.lower()} {obj.spec.name}"
 
 
 def _register(tx: Transaction, kind: str, context: Context) -> Extension:

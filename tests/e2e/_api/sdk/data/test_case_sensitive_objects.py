@@ -1,4 +1,4 @@
-"""Kinds whose names are compared exactly, and the trimming of names in other kinds."""
+"""Names are exact, unless a class declares that they ignore case."""
 
 from dataclasses import dataclass
 
@@ -6,8 +6,10 @@ import pytest
 import trio
 
 import pyswarm
-from pyswarm import Cluster, FailedPrecondition, Grants, PermissionDenied
-from support.held_objects import Member, Session, names, one_node
+from pyswarm import Cluster, FailedPrecondition, Grants, NotFound, PermissionDenied
+from support.credentials import Report, manager_and_task
+from support.format_versions import found_swarms_in
+from support.held_objects import Mailbox, Member, Session, names, one_node
 
 NAMES = ["aB", "Ab", "ab", "ab ", " ab", "a@B", "a\0", "a\n", "É", "é", "a\u200db", "\U0010ffff"]
 
@@ -17,25 +19,31 @@ class Part:
     pass
 
 
-async def test_every_name_is_its_own_object_for_every_reader():
+@dataclass(frozen=True)
+class Login:
+    user: str = ""
+
+
+@pytest.mark.parametrize("cls", [Session, Login])
+async def test_every_name_is_its_own_object_for_every_reader(cls):
     async with one_node() as (swarm, cluster, _):
-        sessions, events = cluster.objects(Session), cluster.events(kinds=["resource"])
+        sessions, events = cluster.objects(cls), cluster.events(kinds=["resource"])
         async with (
             sessions.cache() as cache,
             sessions.watch(prefix="A") as by_prefix,
             sessions.watch(name="ab ") as by_name,
         ):
             for name in NAMES:
-                await sessions.apply(name, Session())
-                await sessions.apply(name, Session(name))
+                await sessions.apply(name, cls())
+                await sessions.apply(name, cls(name))
             await cache.sync()
-            assert dict(cache) == {name: Session(name) for name in NAMES}
+            assert dict(cache) == {name: cls(name) for name in NAMES}
             assert "AB" not in cache and cache.get("AB") is cache.snapshot().get("aB ") is None
             assert {change.name for change in await by_prefix.take(9)} == {"Ab"}
             assert {change.name for change in await by_name.take(9)} == {"ab "}
-        assert (await anext(events)).name == "Session/aB"
+        assert (await anext(events)).name == f"{cls.__name__}/aB"
         cluster = await swarm.restart(await swarm.crash(cluster))
-        sessions = cluster.objects(Session)
+        sessions = cluster.objects(cls)
         for name in NAMES:
             await (handle := await sessions.get(name)).refresh()
             assert handle.name == handle.spec.user == name
@@ -44,7 +52,7 @@ async def test_every_name_is_its_own_object_for_every_reader():
         assert await sessions.remove_all(prefix="ab") == 2
 
 
-@pytest.mark.parametrize("classes", [(Session, Member), (Member, Session)])
+@pytest.mark.parametrize("classes", [(Session, Mailbox), (Mailbox, Session), (Login, Mailbox)])
 async def test_a_class_with_another_rule_than_the_first_object_is_refused(classes):
     async with one_node() as (_, cluster, _):
         first, other = (cluster.objects(cls, kind="Key") for cls in classes)
@@ -110,8 +118,8 @@ async def test_a_grant_covers_only_its_own_spelling(write, mine, other):
             await send.send(cluster)
             await trio.sleep_forever()
 
-    async with one_node(images={"connect": connect}) as (_, cluster, members):
-        grants = Grants(read=["Member:EU-*"], write=write)
+    async with one_node(images={"connect": connect}) as (_, cluster, _):
+        grants = Grants(read=["Mailbox:EU-*"], write=write)
         await cluster.services.create("s", image="connect", grants=grants)
         sessions = (limited := await receive.receive()).objects(Session)
         await cluster.objects(Session).create(other, Session(), labels={"k": "v"}, ttl=60)
@@ -130,21 +138,73 @@ async def test_a_grant_covers_only_its_own_spelling(write, mine, other):
         await sessions.renew(mine)
         assert await sessions.remove_all(label="k in (v)") == 1
         assert await names(cluster.objects(Session)) == [other]
-        await members.create("eu-1", Member())
+        await cluster.objects(Mailbox).create("eu-1", Mailbox())
         with pytest.raises(PermissionDenied):
-            await limited.objects(Member).remove_all(prefix="eu")
-        assert await names(limited.objects(Member)) == ["eu-1"]
+            await limited.objects(Mailbox).remove_all(prefix="eu")
+        assert await names(limited.objects(Mailbox)) == ["eu-1"]
 
 
-async def test_an_ordinary_kind_trims_names_everywhere_and_warns(caplog):
-    async with one_node() as (_, _, members):
-        await members.create(name := " red shoes\u00a0", Member())
-        [record] = [one for one in caplog.records if one.event == "object.other-spelling"]
-        assert record.fields == {"kind": "Member", "object": "red shoes", "given": name}
-        assert await members.list(prefix=" red ") == [await members.get(name)]
-        assert await members.remove_all(prefix=" ") == 0
-        async with members.cache() as cache:
-            assert name in cache and cache[name] == cache.get(name) == cache.snapshot()[name]
+async def test_a_class_that_ignores_case_also_trims_names():
+    async with one_node() as (_, cluster, _):
+        boxes = cluster.objects(Mailbox)
+        await boxes.create(name := " red shoes\u00a0", Mailbox(), ttl=60)
+        await boxes.apply("RED shoes", Mailbox(1), ttl=60)
+        assert (
+            await boxes.list(prefix=" Red ") == [await boxes.get(name)] == [await boxes.renew(name)]
+        )
+        assert await boxes.remove_all(prefix=" ") == 0
+        async with boxes.cache() as cache:
+            assert name in cache and cache[name] == cache.get("Red Shoes") == Mailbox(1)
+            assert cache.snapshot()[name] == Mailbox(1) and name in cache.keys()  # noqa: SIM118
+
+
+@pytest.mark.parametrize("format", [12, 13])
+async def test_another_spelling_neither_finds_nor_overwrites_in_a_stored_kind(format, monkeypatch):
+    found_swarms_in(monkeypatch, format)
+    async with one_node() as (_, cluster, _):
+        await cluster.objects(Mailbox, kind="Login").create("Ab", Mailbox(), ttl=60)
+        logins = cluster.objects(Login)
+        stored = await logins.apply("Ab", Login("first"), ttl=60)
+        async with logins.cache() as cache, logins.watch(name="Ab") as changes:
+            for other in "ab", "Ab ", " Ab":
+                for call in logins.get, logins.remove, logins.renew:
+                    with pytest.raises(NotFound):
+                        await call(other)
+                with pytest.raises(FailedPrecondition, match="ignores letter case"):
+                    await logins.apply(other, Login("second"), ttl=60)
+                with pytest.raises(FailedPrecondition, match="ignores letter case"):
+                    await logins.create(other, Login("second"))
+                assert other not in cache and cache.get(other) is None
+                assert await logins.remove_all(prefix=other) == 0
+            assert dict(cache) == {"Ab": Login("first")}
+            assert (await anext(changes)).version == stored.version
+            await logins.remove("Ab")
+            assert (await anext(changes)).action == "remove"
+        async with logins.hold("Held", Login()):
+            assert await names(logins) == ["Held"]
+        assert (await cluster.swarm()).format == format
+
+
+async def test_a_kind_that_begins_before_the_move_stays_usable_by_the_previous_release(monkeypatch):
+    found_swarms_in(monkeypatch, 12)
+    async with one_node() as (_, cluster, _):
+        await cluster.objects(Login).create("Ab", Login())
+        assert (await cluster.objects(Mailbox, kind="Login").get("ab")).name == "Ab"
+
+
+async def test_a_grant_follows_the_stored_kind_for_a_class_without_a_choice():
+    async with manager_and_task() as (_, cluster, limited):
+        await cluster.objects(Report).create("EU-1", Report(), ttl=60)
+        reports = limited.objects(Report)
+        for call in reports.get, reports.renew, lambda name: reports.create(name + "0", Report()):
+            with pytest.raises(PermissionDenied):
+                await call("EU-1")
+    async with manager_and_task() as (_, cluster, limited):
+        await cluster.objects(Mailbox, kind="Report").create("EU-1", Mailbox())
+        reports = limited.objects(Report)
+        await reports.apply("EU-1", Report(1))
+        async with reports.hold("EU-2", Report()):
+            assert await names(reports) == ["EU-1", "EU-2"]
 
 
 @pytest.mark.parametrize("name", ["a\n\x1b[2J", "a "])

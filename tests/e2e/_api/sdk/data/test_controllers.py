@@ -457,7 +457,7 @@ async def test_watches_cause_calls_for_the_objects_that_they_name(cluster, datab
     async with cluster.controller(Database, reconcile, watches=watches):
         assert await called() == "abc"
         assert await called() == "", "heartbeats are no changes"
-        await team.update(Team(["B", "missing"]))
+        await team.update(Team(["b", "C", "missing"]))
         assert await called() == "ab", "both the former and the present one"
         await team.remove()
         assert await called() == "b"
@@ -478,7 +478,7 @@ async def test_watches_cause_calls_for_the_objects_that_they_name(cluster, datab
 async def test_a_watch_can_be_limited_to_a_name_or_a_label(cluster, databases) -> None:
     orders = await databases.create("orders", Database(), labels={"team": "shop"})
     stock = await databases.create("stock", Database())
-    async with databases.watch(label="team=shop") as shop, databases.watch(name="STOCK") as named:
+    async with databases.watch(label="team=shop") as shop, databases.watch(name="stock") as named:
         await stock.update(Database(2))
         await orders.update(labels={"team": "bank"})
         await stock.update(labels={"team": "shop"})
@@ -522,7 +522,7 @@ async def test_waiting_for_a_predecessor_is_not_part_of_the_timeout(cluster, dat
             orders = await databases.create("orders", Database(replicas))
             await trio.sleep(0.5)
             await orders.remove()
-        await databases.create("Orders", Database(3))
+        await databases.create("orders", Database(3))
         await until(databases, lambda db: db.status)
         assert controller.metrics.errors == 0
     assert calls == ["begin 1", "end 1", "begin 3", "end 3"]
@@ -563,7 +563,7 @@ async def test_recreated_object_adopts_the_resources_of_its_predecessor(cluster,
         await old.remove()
         secret = await cluster.secrets.get("password")
         assert secret.owner == "Database/orders"
-        new = await databases.create("Orders", Database())
+        new = await databases.create("orders", Database())
         await client.remove()
         await trio.sleep(30)
         assert [(one.id, one.owner) for one in await cluster.secrets.list()] == [

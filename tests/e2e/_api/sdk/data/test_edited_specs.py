@@ -5,8 +5,9 @@ from itertools import count
 
 import pytest
 
-from pyswarm import InvalidArgument
-from support.held_objects import Member, one_node
+from pyswarm import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable, admit, kind
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from support.held_objects import Member, intercept, one_node
 
 
 async def update_in_transaction(cluster, handle, spec=None):
@@ -30,29 +31,100 @@ async def test_an_edited_spec_is_stored_and_refresh_discards_it():
             await one.update(one.spec)
 
 
-async def test_an_update_without_a_spec_warns_about_edits_and_leaves_them_in_the_handle(caplog):
+async def test_an_update_that_would_drop_an_edit_is_refused():
     async with one_node() as (_, cluster, members):
-        template = await members.create("template", Member(1), ttl=60)
-        draft = template.spec
-        draft.load = 2
-        await members.create("copy", draft)
-        await update_in_transaction(cluster, template)
-        await template.update()
-        await template.update(labels={"copied": "yes"})
-        assert (await members.get("template")).spec == Member(1)
-        assert caplog.text.count("object.edit-not-stored") == 3
-        await template.update(template.spec)
-        assert (await members.get("template")).spec == Member(2)
+        one = await members.create("a", Member(1))
+        one.spec.load = 2
+        for write in (
+            lambda: update_in_transaction(cluster, one),
+            lambda: one.update(labels={"a": "b"}),
+            lambda: one.update(ttl=60),
+        ):
+            with pytest.raises(InvalidArgument, match="would not store it"):
+                await write()
+        await update_in_transaction(cluster, one, one.spec)
+        with pytest.raises(OutOfSequence):  # the edit is stored, and the handle is outdated
+            await one.update(labels={"a": "b"})
+        one.spec.load = 3
+        with pytest.raises(OutOfSequence):
+            await one.update(one.spec)
 
 
-async def test_a_generated_default_is_no_edit(caplog):
+@pytest.mark.parametrize("has_eq", [True, False])
+async def test_a_generated_default_is_no_edit_and_hides_none(has_eq):
     serial = "serial", int, field(default_factory=count().__next__)
+    cls = make_dataclass("Member", [("load", int), serial], eq=has_eq)
     async with one_node() as (_, cluster, members):
         await members.create("a", Member())
-        one = await cluster.objects(make_dataclass("Member", [("load", int), serial])).get("a")
+        one = await cluster.objects(cls).get("a")
         assert one.spec.load == 0
-        await one.update()
-        assert one.generation == 1 and "object.edit-not-stored" not in caplog.text
+        await one.update(labels={"a": "b"})
+        one.spec.load = 1
+        with pytest.raises(InvalidArgument, match="would not store it"):
+            await one.update(labels={})
+
+
+async def test_a_failed_write_can_be_repeated_but_its_edit_cannot(monkeypatch):
+    async with one_node() as (_, _, members):
+        one = await members.create("a", Member(100))
+        intercept(monkeypatch, ObjectRequests, "_write", *[Unavailable("no leader")] * 2)
+        for edit in 0, -10:
+            one.spec.load += edit
+            with pytest.raises(Unavailable):
+                await one.update(one.spec)
+        one.spec.load -= 10
+        with pytest.raises(FailedPrecondition, match="was edited again"):
+            await one.update(one.spec)
+        one.spec.load += 10
+        await one.update(one.spec)
+        one.spec.load -= 1
+        await one.update(one.spec)
+        assert (await members.get("a")).spec == Member(89)
+
+
+@pytest.mark.parametrize("failure", [OutOfSequence, ZeroDivisionError])
+async def test_the_edits_of_a_failed_transaction_are_not_made_twice(failure):
+    async def transfer(divisor=1):
+        async with cluster.transaction() as tx:
+            for account, amount in (payer, -10), (payee, 10):
+                account.spec.load += amount
+                tx.objects(Member).update(account, account.spec)
+                assert 1 / divisor
+
+    async with one_node() as (_, cluster, members):
+        payer, payee = [await members.create(name, Member(100)) for name in "ab"]
+        await members.apply("b", Member(200))
+        with pytest.raises(failure):
+            await transfer(failure is OutOfSequence)
+        await payee.refresh()
+        with pytest.raises(FailedPrecondition, match="Member a still has the edits"):
+            await transfer()
+        await payer.refresh()
+        await transfer()
+        assert [one.spec.load for one in await members.list()] == [90, 210]
+
+
+async def test_admission_can_edit_its_argument_and_a_refused_spec_can_be_corrected():
+    def cap(spec, request):
+        if spec.load < 0:
+            raise FailedPrecondition("the load is negative")
+        spec.load = min(spec.load, 100)
+
+    async with one_node(admission=[admit(Member, cap)]) as (_, _, members):
+        one = await members.create("a", Member(5000))
+        assert one.spec == Member(100)
+        one.spec.load = -1
+        with pytest.raises(FailedPrecondition, match="negative"):
+            await one.update(one.spec)
+        one.spec.load = 200
+        await one.update(one.spec)
+        assert (await members.get("a")).spec == Member(100)
+
+
+async def test_admission_that_only_reads_leaves_an_earlier_version_as_it_is():
+    newer = kind("Member", version=2)(make_dataclass("Member", [("load", int)], eq=False))
+    async with one_node(admission=[admit(newer, lambda spec, request: None)]) as (_, _, members):
+        assert (await members.create("a", Member())).class_version == 1
 
 
 async def test_the_error_for_a_redefined_class_names_the_cause():

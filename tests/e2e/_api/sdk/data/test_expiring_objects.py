@@ -1,10 +1,11 @@
 """Objects with a ``ttl``, and writes that depend on a version."""
 
-import logging
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pytest
 import trio
+import trio.testing
 
 import pyswarm
 from pyswarm import (
@@ -17,14 +18,17 @@ from pyswarm import (
     PermissionDenied,
 )
 from pyswarm._api.sdk.backends.local.backup import restore
+from pyswarm._api.sdk.data.object_arguments import Expiry
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._core.node import leadership
 from pyswarm._core.node.coordination import expiry
 from pyswarm._core.node.coordination.object_watch import ObjectMirror
+from pyswarm._runtime.callers import client_format
 from pyswarm._runtime.request_ids import repeatable
 from pyswarm.model.requests import RequestScope
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, manager_and_task
+from support.format_versions import found_swarms_in
 from support.held_objects import Member, names, one_node
 from support.limits import lower
 from support.state_quota import fill, small_swarm
@@ -39,17 +43,68 @@ def controller_of(cluster, owner):
     return Cluster(cluster._backend.scoped(RequestScope(owner=owner.id)))
 
 
-async def test_an_object_expires_one_ttl_after_its_last_write():
+@pytest.mark.parametrize("lifetime", ["ttl", "expires_at"])
+async def test_a_write_without_a_lifetime_extends_nothing(lifetime):
+    async with one_node() as (swarm, cluster, members):
+        given = {"ttl": 30} if lifetime == "ttl" else {"expires_at": cluster.now() + 30}
+        one = await members.create("a", Member(), **given)
+        end = one.expires_at
+        await swarm.advance(20)
+        await one.update(Member())
+        await one.update(Member(1))
+        await one.update(labels={"zone": "b"})
+        one = await members.apply("a", Member(2), if_version=one.version)
+        async with cluster.transaction() as tx:
+            tx.objects(Member).update(one, Member(3))
+        for spec in Member(3), Member(4):
+            with pytest.raises(FailedPrecondition, match="would create a permanent object"):
+                await members.apply("a", spec)
+        await one.refresh()
+        assert (one.spec, one.expires_at) == (Member(3), end)
+        await swarm.advance(10.1)
+        assert await names(members) == []
+
+
+async def test_the_leader_refuses_an_apply_whose_sender_has_not_seen_the_lifetime():
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+        members = (await swarm.leader()).objects(Member)
+        await members.create("a", Member())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(members.renew, "a", ttl=30))
+            await trio.testing.wait_all_tasks_blocked()
+            with pytest.raises(FailedPrecondition, match="would create a permanent object"):
+                await members.apply("a", Member(1))
+
+
+async def test_an_update_without_arguments_does_not_pass_for_a_renewal():
+    async with one_node() as (_, _, members):
+        with pytest.raises(InvalidArgument, match="does not renew"):
+            await (await members.create("a", Member(), ttl=30)).update()
+
+
+@pytest.mark.parametrize("old", ["client", "swarm"])
+async def test_every_write_renews_for_a_client_or_a_swarm_of_1_5(old, monkeypatch):
+    found_swarms_in(monkeypatch, 12 if old == "swarm" else 13)
+    async with one_node() as (swarm, cluster, members):
+        one = await members.create("a", Member(), ttl=30)
+        await swarm.advance(20)
+        token = client_format.set(12 if old == "client" else 13)
+        await one.update(Member(1))
+        client_format.reset(token)
+        assert one.expires_at == pytest.approx(cluster.now() + 30, abs=0.1)
+
+
+async def test_an_object_expires_one_ttl_after_its_last_renewal():
     async with one_node() as (swarm, cluster, members):
         events = cluster.events(kinds=["resource"])
         one = await members.create("a", Member(), ttl="30s")
         assert one.expires_at == pytest.approx(cluster.now() + 30, abs=0.1)
         for write in (
-            lambda: members.apply("a", Member()),
-            lambda: members.apply("a", Member(), if_version=one.version),
-            one.update,
-            lambda: one.update(Member(1)),
-            lambda: one.update(labels={"zone": "b"}),
+            lambda: members.apply("a", Member(), ttl=30),
+            lambda: members.apply("a", Member(), ttl=30, if_version=one.version),
+            lambda: members.renew("a"),
+            lambda: one.update(Member(1), ttl=30),
+            lambda: one.update(labels={"zone": "b"}, ttl=30),
         ):
             await swarm.advance(29)
             await write()
@@ -59,7 +114,7 @@ async def test_an_object_expires_one_ttl_after_its_last_write():
         assert await names(members) == []
         seen = await events.take(10)
         assert [event.action for event in seen] == ["create", "update", "update", "remove"]
-        assert "not written again within its ttl of 30 s" in str(seen[-1])
+        assert "not renewed within its ttl of 30 s" in str(seen[-1])
         with pytest.raises(NotFound):
             await members.apply("a", Member(), ttl=30, if_version=one.version)
         assert await names(members) == []
@@ -144,14 +199,14 @@ async def test_watches_caches_controllers_and_admission_do_not_see_a_renewal():
             assert (await anext(changes)).version == before.version
             for _ in range(5):
                 await swarm.advance(6)
-                renewed = await members.apply("a", Member(), if_version=before.version)
-                await cluster.objects(Part).apply("part", Part())
+                renewed = await members.apply("a", Member(), ttl=10, if_version=before.version)
+                await cluster.objects(Part).apply("part", Part(), ttl=20)
             assert calls == []
             assert renewed.expires_at > before.expires_at + 30
             assert renewed.to_dict() == before.to_dict() | {"expires_at": renewed.expires_at}
             await cache.sync()
             assert dict(cache) == {"a": Member()}
-            changed = await members.apply("a", Member(1))
+            changed = await members.apply("a", Member(1), ttl=10)
             assert (await anext(changes)).version == changed.version > before.version
 
         mirror = ObjectMirror()  # a watch that lists the objects again
@@ -164,7 +219,7 @@ async def test_a_write_that_admission_makes_equal_only_renews():
     async with one_node(admission=admission) as (swarm, _, members):
         first = await members.create("a", Member(), ttl=10)
         await swarm.advance(5)
-        again = await members.apply("a", Member())
+        again = await members.apply("a", Member(), ttl=10)
         assert (again.version, again.expires_at > first.expires_at) == (first.version, True)
 
 
@@ -174,7 +229,7 @@ async def test_a_status_changes_the_version_and_does_not_renew():
 
     async with one_node() as (swarm, cluster, members):
         await members.create("a", Member(), ttl=10)
-        renewed = await members.apply("a", Member())
+        renewed = await members.renew("a")
         await swarm.advance(5)
         async with cluster.controller(Member, reconcile):
             await swarm.advance(4)
@@ -217,11 +272,11 @@ async def test_a_transaction_sets_and_renews_a_ttl_but_its_check_does_not():
         await swarm.advance(6)
         async with cluster.transaction() as tx:
             tx.objects(Member).update(checked)
-            tx.objects(Member).update(renewed, Member())
+            tx.objects(Member).update(renewed, ttl=10)
             tx.objects(Member).update(ended, ttl=None)
         await swarm.advance(6)
         assert await names(members) == ["renewed", "ended"]
-        await members.apply("renewed", Member(1))
+        await members.apply("renewed", Member(1), ttl=10)
         for stale, error in (checked, NotFound), (renewed, OutOfSequence):
             with pytest.raises(error):
                 async with cluster.transaction() as tx:
@@ -248,7 +303,7 @@ async def test_a_former_holder_cannot_renew_through_its_lease():
             fenced = lease.cluster.objects(Member)
             await fenced.create("a", Member(), ttl=10)
         await swarm.advance(6)
-        for write in lambda: fenced.apply("a", Member()), lambda: fenced.remove("a"):
+        for write in lambda: fenced.apply("a", Member(), ttl=10), lambda: fenced.remove("a"):
             with pytest.raises(LeaseLost):
                 await write()
         assert await names(members) == ["a"]
@@ -258,7 +313,7 @@ async def test_a_former_holder_cannot_renew_through_its_lease():
 
 async def test_a_repeated_request_gets_its_first_answer_and_does_not_renew_again():
     async with one_node() as (swarm, cluster, members):
-        change = (await members.create("a", Member(), ttl=10))._change(None, None)
+        change = (await members.create("a", Member(), ttl=10))._change(None, None, Expiry(10))
         with repeatable("call"):
             first = await ObjectRequests(cluster._backend)._update(*change)
         await swarm.advance(6)
@@ -323,7 +378,7 @@ async def test_many_expiries_neither_fill_the_queue_nor_delay_a_renewal(monkeypa
         async for change in members.watch():
             if change.action == "remove":
                 break
-        await members.apply("kept", Member())
+        await members.renew("kept")
         assert len(await members.list()) > 50
         await swarm.advance(3)
         assert await names(members) == ["kept"]
@@ -335,7 +390,7 @@ async def test_an_object_expires_in_time_and_never_early(fault):
         leader = await swarm.leader()
         await (members := leader.objects(Member)).create("a", Member(), ttl=60)
         await swarm.advance(30)
-        await members.apply("a", Member())
+        await members.renew("a")
         earliest = latest = trio.current_time() + 60
         await swarm.advance(10)
         if fault == "election":
@@ -435,16 +490,6 @@ async def test_one_of_several_conditional_writers_wins():
                 for number, node in enumerate(swarm.managers * 2, round):
                     nursery.start_soon(write, node, number)
             assert len(winners) == round
-
-
-async def test_a_write_under_another_spelling_is_logged(caplog):
-    async with one_node() as (_, _, members):
-        with caplog.at_level(logging.WARNING, "pyswarm"):
-            for load, name in enumerate(["db/Node", "db/Node", "db/node"]):
-                await members.apply(name, Member(load))
-        [record] = [one for one in caplog.records if one.event == "object.other-spelling"]
-        assert record.fields == {"kind": "Member", "object": "db/Node", "given": "db/node"}
-        assert await names(members) == ["db/Node"]
 
 
 async def test_short_runs_between_clean_stops_count_towards_a_ttl():

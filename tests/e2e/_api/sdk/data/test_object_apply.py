@@ -66,7 +66,7 @@ async def test_a_change_takes_one_request_and_an_equal_spec_one_read(cls, calls)
             (cls(), {}, ["request"]),
             (cls(), {}, ["read"]),
             (cls(), {"ttl": 30}, ["request"]),
-            (cls(), {}, ["request"]),
+            (cls(), {"ttl": 30}, ["request"]),
             (cls(), {"ttl": None}, ["request"]),
         ]:
             calls.clear()

@@ -39,8 +39,8 @@ async def test_a_cache_is_filled_on_entry_and_follows_every_kind_of_change():
         async with objects.cache() as flags:
             assert isinstance(flags, Mapping)
             assert flags == dict(flags) == {"Dark-Mode": Flag(1)}
-            assert flags["dark-mode"] is flags.get("DARK-MODE") is flags["Dark-Mode"]
-            assert ("dark-mode" in flags, "other" in flags, 1 in flags) == (True, False, False)
+            assert flags.get("Dark-Mode") is flags["Dark-Mode"]
+            assert ("Dark-Mode" in flags, "dark-mode" in flags, 1 in flags) == (True, False, False)
             assert flags.get("other", 5) == 5
             before = flags.snapshot()
             await first.remove()
@@ -54,8 +54,8 @@ async def test_a_cache_is_filled_on_entry_and_follows_every_kind_of_change():
             await swarm.advance(10)
             assert flags.stale_since is None
             assert before == copy.deepcopy(before) == {"Dark-Mode": Flag(1)}
-            assert before["DARK-MODE"] == Flag(1)
-            assert "DARK-MODE" in flags.keys()  # noqa: SIM118
+            assert before["Dark-Mode"] == Flag(1)
+            assert "dark-mode" in flags.keys()  # noqa: SIM118
         assert flags == {"dark-mode": Flag(2)}
         assert flags.stale_since is not None
         with pytest.raises(FailedPrecondition, match="is closed"):
@@ -96,11 +96,11 @@ async def test_an_undecodable_object_affects_only_its_own_key():
             assert new == {"a": NewFlag("1"), "b": NewFlag("x")}
             assert (dict(old), len(old), "b" in old) == ({"a": Flag(1)}, 1, False)
             assert list(old.undecodable) == ["b"]
-            assert "B" in old.undecodable and old.undecodable["B"] is old.undecodable["b"]
+            assert "b" in old.undecodable and "B" not in old.undecodable
             for read in old.__getitem__, old.get, old.snapshot().get:
                 with pytest.raises(UndecodableObject, match="stored as version 2"):
                     read("b")
-            assert (old.get("A"), "A" in old, old.get("c"), old.get(1)) == (
+            assert (old.get("a"), "a" in old, old.get("c"), old.get(1)) == (
                 Flag(1),
                 True,
                 None,
@@ -111,7 +111,7 @@ async def test_an_undecodable_object_affects_only_its_own_key():
             assert (old.get("b"), "b" in old, old.get(1)) == (None, False, None)
             await objects.create("b", Flag(2))
             await old.sync()
-            assert (old["b"], old.get("B"), old.undecodable) == (Flag(2), Flag(2), {})
+            assert (old["b"], old.get("b"), old.undecodable) == (Flag(2), Flag(2), {})
 
 
 async def test_a_cache_that_falls_behind_the_history_lists_again(caplog):

@@ -13,14 +13,18 @@ from pyswarm._core.store import indexes
 from pyswarm.model.object_filter import ObjectFilter
 from support.calling_styles import caller as caller, done, entered, first
 from support.credentials import Report, limited_to, manager, send
+from support.held_objects import Mailbox
 from support.object_caches import Flag, follower_of, virtual
 from support.object_filters import change_some, check_lists, names, some_filter
 
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("granted", [None, ["b*", "b/*", "a", "a/z", "é x*"]])
-async def test_every_filter_selects_what_a_scan_would(granted, monkeypatch):
+@pytest.mark.parametrize("ignores_case", ["nothing", "kind", "class"])
+@pytest.mark.parametrize("granted", [None, ["B*", "B/*", "a", "a/Z", "é x*"]])
+async def test_every_filter_selects_what_a_scan_would(granted, ignores_case, monkeypatch):
+    fold = str.lower if ignores_case == "class" else str
+    order = str if ignores_case == "nothing" else str.lower
     monkeypatch.setattr(indexes, "BUILD_STEP", 3)
     rng, stored, caches = random.Random(1), {}, []
     async with manager() as cluster, AsyncExitStack() as stack:
@@ -29,7 +33,9 @@ async def test_every_filter_selects_what_a_scan_would(granted, monkeypatch):
             reader = await stack.enter_async_context(
                 limited_to(cluster, Grants(read={Report: granted}))
             )
-        reports = reader.objects(Report)
+        if ignores_case != "nothing":
+            await (await cluster.objects(Mailbox, kind="Report").create("a", Mailbox())).remove()
+        reports = reader.objects(Mailbox if ignores_case == "class" else Report, kind="Report")
         await cluster.objects(Flag).create("a1", Flag(), labels={"a": "1"})
         for _ in range(8):
             await change_some(cluster, stored, rng)
@@ -39,8 +45,8 @@ async def test_every_filter_selects_what_a_scan_would(granted, monkeypatch):
                 if not granted or name.startswith(("B", "é x")) or name in ("a", "a/Z")
             }
             for _ in range(6):
-                await check_lists(reports, visible, rng)
-            keywords, matches = some_filter(rng)
+                await check_lists(reports, visible, rng, fold=fold, order=order)
+            keywords, matches = some_filter(rng, fold)
             caches.append((await stack.enter_async_context(reports.cache(**keywords)), matches))
             for cache, matches in caches:
                 await cache.sync()
@@ -50,15 +56,15 @@ async def test_every_filter_selects_what_a_scan_would(granted, monkeypatch):
 def test_prefixes_and_pages_work_for_every_caller(caller):
     async def behaviour(cluster):
         keys = cluster.objects(Flag)
-        for name in "db/c", "web/a", "DB/b", "db/a", "db":
+        for name in "db/c", "web/a", "db/b", "db/a", "db", "DB/x":
             await done(keys.create(name, Flag()))
-        assert names(await done(keys.list(prefix="Db/"))) == ["db/c", "DB/b", "db/a"]
+        assert names(await done(keys.list(prefix="db/"))) == ["db/c", "db/b", "db/a"]
         page = await done(keys.list(prefix="db/", limit=2))
-        assert names(page) == ["db/a", "DB/b"]
+        assert names(page) == ["db/a", "db/b"]
         await done(page[-1].remove())
-        assert names(await done(keys.list(prefix="db/", limit=2, after="DB/b"))) == ["db/c"]
+        assert names(await done(keys.list(prefix="db/", limit=2, after="db/b"))) == ["db/c"]
         async with (
-            entered(keys.watch(prefix="WEB/")) as changes,
+            entered(keys.watch(prefix="web/")) as changes,
             entered(keys.cache(prefix="web/")) as cache,
         ):
             for name in "db/d", "web/b":
@@ -74,7 +80,7 @@ async def test_the_manager_sends_only_what_is_selected_or_stops_matching():
     async with virtual() as (_, cluster, flags):
         for name in "db/a", "db/b", "db/c", "web":
             await flags.create(name, Flag(), labels={"on": str(name != "db/c")})
-        requests, where = ObjectRequests(cluster._backend), ObjectFilter.of("on=True", prefix="db/")
+        requests, where = ObjectRequests(cluster._backend), flags._filter("on=True", prefix="db/")
 
         async def sent():
             batch = await updates.take(100)
@@ -85,7 +91,7 @@ async def test_the_manager_sends_only_what_is_selected_or_stops_matching():
             for name in "web", "db/c", "db/a", "db/a":
                 await flags.apply(name, Flag(cluster._store_backend.store.version), labels={})
             assert await sent() == ["Flag/db/a"]
-        assert len(await requests._list("Flag", (), False, ObjectFilter(limit=3))) == 3
+        assert len(await requests._list("Flag", (), False, flags._filter(limit=3))) == 3
 
 
 async def test_a_filtered_watch_that_resynchronizes_reports_the_net_changes():

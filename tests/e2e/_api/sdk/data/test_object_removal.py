@@ -53,9 +53,14 @@ async def test_remove_all_spares_an_object_that_stops_matching(before_second_ste
     before_second_step.append(interfere)
     async with one_node() as (_, _, members):
         await create_seven(members)
-        for empty in {}, {"prefix": ""}, {"label": {}}, {"label": []}:
+        for empty in {}, {"prefix": ""}, {"label": {}}:
             with pytest.raises(InvalidArgument, match="needs a prefix or a label"):
                 await members.remove_all(**empty)
+        assert (
+            await members.remove_all(label=[])
+            == await members.remove_all(prefix="m", label=())
+            == 0
+        )
         assert await members.remove_all(label="stage!=live") == 5
         assert await names(members) == ["m3"]
 
@@ -101,7 +106,7 @@ async def test_a_full_swarm_is_emptied_through_finalizers():
             assert [await members.remove_all(prefix="m") for _ in range(2)] == [1, 0]
             may_finish.set()
             await swarm.advance(5)
-            assert await members.list() == await cluster.configs.list() == []
+            assert await members.list() == [] and await names(cluster.configs) == ["m"]
 
 
 async def test_a_full_swarm_accepts_a_few_small_held_objects(monkeypatch):

@@ -1,4 +1,4 @@
-"""A controller can decline ownership, and is told when ownership may surprise it."""
+"""A controller can decline ownership, and nothing is removed that is shared or was saved."""
 
 import gc
 from collections import Counter
@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from pyswarm import InvalidArgument, LeaseLost
+from support.format_versions import found_swarms_in
 from support.job_swarms import job_swarm
 
 pytestmark = pytest.mark.computes
@@ -52,15 +53,16 @@ async def names_in(cluster) -> Counter:
     return Counter(name for name in found if name in ("kept", "owned"))
 
 
-async def test_what_a_finalizer_creates_is_kept_without_an_owner_and_reported_with_one(caplog):
+async def test_what_a_finalizer_creates_is_kept_except_for_its_jobs():
     async def reconcile(tenant, cluster):
-        await cluster.services.apply("site", **SERVER)
+        await create_everything(cluster, "owned")
 
     async def finalize(tenant, cluster):
-        await create_everything(cluster.without_owner(), "kept")
-        await create_everything(cluster, "owned")
+        await create_everything(cluster, "kept")
+        await (await cluster.services.get("owned")).scale(0)
+        await cluster.services.apply("scratch", **SERVER, owner=tenant)
         backup = await cluster.services.apply("backup", image="work", mode="replicated-job")
-        await backup.wait_converged(check=True)
+        await backup.wait_converged()
 
     async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile, finalize=finalize):
         tenant = await jobs.cluster.objects(Tenant).create("shop", Tenant())
@@ -68,10 +70,52 @@ async def test_what_a_finalizer_creates_is_kept_without_an_owner_and_reported_wi
         await tenant.remove()
         await jobs.advance(60)
         assert await names_in(jobs.cluster) == {"kept": 5}
-    warnings = logged(caplog, "controller.discarded")
-    kinds = ("Invoice", "config", "network", "secret", "service")
-    assert sorted(one["created"] for one in warnings) == [f"{kind} owned" for kind in kinds]
-    assert all("without_owner()" in one["hint"] and one["object"] == "shop" for one in warnings)
+        assert [one.name for one in await jobs.cluster.services.list()] == ["kept"]
+        assert jobs.finished("backup") == [0]
+
+
+async def test_a_finalizer_keeps_a_record_that_it_writes_but_not_a_part_that_it_shuts_down():
+    async def reconcile_team(team, cluster):
+        for name in "final", "draft":
+            await cluster.objects(Invoice).apply(name, Invoice())
+        await cluster.objects(Tenant).apply("part", Tenant())
+
+    async def finalize(team, cluster):
+        await cluster.objects(Invoice).apply("final", Invoice(120))
+        await cluster.objects(Tenant).apply("part", Tenant(shares=False))
+        async with cluster.transaction() as tx:
+            tx.objects(Invoice).update(await cluster.objects(Invoice).get("draft"))
+
+    async def reconcile_tenant(tenant, cluster):
+        await cluster.services.apply("site", **SERVER)
+
+    async with job_swarm() as jobs:
+        cluster = jobs.cluster
+        async with (
+            cluster.controller(Team, reconcile_team, finalize=finalize),
+            cluster.controller(Tenant, reconcile_tenant),
+        ):
+            team = await cluster.objects(Team).create("sales", Team())
+            await jobs.advance(5)
+            await team.remove()
+            await jobs.advance(5)
+        assert [one.spec for one in await cluster.objects(Invoice).list()] == [Invoice(120)]
+        assert await cluster.objects(Tenant).list() == await cluster.services.list() == []
+
+
+async def test_what_a_late_reconcile_creates_goes_with_its_object():
+    async def reconcile(tenant, cluster):
+        with trio.CancelScope(shield=True):
+            await jobs.cluster.objects(Tenant).remove(tenant.name)
+            await cluster.services.create("late", **SERVER)
+
+    async def finalize(tenant, cluster):
+        await cluster.services.get("late")
+
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile, finalize=finalize):
+        await jobs.cluster.objects(Tenant).create("shop", Tenant())
+        await jobs.advance(5)
+        assert await jobs.cluster.objects(Tenant).list() == await jobs.cluster.services.list() == []
 
 
 async def test_a_view_without_an_owner_keeps_its_fence_and_timeout():
@@ -96,9 +140,7 @@ async def test_a_view_without_an_owner_keeps_its_fence_and_timeout():
 
 @pytest.mark.parametrize("thing", ["service", "object", "stack"])
 @pytest.mark.parametrize("first_kind", [Tenant, Team])
-async def test_those_that_applied_a_shared_thing_create_it_again(
-    thing, first_kind, caplog, tmp_path
-):
+async def test_what_several_objects_apply_outlives_them(thing, first_kind, tmp_path):
     calls = Counter()
     path = tmp_path / "stack.yml"
     path.write_text("services: {proxy: {image: work, environment: {SECONDS: '9000'}}}")
@@ -120,23 +162,58 @@ async def test_those_that_applied_a_shared_thing_create_it_again(
         async with cluster.controller(Tenant, reconcile), cluster.controller(Team, reconcile):
             first = await cluster.objects(first_kind).create("one", first_kind())
             await jobs.advance(5)
-            assert logged(caplog, "controller.shared") == []
-            others = [await cluster.objects(Tenant).create(name, Tenant()) for name in "ab"]
-            await cluster.objects(Tenant).create("alone", Tenant(shares=False))
+            (shared,) = await things.list()
+            second = await cluster.objects(Tenant).create("two", Tenant())
             await jobs.advance(5)
-            (warning,) = logged(caplog, "controller.shared")
-            assert "proxy" in warning["applied"] and "without_owner()" in warning["hint"]
-            assert warning["owner"] == ("Tenant one" if first_kind is Tenant else first.id)
-            for removed in (first, others[0]):
+            for removed in first, second:
                 await removed.remove()
-                await jobs.advance(5)
-                assert len(await things.list()) == 1
-            await others[1].remove()
-            await jobs.advance(5)
-            assert (await things.list(), calls["alone"]) == ([], 1)
+                await jobs.advance(30)
+                assert await things.list() == [shared]
+            assert calls["two"] == 1
 
 
-async def test_a_shared_service_returns_if_its_owner_is_removed_during_the_call():
+async def test_an_update_shares_only_within_a_kind():
+    async def reconcile(obj, cluster):
+        ledgers = cluster.objects(Invoice)
+        if obj.name == "first":
+            for name in "Tenant", "Team":
+                await ledgers.apply(name, Invoice())
+        else:
+            await (await ledgers.get(obj.kind)).update(Invoice(2))
+
+    async with job_swarm() as jobs:
+        cluster = jobs.cluster
+        async with cluster.controller(Tenant, reconcile), cluster.controller(Team, reconcile):
+            first = await cluster.objects(Tenant).create("first", Tenant())
+            await jobs.advance(1)
+            await cluster.objects(Tenant).create("second", Tenant())
+            await cluster.objects(Team).create("manager", Team())
+            await jobs.advance(1)
+            await first.remove()
+            await jobs.advance(1)
+        assert [one.name for one in await cluster.objects(Invoice).list()] == ["Tenant"]
+
+
+async def test_a_shared_service_returns_before_the_move_and_is_kept_after_it(monkeypatch):
+    async def reconcile(tenant, cluster):
+        await cluster.services.apply("proxy", **SERVER)
+
+    found_swarms_in(monkeypatch, 12)
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile):
+        tenants = jobs.cluster.objects(Tenant)
+        for name in "abc":
+            await tenants.create(name, Tenant())
+            await jobs.advance(1)
+        await tenants.remove("a")
+        await jobs.advance(10)
+        assert (await jobs.cluster.services.get("proxy")).owner
+        assert (await jobs.cluster.swarm()).format == 12
+        await jobs.advance("16m")
+        assert (await jobs.cluster.swarm()).format == 13
+        assert not (await jobs.cluster.services.get("proxy")).owner
+
+
+async def test_a_shared_service_stays_if_its_owner_is_removed_during_the_call():
     async def reconcile(tenant, cluster):
         await cluster.services.apply("proxy", **SERVER)
         if tenant.name == "two" and (first := await tenants.get("one", default=None)):
@@ -162,10 +239,10 @@ async def test_objects_that_disagree_on_a_shared_service_do_not_loop():
         for name in ("one", "two"):
             await jobs.cluster.objects(Tenant).create(name, Tenant())
             await jobs.advance(30)
-        assert calls["two"] == 2
+        assert calls["two"] == 1
 
 
-async def test_sharing_within_a_family_or_without_an_owner_is_not_reported(caplog):
+async def test_what_is_shared_within_a_family_goes_with_that_family():
     async def reconcile_team(team, cluster):
         await cluster.services.apply("of-team", **SERVER)
         for name in "ab":
@@ -174,6 +251,7 @@ async def test_sharing_within_a_family_or_without_an_owner_is_not_reported(caplo
     async def reconcile_tenant(tenant, cluster):
         await cluster.objects(Tenant).apply(tenant.name, tenant.spec)
         await cluster.services.apply("of-team", **SERVER)
+        await cluster.services.apply("of-both", **SERVER)
         await cluster.without_owner().services.apply("kept", **SERVER)
 
     async with job_swarm() as jobs:
@@ -184,10 +262,10 @@ async def test_sharing_within_a_family_or_without_an_owner_is_not_reported(caplo
         ):
             team = await cluster.objects(Team).create("sales", Team())
             await jobs.advance(5)
+            assert (await cluster.services.get("of-both")).owner == team.id
             await team.remove()
             await jobs.advance(5)
         assert [service.name for service in await cluster.services.list()] == ["kept"]
-    assert logged(caplog, "controller.shared") == []
 
 
 async def test_a_job_of_an_object_cannot_expire_but_one_of_a_lease_can():
