@@ -167,15 +167,17 @@ class Leader:
             self, self.policy, codec, lambda: location.now, self.told.append, self.missing.append
         )
 
-    def put(self, *objects):
+    def put(self, *objects, removed=()):
         index = self.replica.applied_index = self.replica.applied_index + 1
-        if not objects:
+        if not objects and not removed:
             self.log[index] = Entry(index, self.replica.term, EntryKind.NOOP, b"")
             return
         tx = self.store.begin(index, START + self.location.now)
         for one in objects:
             write = tx.update if tx.get(type(one).__name__.lower(), one.id) else tx.create
             write(one, Reason("test"))
+        for one in removed:
+            tx.delete(type(one).__name__.lower(), one.id, Reason("test"))
         self.log[index] = Entry(index, self.replica.term, EntryKind.NORMAL, self.store.encode(tx))
         self.store.install(tx)
 

@@ -110,7 +110,13 @@ def backups(location: str, verify: bool, secret_file: str | None, unlock_key: st
     help="Restore the state of this time, such as 2027-01-05T09:30:00Z (default zone: local).",
 )
 @SECRET_FILE
-@UNLOCK_KEY
+@click.option(
+    "--unlock-key",
+    "unlock_keys",
+    metavar="KEY",
+    multiple=True,
+    help="The swarm's unlock key; `-` asks for it. Repeat it if the key has changed since TIME.",
+)
 @click.option(
     "--advertise-addr",
     help="The address at which other nodes reach this one (default: unchanged, or a free loopback "
@@ -126,7 +132,7 @@ def restore(
     target: str,
     at: datetime | None,
     secret_file: str | None,
-    unlock_key: str | None,
+    unlock_keys: tuple[str, ...],
     advertise_addr: str | None,
     clone: bool,
 ) -> None:
@@ -147,11 +153,11 @@ def restore(
         click.Path(exists=True, file_okay=False).convert(source, ctx.command.params[0], ctx)
     needs_secret = is_continuous(source) or (is_location(target) and not clone)
     secrets = backup_secrets(secret_file) if needs_secret else None
-    key = _unlock_key(unlock_key)
+    keys = [key for text in unlock_keys if (key := _unlock_key(text)) is not None]
     place = _with_new_secret(target) if clone and is_location(target) else target
     with printed_progress() as progress:
         job = partial(restore_any, clone=clone, progress=progress)
-        done = trio.run(job, source, place, secrets, at, key, advertise_addr)
+        done = trio.run(job, source, place, secrets, at, keys, advertise_addr)
     print_warning(*filter(None, (done.warning, done.revived)))
     if done.time is not None:
         print_line(f"Restored the state of {done.time.isoformat()}.")

@@ -22,6 +22,11 @@ T = TypeVar("T")
 
 EXPIRED_ATTEMPTS = 3  # a download that keeps taking longer than `keep` would never end
 
+UNKNOWN_REVOCATIONS = (
+    "the latest state is damaged, so it is unknown which credentials, tokens and nodes were "
+    "revoked after the restored time; revoke them again before you rely on this swarm"
+)
+
 
 @attrs.frozen
 class Found:
@@ -31,7 +36,7 @@ class Found:
     gap: str
     """Why the state may lack writes from before that time, or ""."""
     revived: str = ""
-    """A warning about the access that the state grants and the latest one does not, or ""."""
+    """A warning that later revocations could not be carried over, or ""."""
 
 
 def span(reader: Reader, location: str) -> SansIOCoroutine[tuple[Record, Record]]:
@@ -60,12 +65,12 @@ def verify(reader: Reader, location: str) -> SansIOCoroutine[tuple[Record, Recor
 
 
 def restore_at(
-    reader: Reader, location: str, time: float | None, *, compares_access: bool = False
+    reader: Reader, location: str, time: float | None, *, keeps_revocations: bool = False
 ) -> SansIOCoroutine[Found]:
-    """Download the last state that was uploaded by ``time``, or else the latest one. To compare its
-    access, the latest state is downloaded too. Raises ``NotFound``, and the errors of the reader.
-    """
-    return _despite_expiry(lambda: _restore_at(reader, location, time, compares_access))
+    """Download the last state that was uploaded by ``time``, or else the latest one. To keep later
+    revocations, the latest state is downloaded too. Raises ``NotFound``, and the errors of the
+    reader."""
+    return _despite_expiry(lambda: _restore_at(reader, location, time, keeps_revocations))
 
 
 def _despite_expiry(attempt: Callable[[], SansIOCoroutine[T]]) -> SansIOCoroutine[T]:
@@ -76,7 +81,7 @@ def _despite_expiry(attempt: Callable[[], SansIOCoroutine[T]]) -> SansIOCoroutin
 
 
 def _restore_at(
-    reader: Reader, location: str, time: float | None, compares_access: bool
+    reader: Reader, location: str, time: float | None, keeps_revocations: bool
 ) -> SansIOCoroutine[Found]:
     if time is None:
         record = head = yield from _head(reader, location)
@@ -87,13 +92,28 @@ def _restore_at(
         record, gap = yield from _record_at(reader, head, time)
     if record.complete_time is not None:
         gap = gap or "the backup was lagging behind its swarm"
-    is_compared = compares_access and (record.owner, record.index) != (head.owner, head.index)
-    latest: Access | None = None
-    if is_compared:  # first, so that only one state is in memory at a time
-        with suppress(DamagedBackup, Expired, Locked):
-            latest = Access.of((yield from reader.load(head)).replay())
+    is_earlier = keeps_revocations and (record.owner, record.index) != (head.owner, head.index)
+    # The latest state comes first, so that only one is in memory at a time.
+    latest = (yield from _latest_access(reader, head)) if is_earlier else None
     restored = yield from founding.restored(reader, record, head)
-    return Found(restored, gap, Access.of(restored.store).revival(latest) if is_compared else "")
+    if latest is not None:
+        latest.limit(restored)
+    return Found(restored, gap, UNKNOWN_REVOCATIONS if is_earlier and latest is None else "")
+
+
+def _latest_access(reader: Reader, head: Record) -> SansIOCoroutine[Access | None]:
+    """Return None for a damaged state, which must not prevent the restore of an intact one."""
+    try:
+        return Access.of((yield from reader.load(head)).replay())
+    except DamagedBackup:
+        return None
+    except Locked:
+        raise Locked(
+            "the backup's latest state is locked, and a restore reads it in order to keep later "
+            "revocations in force",
+            hint="pass the latest unlock key, and the one of the restored time if it differs; "
+            "without the latest key, restore a clone",
+        ) from None
 
 
 def _record_at(reader: Reader, head: Record, time: float) -> SansIOCoroutine[tuple[Record, str]]:

@@ -91,7 +91,8 @@ class Reader:
         self._earlier_keys: dict[bytes, int] = {}  # each with the last record that it opens
         self.on_progress: Callable[[int, int, str], None] = lambda done, total, unit: None
         """Is told how far a download or a verification has come."""
-        self._unlock_key = unlock_key
+        self.unlock_keys: Sequence[bytes] = [unlock_key] if unlock_key else []
+        """The keys for states that were written with autolock."""
         self._is_sorted = False  # whether the last listing of the records was
 
     # -- listings
@@ -342,14 +343,14 @@ class Reader:
     def _state_key(self, opened: OpenedRecord) -> StateKey:
         assert opened.record.snapshot is not None
         lock = opened.record.snapshot.lock
-        key = StateKey.derive(opened.snapshot_key, self._unlock_key if lock else b"")
-        if key.lock != lock:
-            raise Locked(
-                "the backup was written with autolock, and "
-                + ("this is not its unlock key" if self._unlock_key else "needs the unlock key"),
-                hint="pass the unlock key that was valid at the time to be restored",
-            )
-        return key
+        for unlock_key in self.unlock_keys if lock else [b""]:
+            if (key := StateKey.derive(opened.snapshot_key, unlock_key)).lock == lock:
+                return key
+        raise Locked(
+            "the backup was written with autolock, and "
+            + ("this is not its unlock key" if self.unlock_keys else "needs the unlock key"),
+            hint="pass the unlock key that was valid at the time to be restored",
+        )
 
     def verify(self, head: Record) -> SansIOCoroutine[int]:
         """Rebuild every state that can be restored, except for those that expire meanwhile. Return

@@ -1,62 +1,81 @@
-"""Finds the revocations that a restore of an earlier state undoes."""
+"""Carries the revocations of a backup's latest state over to an earlier one."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container
 
 import attrs
 
-from pyswarm._core.node.coordination.credentials import all_credentials, credential_of
-from pyswarm._core.store import Store
+from pyswarm._base.machine import Reason
+from pyswarm._core.backups.founding import Restored
+from pyswarm._core.node.coordination.credentials import all_credentials
+from pyswarm._core.node.handlers.nodes import drop_replica
+from pyswarm._core.store import Store, Transaction
+from pyswarm.model import Role, SealingKey, Swarm, replace
+from pyswarm.raft import Entry, EntryKind
 
-_ADVICE = "if access was revoked after that time, revoke it again before you rely on this swarm"
+_REASON = Reason("new-cluster")
 
 
 @attrs.frozen
 class Access:
     """What gives access to the swarm of one state."""
 
-    valid: Mapping[str, object] = attrs.field(repr=False)
-    """The value of each key, token and credential, by its description."""
-    revoked: Mapping[tuple[str, float], str]
-    """Each revocation of a node's rights, by the node's id and the end of what it covers."""
-    names: Mapping[str, str]
-    """The names of the nodes, by their ids."""
+    swarm: Swarm
+    credential_ids: Container[str]
 
     @classmethod
     def of(cls, store: Store) -> Access:
-        swarm, root = store.swarm, store.swarm.root_ca
-        valid: dict[str, object] = {
-            f"the credential {credential_of(one).name}": one.id for one in all_credentials(store)
-        }
-        valid["the former manager join token"] = root.manager_token
-        valid["the former worker join token"] = root.worker_token
-        valid["the certificates of the former root CA"] = root.cert
-        valid["the former sealing and network keys"] = swarm.keys_version
-        if swarm.unlock_key:
-            valid["the former unlock key"] = swarm.unlock_key
-        revoked = {(one.node_id, 0.0): "the removed node" for one in swarm.revoked} | {
-            (one.node_id, one.covers_until): "the demoted manager"
-            for one in swarm.demoted
-            if not one.is_lifted
-        }
-        names = {node.id: node.hostname or node.id for node in store.nodes()}
-        return cls(valid, revoked, names)
+        return cls(store.swarm, {one.id for one in all_credentials(store)})
 
-    def revival(self, latest: Access | None) -> str:
-        """Return a warning that names what is valid here but not in the ``latest`` state, or "".
-        None stands for a state that cannot be read."""
-        if latest is None:
-            return (
-                "the latest state is damaged or locked, so it is unknown which credentials and "
-                f"tokens this restore makes valid again; {_ADVICE}"
-            )
-        revived = [name for name, value in self.valid.items() if latest.valid.get(name) != value]
-        revived += (
-            f"{what} {self.names[id]}"
-            for (id, until), what in latest.revoked.items()
-            if (id, until) not in self.revoked and id in self.names
+    def limit(self, restored: Restored) -> None:
+        """Change an earlier state, so that it grants no access which this one has revoked."""
+        state, store = restored.state, restored.store
+        tx = store.begin(state.index + 1, store.stamp, changes_max=2**62)
+        for credential in all_credentials(store):
+            if credential.id not in self.credential_ids:
+                tx.delete("resource", credential.id, _REASON)
+        denied = self._deny_nodes(tx)
+        if (swarm := self._with_keys(tx.swarm, tx.version)) != tx.swarm:
+            tx.update(swarm, _REASON)
+        if not any(tx.overlays.values()):
+            return
+        state.entries.append(
+            Entry(tx.version, state.record.term, EntryKind.NORMAL, store.encode(tx))
         )
-        if not revived:
-            return ""
-        return f"this restore makes these valid again: {', '.join(revived)}; {_ADVICE}"
+        # The restored manager takes the id of the writer, unless the other nodes refuse that.
+        node_id = "" if state.record.node_id in denied else state.record.node_id
+        state.record = attrs.evolve(state.record, index=tx.version, node_id=node_id)
+        store.install(tx)
+
+    def _deny_nodes(self, tx: Transaction) -> list[str]:
+        """Remove and demote the nodes that were removed or demoted, and return their ids."""
+        removed = [one.node_id for one in self.swarm.revoked]
+        demoted = [one.node_id for one in self.swarm.demoted if not one.is_lifted]
+        for node in filter(None, map(tx.node, removed)):
+            drop_replica(tx, node)
+        for node in filter(None, map(tx.node, demoted)):
+            spec = replace(node.spec, desired_role=Role.WORKER)
+            if (worker := replace(node, spec=spec, role=Role.WORKER, manager=None)) != node:
+                tx.update(worker, _REASON)
+        return removed + demoted
+
+    def _with_keys(self, swarm: Swarm, version: int) -> Swarm:
+        """Return an earlier swarm with this one's authority, tokens, deny lists and keys."""
+        latest, keys = self.swarm, swarm.sealing_keys
+        newest = [one.key for one in latest.sealing_keys[-1:]]
+        if newest and all(one.key not in newest for one in keys):
+            # The ids may differ, if the latest state descends from another restore.
+            keys = (*keys, SealingKey(keys[-1].id + 1 if keys else 1, newest[0]))
+            swarm = replace(swarm, sealing_keys=keys, keys_version=version)
+        ca = replace(swarm.spec.ca, external_cas=latest.spec.ca.external_cas)
+        autolock = swarm.spec.autolock or latest.spec.autolock
+        return replace(
+            swarm,
+            spec=replace(swarm.spec, ca=ca, autolock=autolock),
+            root_ca=latest.root_ca,
+            unlock_key=latest.unlock_key or swarm.unlock_key,
+            revoked=latest.revoked,
+            demoted=latest.demoted,
+            certificates_until=latest.certificates_until,
+        )

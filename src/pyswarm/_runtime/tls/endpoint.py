@@ -436,6 +436,8 @@ class TlsEndpoint:
             self._on_broken(describe_failure(link.addr, problem, link.node_id))
         if isinstance(problem, (PeerRefused, InvalidArgument)):
             self._refuse("dial", addr=link.addr, error=str(problem))
+            if link.node_id and self._by_addr.get(link.addr) is link:
+                del self._by_addr[link.addr]  # the address may belong to another node now
 
     def check_link(self, node_id: str, addr: str) -> bool:
         """Return whether there is a working connection to a node, and keep or open one."""

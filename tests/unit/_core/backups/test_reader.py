@@ -290,7 +290,20 @@ def test_a_verification_leaves_out_only_the_states_of_earlier_unlock_keys():
     assert there.run(there.reader(unlock_key=b"new").verify(there.head)) == 1
     with pytest.raises(Locked):
         there.run(there.reader(unlock_key=b"old").verify(there.head))
-    assert "damaged or locked" in there.restore(START, compares_access=True).revived
+
+
+def test_an_earlier_state_needs_the_latest_unlock_key_and_gets_it():
+    leader, there = backed_up()
+    for key in b"old", b"new":
+        leader.change_swarm(unlock_key=key)
+        leader.sync(after=10)
+    reader, time = there.reader(unlock_key=b"old"), there.head.time - 5
+    assert there.restore(time, reader).restored.store.swarm.unlock_key == b"old"
+    with pytest.raises(Locked, match="later revocations"):
+        there.restore(time, reader, keeps_revocations=True)
+    reader.unlock_keys = [b"old", b"new"]
+    restored = there.restore(time, reader, keeps_revocations=True).restored
+    assert restored.store.swarm.unlock_key == b"new"
 
 
 def test_a_long_listing_is_parsed_in_pages():

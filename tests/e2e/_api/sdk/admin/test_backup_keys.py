@@ -140,34 +140,48 @@ async def test_a_clone_recognizes_a_stack_file_from_before_a_rotation(tmp_path):
         assert "shop_key_v3" in [secret.name for secret in await clone.secrets.list()]
 
 
-async def test_a_restore_names_the_access_that_it_revives(tmp_path, caplog):
-    async with start(tmp_path, OLD, listen_addr="127.0.0.2:0") as cluster:
+@pytest.mark.parametrize("target", ["file://{}/copy", "{}/restored"])
+async def test_a_restore_keeps_later_revocations(tmp_path, caplog, target):
+    def join(name):
+        options = {"listen_addr": "127.0.0.2:0", "executor": executor()}
+        return Cluster.join([cluster.addr], token, state_dir=tmp_path / name, name=name, **options)
+
+    async with start(tmp_path, OLD, listen_addr="127.0.0.2:0", autolock=True) as cluster:
         for name in "kept", "leaked":
             await cluster.credentials.create(name, pyswarm.Grants(monitor=True))
-        token = await cluster.join_token("worker")
-        options = {"name": "stolen", "listen_addr": "127.0.0.2:0", "executor": executor()}
-        async with Cluster.join([cluster.addr], token, **options) as worker:
+        await cluster.secrets.create("password", b"hunter2")
+        token, first_key = await cluster.join_token("worker"), await cluster.unlock_key()
+        async with join("stolen") as worker:
             worker_id = worker.node_id
     at = datetime.now(UTC)
-    async with start(tmp_path, OLD) as cluster:
-        await cluster.configs.create("harmless", b"x")
-    await restore(tmp_path / "backup", tmp_path / "harmless", secret=OLD, at=at)
-    async with start(tmp_path, OLD) as cluster:
+    async with start(tmp_path, OLD, unlock_key=first_key) as cluster:
+        await (await cluster.secrets.get("password")).remove()
         await cluster.credentials.remove("leaked")
-        await cluster.credentials.create("leaked", pyswarm.Grants(monitor=True))
         await (await cluster.nodes.get(worker_id)).remove(force=True)
         await cluster.rotate_keys(timeout=WAIT_S)
-    await restore(tmp_path / "backup", tmp_path / "latest", secret=OLD)
-    await restore(tmp_path / "backup", tmp_path / "clone", secret=OLD, at=at, clone=True)
+        await cluster.rotate_unlock_key()
+        new_token, key = await cluster.join_token("worker"), await cluster.unlock_key()
+        addr = cluster.addr
+    go_back = partial(restore, tmp_path / "backup", secret=OLD, at=at)
+    with pytest.raises(pyswarm.Locked, match="later revocations"):
+        await go_back(target.format(tmp_path), unlock_key=first_key)
+    await go_back(tmp_path / "clone", unlock_key=first_key, clone=True)
+    await go_back(target.format(tmp_path), unlock_key=[first_key, key])
+    async with start(
+        tmp_path, OLD, "restored", "copy", unlock_key=key, listen_addr=addr
+    ) as cluster:
+        assert [one.name for one in await cluster.credentials.list()] == ["kept"]
+        assert await cluster.join_token("worker") == new_token
+        assert [one.id for one in await cluster.nodes.list()] == [cluster.node_id]
+        node = cluster._store_backend.node
+        assert node.open_sealed(node.store.by_name("secret", "password").payload) == b"hunter2"
+        with pytest.raises(pyswarm.SwarmError, match=r"token|root"):
+            async with join("thief"):
+                pass
     assert "backup.revived" not in caplog.text
-    await restore(tmp_path / "backup", f"file://{tmp_path}/copy", secret=OLD, at=at)
-    [warning] = [one.getMessage() for one in caplog.records if "revived" in one.getMessage()]
-    for revived in "credential leaked", "manager join token", "root CA", "removed node stolen":
-        assert revived in warning
-    assert "credential kept" not in warning and token not in warning
     latest = head_of(tmp_path / "backup", OLD).record.snapshot
     (tmp_path / "backup" / latest.names[0]).write_bytes(b"damaged")
-    await restore(tmp_path / "backup", tmp_path / "unknown", secret=OLD, at=at)
+    await go_back(tmp_path / "unknown", unlock_key=[first_key, key])
     assert "it is unknown which credentials" in caplog.text
 
 

@@ -81,6 +81,37 @@ async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(
     assert caplog.text.count("creating a new, empty swarm") == 1
 
 
+async def test_a_worker_follows_restores_but_not_a_superseded_swarm(tmp_path):
+    addr = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def form(name, **options):
+        options = {"backup": tmp_path / "backup", "executor": executor()} | options
+        return Cluster.form(
+            tmp_path / name, peers=[addr], listen_addr=addr, secret=SECRET, **options
+        )
+
+    async def until_with(cluster):
+        agent = worker._store_backend.node.machine.agent
+        await until(lambda: bool(agent.session_id) and agent.manager.node_id == cluster.node_id)
+
+    options = {"state_dir": tmp_path / "worker", "executor": executor()}
+    async with form("first") as cluster:
+        await cluster.update(heartbeat_period=0.5)
+        token = await cluster.join_token()
+        async with Cluster.join([addr], token, listen_addr="127.0.0.1:0", **options) as worker:
+            await until_with(cluster)
+    async with Cluster.open(tmp_path / "worker", executor=executor()) as worker:
+        for name in "second", "third":
+            async with form(name) as cluster:
+                await until_with(cluster)
+        session = worker._store_backend.node.machine.agent._session
+        async with form("first", backup=None):
+            await until(lambda: "another manager answers" in session.reason)
+            assert not session.is_open
+        async with form("third") as cluster:
+            await until_with(cluster)
+
+
 async def test_three_replicas_scale_to_zero_and_back(tmp_path, monkeypatch):
     # The last replica closes the backup only if the others have announced their stop in time.
     monkeypatch.setattr(shutdown, "HAND_OVER_S", 5.0)

@@ -69,7 +69,7 @@ class Restoration:
     warning: str = ""
     """Why the state may not be the one that was asked for."""
     revived: str = ""
-    """A warning about the revocations that the restore undoes."""
+    """A warning that later revocations could not be carried over."""
 
 
 def restore(
@@ -78,7 +78,7 @@ def restore(
     *,
     secret: str | Sequence[str] | None = None,
     at: datetime | None = None,
-    unlock_key: str | None = None,
+    unlock_key: str | Sequence[str] | None = None,
     advertise_addr: str | None = None,
     clone: bool = False,
 ) -> datetime | None:
@@ -86,7 +86,9 @@ def restore(
 
     ``source`` is the location of a continuous backup, or a directory that ``cluster.backup()``
     wrote. A continuous backup needs its ``secret``, and can be restored as it was ``at`` an earlier
-    time, which must have a time zone. With autolock, ``unlock_key`` is the key that was valid then.
+    time, which must have a time zone. Credentials, nodes, tokens and keys that were revoked since
+    then stay revoked. With autolock, ``unlock_key`` is the latest key, or a list of that key and
+    the one that was valid at that time.
 
     A path as ``target`` becomes the state directory of the swarm's only manager, which advertises
     ``advertise_addr`` or else its host's address. A URL or a ``BackupPolicy`` becomes a backup
@@ -101,15 +103,16 @@ def restore(
 
     Returns the time of the restored state, or None for a plain copy of a state directory. If the
     backup lacks the state at ``at``, the one before it is restored and ``backup.gap`` is logged.
-    ``backup.revived`` names the credentials and tokens that an earlier state makes valid again.
+    ``backup.revived`` is logged if the latest state is damaged, so that revocations are unknown.
 
     Raises ``AlreadyExists`` for a target that is in use, ``NotFound`` if there is no state for that
     time, ``WrongSecret`` if the secret does not open the backup, ``Locked`` if the unlock key is
     needed, ``Unavailable`` if a location cannot be reached, and ``DamagedBackup`` or ``NotABackup``
     for a source that cannot be restored.
     """
-    key = resuming(unlock_key).unlock_key
-    job = partial(restore_any, source, target, secret, at, key, advertise_addr, clone=clone)
+    texts = unlock_key if isinstance(unlock_key, list | tuple) else [unlock_key]
+    keys = [key for text in texts if (key := resuming(text).unlock_key) is not None]
+    job = partial(restore_any, source, target, secret, at, keys, advertise_addr, clone=clone)
     if trio.lowlevel.in_trio_run():
         with ThreadPoolExecutor(1) as thread:
             done = thread.submit(trio.run, job).result()
@@ -139,7 +142,7 @@ async def restore_any(
     target: Place,
     secret: str | Sequence[str] | None,
     at: datetime | None,
-    unlock_key: UnlockKey | None,
+    unlock_keys: Sequence[UnlockKey],
     advertise_addr: str | None,
     *,
     clone: bool = False,
@@ -159,11 +162,12 @@ async def restore_any(
     if not is_continuous(source):
         assert not isinstance(source, BackupPolicy)
         backup.check_source(Path(source))
-        if at is not None:
+        if at is not None or len(unlock_keys) > 1:
             raise InvalidArgument(
                 f"{os.fspath(source)} holds a single state",
-                hint="earlier times need a continuous backup",
+                hint="earlier times, and their unlock keys, need a continuous backup",
             )
+        unlock_key = unlock_keys[0] if unlock_keys else None
         if isinstance(target, BackupPolicy) or is_location(target):
             copy, node_id = BackupLocation(as_policy(target, None if clone else secret)), ""
             restored = await read_single_state(Path(source), None, unlock_key)
@@ -178,7 +182,8 @@ async def restore_any(
             )
         return Restoration(node_id, _taken_at(Path(source)))
     location = BackupLocation(as_policy(source, secret))
-    reader = new_reader(location, unlock_key)
+    reader = new_reader(location, None)
+    reader.unlock_keys = [one.key for one in unlock_keys]
     reader.on_progress, location.on_retry = partial(progress.advance, "Downloading"), progress.retry
     if not isinstance(target, BackupPolicy) and not is_location(target):
         state_dir = new_path(target, "state_dir")
@@ -227,7 +232,8 @@ async def _download(
     """Return the state at a time, and the outcome without a node id."""
     # A datetime is rounded to microseconds.
     time = None if at is None else at.timestamp() + 1e-6
-    download = history.restore_at(reader, location.policy.location, time, compares_access=not clone)
+    name = location.policy.location
+    download = history.restore_at(reader, name, time, keeps_revocations=not clone)
     found = await location.run(retrying(download))
     state_time = _datetime(found.restored.state.record.state_time)
     warning = found.gap and f"{found.gap}, so writes after {state_time.isoformat()} may be missing"
