@@ -6,9 +6,9 @@ import pytest
 from cryptography import x509
 
 from pyswarm import ca, ipam, storage
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import ContractViolation, InvalidArgument
 from pyswarm.model import Role
-from pyswarm.secretstore import Sealer, SecretStore
+from pyswarm.secretstore import Sealer
 
 NOW = 1e9
 ALLOCATORS = {
@@ -37,7 +37,7 @@ def test_a_rollback_keeps_what_an_allocator_began_with(kind, is_loaded):
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
-def test_a_closed_mark_inside_a_later_checkpoint_gets_a_warning(caplog, is_committed):
+def test_a_closed_mark_inside_a_later_checkpoint_is_refused(is_committed):
     ids = ipam.VxlanIds(journal=(journal := ipam.Journal()))
     outer = journal.checkpoint()
     ids.allocate()
@@ -45,8 +45,8 @@ def test_a_closed_mark_inside_a_later_checkpoint_gets_a_warning(caplog, is_commi
     journal.commit() if is_committed else journal.rollback(outer)
     journal.checkpoint()
     ids.allocate(), ids.allocate()
-    journal.rollback(inner)
-    assert type(inner) is int and caplog.text.count("closed checkpoint") == 1
+    with pytest.raises(ContractViolation, match="no such checkpoint"):
+        journal.rollback(inner)
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
@@ -86,19 +86,9 @@ def test_an_error_tells_apart_classes_with_the_same_name():
         ca.RootCA.create(NOW).sign(csr, storage.Identity("group", "1"), NOW)
 
 
-def test_a_sealer_warns_about_a_missing_key(caplog):
-    Sealer()
-    assert not caplog.records
-    Sealer(None)
-    assert "creates a random key" in caplog.text
-
-
-def test_a_failed_load_does_not_keep_old_keys_alive():
-    sealer = Sealer()
-    with pytest.raises(InvalidArgument):
-        SecretStore.load(b"{}", sealer)
-    SecretStore(sealer).reseal()
-    assert len(sealer.keys) == 1
+def test_a_sealer_refuses_a_missing_key():
+    with pytest.raises(InvalidArgument, match="is None"):
+        Sealer(None)
 
 
 @pytest.mark.parametrize("node_id", ["swarm-manager", "Swarm-Manager", "swarm-ca"])

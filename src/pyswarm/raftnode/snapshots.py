@@ -22,12 +22,7 @@ from pyswarm.raft import Replica, Snapshot
 from pyswarm.raft.replica import SLOW_FOLLOWER_ENTRIES
 from pyswarm.raftnode.diskmachine import checkpoint_chunks
 from pyswarm.raftnode.diskstate import DiskState
-from pyswarm.raftnode.statemachine import (
-    AnyStateMachine,
-    can_snapshot,
-    restore_snapshot,
-    take_snapshot,
-)
+from pyswarm.raftnode.statemachine import AnyStateMachine, restore_snapshot, take_snapshot
 from pyswarm.storage.protocol import LogStorage
 
 ENTRY_BYTES = 128
@@ -71,8 +66,8 @@ class MemberSnapshots:
         if self._every < 1:
             raise InvalidArgument(f"snapshot_entries must be at least 1, not {self._every}")
         self._record_snapshot(self._replica.applied_index)
-        # A program that has raised `every`, or has no snapshots, relies on not being asked early.
-        if self._every <= SNAPSHOT_ENTRIES and can_snapshot(self._machine):
+        # A program that has raised `every` relies on not being asked early.
+        if self._every <= SNAPSHOT_ENTRIES:
             self._due_bytes = SNAPSHOT_GROWTH * self._keep_bytes
 
     @property

@@ -16,9 +16,8 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkabl
 
 from pyswarm._io.ioutil.outcomes import with_unknown_outcome
 from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable, exception_text
-from pyswarm.raft import MemberID, split_chunks
+from pyswarm.raft import split_chunks
 from pyswarm.raft.snapshot import SlicePacker, unpack_slices
-from pyswarm.raftnode.calls import log_member_event
 
 if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
     import typing_extensions
@@ -110,17 +109,12 @@ def refusal_classes(
 
 class Refusals:
     """Tells the exceptions with which ``apply`` rejects a command from failures of the member.
-    Raises ``InvalidArgument`` unless ``declared`` is None or consists of exception classes."""
+    Raises ``InvalidArgument`` unless ``declared`` consists of exception classes."""
 
     def __init__(
-        self,
-        machine: object,
-        id: MemberID,
-        declared: type[Exception] | tuple[type[Exception], ...] | None,
+        self, machine: object, declared: type[Exception] | tuple[type[Exception], ...]
     ) -> None:
-        self._machine, self._id = machine, id
-        self._declared = None if declared is None else refusal_classes(declared)
-        self._logged: set[type] = set()
+        self._machine, self._declared = machine, refusal_classes(declared)
 
     def check(self, error: Exception, index: int) -> Exception:
         """Return the error for the proposer of the command at ``index``. Raises ``MachineFailed``
@@ -133,40 +127,30 @@ class Refusals:
                 "rejects the command on every member, add its class to refusals="
             )
             raise failure from error
-        if self._declared is None and type(error) not in self._logged:
-            self._logged.add(type(error))
-            hint = "pass refusals= to RaftNode, so that a failure of this member alone stops it"
-            text = exception_text(error)
-            log_member_event(
-                self._id, "apply.raised", "warning", index=index, error=text, hint=hint
-            )
         # `propose` must not mistake it for a reason to retry.
         return with_unknown_outcome(error) if isinstance(error, Unavailable) else error
 
     def _includes(self, error: Exception) -> bool:
-        if self._declared is not None:
-            matches = {cls for cls in self._declared if isinstance(error, cls)}
-            if matches != {Exception}:  # a catch-all must not hide a full disk
-                return bool(matches)
+        matches = {cls for cls in self._declared if isinstance(error, cls)}
+        if matches != {Exception}:  # a catch-all must not hide a full disk
+            return bool(matches)
         if isinstance(error, OSError):
             return error.errno not in LOCAL_ERRNOS
         return not isinstance(error, MemoryError)
 
 
-def can_snapshot(machine: object) -> bool:
-    """Return whether ``machine`` has the methods to take and to restore a snapshot."""
+def check_machine(machine: object, disk_methods: Sequence[str]) -> None:
+    """Raise ``InvalidArgument`` if a machine has no snapshots, or if a method is async, since
+    nothing may run between two commands."""
     is_plain = hasattr(machine, "snapshot") and hasattr(machine, "restore")
-    return is_plain or isinstance(machine, SlicedStateMachine)
-
-
-def check_machine(machine: object, id: MemberID, disk_methods: Sequence[str]) -> None:
-    """Raise ``InvalidArgument`` if a method is async, since nothing may run between two commands.
-    A machine without snapshots gets only a warning, because short-lived programs work without."""
-    if not disk_methods and not can_snapshot(machine):
+    if not (disk_methods or is_plain or isinstance(machine, SlicedStateMachine)):
+        name = type(machine).__name__
         if hasattr(machine, "snapshot_to") and hasattr(machine, "applied_index"):
-            raise InvalidArgument(f"raft: {type(machine).__name__} must inherit from DiskMachine")
-        hint = "define snapshot() and restore(), or this member stops when it first needs them"
-        log_member_event(id, "machine.incomplete", "warning", hint=hint)
+            raise InvalidArgument(f"raft: {name} must inherit from DiskMachine")
+        raise InvalidArgument(
+            f"raft: {name} has no snapshots, which a member needs once its log has grown",
+            hint="define snapshot() and restore(data)",
+        )
     methods = "apply", "snapshot", "restore", "snapshot_slices", "restore_slices", *disk_methods
     for method in methods:
         if iscoroutinefunction(getattr(machine, method, None)):

@@ -2,8 +2,8 @@
 
 A transport sends frames to addresses. Frames may be lost, and sending never waits.
 :class:`MemoryTransport` connects members of one process, and :class:`TcpTransport` connects
-processes, with TLS if it is given SSL contexts. ``TcpTransport`` trusts everybody who can connect,
-so across machines use contexts that verify both sides.
+processes. It trusts everybody who can connect, so beyond loopback it needs SSL contexts that verify
+both sides.
 
 Frames are sent at ``flush``: all frames of one round for a peer share one TLS write and one system
 call, in the caller's task. This matters because committing a single proposal takes four network
@@ -23,21 +23,24 @@ take a second connection.
 from __future__ import annotations
 
 import contextlib
-import logging
+import errno
 import select
 import socket
 import ssl
 import sys
 from collections.abc import Callable, Sequence
+from ipaddress import ip_address
 from math import inf
 from struct import Struct
 from typing import Protocol, runtime_checkable
 
 import trio
 
+from pyswarm._base.arguments import check_type
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.errorgroups import cause_of
 from pyswarm._io.ioutil.loops import trio_loop
+from pyswarm._io.ioutil.net.addresses import is_ip
 from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._io.ioutil.net.resolver import Resolver, connect_any
 from pyswarm._io.ioutil.observe import log_event
@@ -141,17 +144,13 @@ class MemoryTransport:
                 loop.soon(lambda: receive(frames))
 
         if self._address in self._hub:
-            logging.getLogger("pyswarm").warning(
-                "A MemoryTransport takes the address %s, which is in use. This works only in "
-                "memory; a TcpTransport raises OSError",
-                self._address,
-            )
+            raise OSError(errno.EADDRINUSE, f"the address {self._address} is in use in this hub")
         self._hub[self._address] = deliver
         task_status.started()
         try:
             await trio.sleep_forever()
         finally:
-            if self._hub.get(self._address) is deliver:  # a successor may have taken the address
+            if self._hub.get(self._address) is deliver:  # a test may have changed the hub
                 del self._hub[self._address]
 
 
@@ -247,6 +246,10 @@ class PeerQueue:
         scope.cancel()
 
 
+def _is_loopback(host: str) -> bool:
+    return ip_address(host).is_loopback if is_ip(host) else host.lower() == "localhost"
+
+
 class TcpTransport:
     """Sends frames over TCP, with one connection for each direction. A frame is sent as its length
     (4 bytes) and its content."""
@@ -259,10 +262,14 @@ class TcpTransport:
         client_tls: ssl.SSLContext | None = None,
         server_hostname: str | None = None,
         advertise: str | None = None,
+        insecure: bool = False,
     ) -> None:
         """Listen on ``address``. ``advertise`` is the address to give to peers. It is needed by a
         member behind a NAT, or one that listens on ``0.0.0.0`` while the others do not know its
-        address already."""
+        address already.
+
+        Beyond loopback, raises ``InvalidArgument`` unless ``server_tls`` demands a certificate.
+        With ``insecure``, everybody who can connect may then act as a member."""
         if (server_tls is None) != (client_tls is None):
             raise ContractViolation(
                 "raft: a transport uses TLS both ways, or not at all",
@@ -273,6 +280,15 @@ class TcpTransport:
             split_address(advertise)
             if is_wildcard(advertise):
                 raise InvalidArgument(f"{advertise} names no host that others could reach")
+        check_type("insecure", insecure, bool, "True or False")
+        is_verified = getattr(server_tls, "verify_mode", None) == ssl.CERT_REQUIRED
+        if not (is_verified or insecure or _is_loopback(self._host)):
+            lack = "TLS" if server_tls is None else "client certificates"
+            raise InvalidArgument(
+                f"raft: without {lack}, everybody who can reach {address} could act as a member",
+                hint="pass the contexts of tls_contexts(), listen on 127.0.0.1, or pass "
+                "insecure=True in a network that you trust",
+            )
         self._address = advertise or address
         self._resolver = Resolver()
         self._server_tls = server_tls

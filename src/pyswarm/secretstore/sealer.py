@@ -18,7 +18,6 @@ sealed, so that code which only *names* sealed payloads does not load it.
 from __future__ import annotations
 
 import hmac
-import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -64,11 +63,10 @@ class Sealer:
         self._keys: dict[int, SealingKey] = {}
         self._ciphers: dict[int, AESGCM] = {}
         self._digests: dict[int, hmac.HMAC] = {}
-        self._stores = 0  # how many secret stores were given this sealer
         if keys is None:
-            logging.getLogger("pyswarm.secretstore").warning(
-                "Sealer(None) creates a random key, which cannot open anything that was sealed "
-                "earlier. Check that the key was found, or call Sealer() for a new key"
+            raise InvalidArgument(
+                "the sealing key is None",
+                hint="check that the key was found, or call Sealer() for a new, random key",
             )
         # An empty string of bytes is a missing key, and must not be replaced by a random one.
         given = [keys] if isinstance(keys, str | bytes | bytearray | memoryview) else keys

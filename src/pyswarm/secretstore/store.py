@@ -53,7 +53,6 @@ class SecretStore:
     def __init__(self, sealer: Sealer | None = None, *, entropy: Entropy = system_entropy) -> None:
         check_type("sealer", sealer, Sealer | None, "a Sealer")
         self.sealer: Sealer = sealer or Sealer(entropy=entropy)
-        self.sealer._stores += 1
         self._rng = Rng(entropy(32))
         self._secrets: dict[str, Secret] = {}
         self._id_by_name: dict[str, str] = {}
@@ -233,22 +232,16 @@ class SecretStore:
         return any(name in grantees for name in (task.id, task.service_id, task.service_name))
 
     def reseal(self, *, rotate: bool = True) -> None:
-        """Move every payload to the sealer's newest key.
+        """Move every payload to the sealer's newest key, which ``rotate`` first creates.
 
-        Pass ``rotate=False`` for a store that you save. The keys then stay as they are: call
-        ``sealer.rotate()`` before, and ``sealer.forget()`` once every store has been saved.
-
-        By default, this first creates a new key. It then deletes the old keys, so that no earlier
-        dump can be loaded, unless the sealer has also been given to another store.
+        Save the keys before the store. The old keys still open earlier dumps, until you delete them
+        with ``sealer.forget()``.
         """
         if rotate:
             self.sealer.rotate()
         for id, secret in self._secrets.items():
             assert secret.payload is not None
             self._secrets[id] = attrs.evolve(secret, payload=self.sealer.reseal(secret.payload))
-        if rotate and self.sealer._stores == 1:
-            for key in self.sealer.keys[:-1]:
-                self.sealer.forget(key.id)
 
     def dump(self) -> bytes:
         """Return everything but the keys, encrypted and authenticated with the sealing key."""
@@ -280,7 +273,6 @@ class SecretStore:
         lacks its key, and ``PayloadDamaged`` if it was modified.
         """
         store = cls(sealer, entropy=entropy)
-        store.sealer._stores -= 1  # a failed load must not keep `reseal` from deleting old keys
         try:
             content = _content(json.loads(data), sealer, require_authenticated)
             store._version = int(content["version"])
@@ -292,7 +284,6 @@ class SecretStore:
             raise
         except (KeyError, TypeError, ValueError):
             raise InvalidArgument("the data is not a dump of a SecretStore") from None
-        store.sealer._stores += 1
         return store
 
 

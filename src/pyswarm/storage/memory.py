@@ -4,12 +4,11 @@ A write takes effect in the next pass of the loop, when ``done`` is called; a no
 before that loses it, as it would with a disk. To restart a node, keep the storage object and pass
 it to the new node.
 
-Where these classes accept a call that a directory on disk refuses, they log a warning.
+These classes refuse what a directory on disk refuses, so that a test does not pass wrongly.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 
 import attrs
@@ -17,18 +16,19 @@ import trio
 
 from pyswarm._base.env import system_entropy
 from pyswarm._io.ioutil.loops import run_under_trio
+from pyswarm.errors import (
+    ContractViolation,
+    DirectoryInUse,
+    OtherNode,
+    StorageLocked,
+    WrongUnlockKey,
+)
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.protocol import INSTANCE_BYTES, Batch, Done, Identity, Recovered
 from pyswarm.storage.usage import usage_of
 from pyswarm.storage.writer import Deliver, asyncio_loop, no_loop_error
-
-logger: logging.Logger = logging.getLogger("pyswarm.storage")
-
-
-def _warn(what: str, error: str) -> None:
-    logger.warning("%s. This works only in memory; a FileDirectory raises %s", what, error)
 
 
 class Flusher:
@@ -42,8 +42,10 @@ class Flusher:
     def add(self, job: Callable[[], None]) -> None:
         """Run ``job`` soon, after those added before."""
         if self.is_closed:
-            self.is_closed = False  # one warning suffices
-            _warn("A MemoryDirectory is written after its close", "ContractViolation")
+            raise ContractViolation(
+                "the disk is closed, so nothing more can be written",
+                hint="close a directory only after its member has stopped, or open it again",
+            )
         queue = self._queue
         deliver = None if queue else self._deliver or _deliver_here()
         queue.append(job)
@@ -103,8 +105,7 @@ class MemoryStorage:
     def submit(self, batch: Batch, done: Done, *, prompt: bool = False) -> None:
         """See :class:`~.protocol.LogStorage`."""
         if not self._is_loaded:
-            self._is_loaded = True
-            _warn("A MemoryStorage is written before its load()", "ContractViolation")
+            raise ContractViolation("load() comes first: this log was written before it was read")
 
         def write() -> None:
             self._writes += 1
@@ -197,16 +198,15 @@ class MemoryDirectory:
         """Open the directory for a restarted node. Writes that the last run had not finished are
         lost."""
         if self.is_open:
-            _warn("A MemoryDirectory is opened while it is open", "DirectoryInUse")
+            raise DirectoryInUse("this MemoryDirectory", in_this_process=True)
         self.state.crash()
         self._set_open(True)
         return self
 
     def _check_unlock_key(self, given: UnlockKey | None) -> None:
-        """Warn about a start that autolock would prevent on a disk."""
+        """Refuse a start that autolock would prevent on a disk."""
         if self._needed_key is not None and given != self._needed_key:
-            error = "StorageLocked" if given is None else "WrongUnlockKey"
-            _warn("A manager with autolock starts without its unlock key", error)
+            raise StorageLocked() if given is None else WrongUnlockKey()
 
     def _set_open(self, is_open: bool) -> None:
         self.is_open, self._is_closed = is_open, not is_open
@@ -216,8 +216,8 @@ class MemoryDirectory:
     def log(self, identity: Identity) -> MemoryStorage:
         """Return the log of ``identity``, the same one in each run."""
         if identity not in self._logs:
-            if self._logs:
-                _warn(f"A MemoryDirectory gets a second log, for {identity}", "OtherNode")
+            if (found := next(iter(self._logs), None)) is not None:
+                raise OtherNode("the log in this MemoryDirectory", str(found), str(identity))
             self._logs[identity] = MemoryStorage()
             self._logs[identity]._flusher.is_closed = self._is_closed
         return self._logs[identity]

@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.testing
 
-from pyswarm.errors import ContractViolation, FailedPrecondition, SwarmError
+from pyswarm.errors import ContractViolation, FailedPrecondition, Locked, SwarmError
 from pyswarm.raft import HardState, Role
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.secretstore import UnlockKey
@@ -195,26 +195,15 @@ def test_a_successor_waits_for_a_member_that_was_just_cancelled():
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-@pytest.mark.parametrize("id", [1, 2])
-async def test_members_may_share_a_custom_storage_that_keeps_nothing(id, caplog):
+async def test_a_second_writer_of_an_empty_custom_storage_is_refused():
     storage = Nowhere()
-    early = member(storage, id=id, founders={id: "a"})
-    async with run_raft(member(storage)) as first:
-        assert await add_one(member(storage, id=id, founders={id: "a"})) == 1
+    early = member(storage)
+    async with run_raft(member(storage)):
         with pytest.raises(FailedPrecondition, match="already running"):
-            await add_one(first)
-    assert await add_one(early) == 1
-    assert ("already running on this log" in caplog.text) == (id == 1)
-    assert "has been written since" in caplog.text
-
-
-async def test_a_member_that_shares_a_storage_does_not_run_twice_once_it_is_alone():
-    storage = Nowhere()
-    await (first := run_raft(member(storage))).start()
-    async with run_raft(member(storage)) as second:
-        await first.aclose()
-        with pytest.raises(FailedPrecondition, match="already running"):
-            await add_one(second)
+            await add_one(member(storage))
+        assert await add_one(member(storage, id=2, founders={2: "a"})) == 1  # another log
+    with pytest.raises(FailedPrecondition, match="written since"):
+        await add_one(early)
 
 
 async def test_a_member_whose_transport_did_not_start_can_be_run_again(monkeypatch):
@@ -395,31 +384,36 @@ async def restart_properly(directory):
 
 
 @pytest.mark.parametrize(
-    ("use", "warning"),
+    ("use", "error"),
     [
-        (write_after_close, "written after its close"),
-        (run_after_close, "written after its close"),
-        (open_twice, "opened while it is open"),
-        (use_two_identities, "second log"),
-        (write_before_load, "before its load"),
+        (write_after_close, "disk is closed"),
+        (run_after_close, "disk is closed"),
+        (open_twice, "in use by another node"),
+        (use_two_identities, "belongs to"),
+        (write_before_load, "written before it was read"),
         (share_an_address, "is in use"),
-        (restart_properly, None),
     ],
 )
-async def test_a_double_warns_where_the_real_part_refuses(caplog, use, warning):
-    await use(MemoryDirectory().open())
-    warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert [warning in text for text in warnings] == ([True] if warning else [])
+async def test_a_double_refuses_what_the_real_part_refuses(use, error):
+    with pytest.RaisesGroup(
+        pytest.RaisesExc(match=error), allow_unwrapped=True, flatten_subgroups=True
+    ):
+        await use(MemoryDirectory().open())
 
 
-@pytest.mark.parametrize("has_key", [True, False])
-async def test_a_local_swarm_in_memory_warns_that_it_ignores_autolock(caplog, has_key):
+async def test_a_double_accepts_a_proper_restart():
+    await restart_properly(directory := MemoryDirectory().open())
+    assert directory.has_log()
+
+
+async def test_a_local_swarm_in_memory_needs_its_unlock_key():
     async with LocalSwarm(1, 0, virtual_time=True) as swarm:
         cluster = await swarm.leader()
         await cluster.update(autolock=True)
         key = await cluster.unlock_key()
         await swarm.advance(1)
         await swarm.stop("node-1")
-        await swarm.restart("node-1", **({"unlock_key": key} if has_key else {}))
+        with pytest.raises(Locked):
+            await swarm.restart("node-1")
+        await swarm.restart("node-1", unlock_key=key)
         await swarm.leader()
-    assert caplog.text.count("works only in memory") == (not has_key)

@@ -64,7 +64,7 @@ async def test_concurrent_proposals_are_each_applied_once() -> None:
 
 @pytest.mark.virtual_time
 async def test_error_from_apply_reaches_the_proposer() -> None:
-    async with group() as swarm:
+    async with group(refusals=InvalidArgument) as swarm:
         for node in swarm.nodes.values():
             with pytest.raises(InvalidArgument, match="refused"):
                 await node.propose(b"!")

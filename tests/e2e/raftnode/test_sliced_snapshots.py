@@ -263,6 +263,7 @@ def chunks_of(machine: SlicedStateMachine) -> tuple[bytes, ...]:
 
 def started_with(machine: StateMachine | SlicedStateMachine, snapshot: Snapshot) -> None:
     disk = MemoryStorage(deliver=lambda job: job())
+    disk.load()
     disk.submit(Batch(snapshot=snapshot), lambda error: None)
     RaftNode(machine, disk, MemoryTransport({}, "a"), id=1)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.errors import InvalidArgument, ResourceExhausted
+from pyswarm.errors import ContractViolation, InvalidArgument, ResourceExhausted
 from pyswarm.ipam import AddressPool, InvalidPool, Journal, NotLeased, PoolExhausted, PoolOverlap
 from pyswarm.ipam.pool import check_pools
 
@@ -210,7 +210,7 @@ def test_a_rollback_without_changes_does_nothing() -> None:
     assert pool.allocate() == "10.0.1.0/24"
 
 
-def test_only_a_rollback_to_a_closed_checkpoint_gets_a_warning(caplog) -> None:
+def test_only_a_rollback_to_a_closed_checkpoint_is_refused() -> None:
     pool = AddressPool(journal=(journal := Journal()))
     outer = journal.checkpoint()
     pool.allocate()
@@ -218,10 +218,9 @@ def test_only_a_rollback_to_a_closed_checkpoint_gets_a_warning(caplog) -> None:
     for mark in (inner, inner, outer, outer):
         pool.allocate()
         journal.rollback(mark)
-    assert not caplog.records
     take(pool, 3)
-    journal.rollback(inner)
-    assert "closed checkpoint" in caplog.text
+    with pytest.raises(ContractViolation, match="no such checkpoint"):
+        journal.rollback(inner)
 
 
 @pytest.mark.parametrize(

@@ -108,7 +108,7 @@ async def test_member_on_a_wildcard_address_advertises_a_reachable_one(monkeypat
     founders = {1: places[0], 2: places[1]}
 
     def member(id: int, epoch: int = 0) -> RaftNode:
-        wire = TcpTransport(f"0.0.0.0:{ports[id - 1]}")
+        wire = TcpTransport(f"0.0.0.0:{ports[id - 1]}", insecure=True)
         given = founders if id in founders else {}
         return RaftNode(Words(), MemoryStorage(), wire, id=id, founders=given, epoch=epoch)
 
@@ -125,7 +125,7 @@ async def test_member_on_a_wildcard_address_advertises_a_reachable_one(monkeypat
 async def test_founders_on_wildcard_addresses_find_each_other_on_one_host(caplog) -> None:
     ports = free_ports(3)
     founders = {id: f"0.0.0.0:{port}" for id, port in enumerate(ports[:2], start=1)}
-    wires = [TcpTransport(address) for address in founders.values()]
+    wires = [TcpTransport(address, insecure=True) for address in founders.values()]
     one, two = (
         RaftNode(Words(), MemoryStorage(), wire, id=id, founders=founders)
         for id, wire in enumerate(wires, start=1)
@@ -154,7 +154,9 @@ def test_wildcard_address_is_rejected_in_a_multi_host_group() -> None:
         Group().member(1, "a", {1: "203.0.113.1:1", 2: "0.0.0.0:7002"})
     with pytest.raises(InvalidArgument, match="names no host"):
         TcpTransport("0.0.0.0:7001", advertise="[::]:7001")
-    assert TcpTransport("0.0.0.0:7001", advertise="10.0.0.1:9").address == "10.0.0.1:9"
+    assert (
+        TcpTransport("0.0.0.0:7001", advertise="10.0.0.1:9", insecure=True).address == "10.0.0.1:9"
+    )
 
     async def story() -> None:
         async with run_raft(Group().member(1, "0.0.0.0:7001", {1: "0.0.0.0:7001"})) as node:

@@ -20,7 +20,7 @@ def member(disk_index=None):
     """Return an applier whose machine parses integers, and its forwarder."""
     disk = disk_index and Mock(index=disk_index, is_missing=False, awaits_disk_space=False)
     proposals = ProposalForwarder(Mock(), Mock(), lambda: None)
-    refusals = Refusals(None, 1, ValueError)
+    refusals = Refusals(None, ValueError)
     return Applier(Mock(apply=int), refusals, disk, Mock(), Mock(), proposals, 0), proposals
 
 

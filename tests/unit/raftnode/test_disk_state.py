@@ -17,7 +17,7 @@ LOG = Recovered(HardState(9), Snapshot(4, 1, MEMBERS, checkpoint_chunks(3)), ENT
 
 def state_at(index):
     machine = Mock(index=index, applied_index=lambda: machine.index)
-    disk = DiskState(machine, Refusals(machine, 1, KeyError), 1, LOG)
+    disk = DiskState(machine, Refusals(machine, KeyError), 1, LOG)
     disk.on_command, disk.on_replaced = Mock(), Mock()
     return disk, machine
 

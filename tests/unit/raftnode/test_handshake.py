@@ -168,6 +168,7 @@ def copied(disk: MemoryStorage) -> MemoryStorage:
     """Return a copy of a stopped member's disk."""
     found, copy = disk.load(), MemoryStorage(deliver=lambda job: job())
     copy.instance = disk.instance
+    copy.load()
     copy.submit(Batch(found.hard_state, found.entries, found.snapshot), lambda error: None)
     return copy
 

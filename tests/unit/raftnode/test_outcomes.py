@@ -52,6 +52,7 @@ async def group(**options):
             Commands(),
             MemoryStorage(),
             Copying(network, address),
+            refusals=Unavailable,
             id=id,
             founders=FOUNDERS,
             **options,

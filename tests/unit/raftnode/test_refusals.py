@@ -37,33 +37,31 @@ def raise_in_apply(host, error):
 
 
 @pytest.mark.parametrize(
-    ("machine", "refusals", "error", "logged"),
+    ("machine", "refusals", "error"),
     [
-        (Plain, None, KeyError(), 1),
-        (Plain, None, OSError(errno.ENOENT, "no such key"), 1),
-        (Plain, (ValueError, LookupError), KeyError(), 0),
-        (Plain, OSError, OSError(errno.EDQUOT, "a replicated quota"), 0),
-        (Rows, KeyError, KeyError(), 0),
-        (Rows, Exception, KeyError(), 0),
+        (Plain, Exception, OSError(errno.ENOENT, "no such key")),
+        (Plain, (ValueError, LookupError), KeyError()),
+        (Plain, OSError, OSError(errno.EDQUOT, "a replicated quota")),
+        (Rows, KeyError, KeyError()),
+        (Rows, Exception, KeyError()),
     ],
 )
-async def test_a_refusal_is_a_result(machine, refusals, error, logged, caplog):
+async def test_a_refusal_is_a_result(machine, refusals, error):
     async with disk_group(1, machine=machine, refusals=refusals) as group:
         raise_in_apply(group.hosts[1], error)
         for _ in range(2):
             with pytest.raises(type(error)):
                 await group.write(1)
-        assert caplog.text.count("apply.raised") == logged
 
 
 @pytest.mark.parametrize(
     ("machine", "refusals", "error"),
     [
-        (Plain, None, MemoryError()),
-        (Plain, None, OSError(errno.ENOSPC, "full")),
+        (Plain, (), MemoryError()),
+        (Plain, (), FileNotFoundError()),
         (Plain, (), KeyError()),
         (Plain, ValueError, KeyError()),
-        (Rows, None, KeyError()),
+        (Rows, (), KeyError()),
         (Rows, Exception, OSError(errno.ENOSPC, "full")),
         (Plain, (KeyError, Exception), MemoryError()),
     ],
@@ -134,12 +132,20 @@ async def test_wrong_arguments_are_rejected(machine, options, message):
 
 @pytest.mark.parametrize(
     ("machine", "every", "kept"),
-    [(Plain, 10_000, 2), (Plain, 10_001, 18), (WithoutSnapshots, 10_000, 18)],
+    [(Plain, 10_000, 2), (Plain, 10_001, 18)],
 )
-async def test_large_commands_cause_a_snapshot_unless_the_program_avoids_them(
-    machine, every, kept, caplog
-):
+async def test_large_commands_cause_a_snapshot_unless_the_program_avoids_them(machine, every, kept):
     async with disk_group(1, machine=machine, snapshot_entries=every) as group:
         await group.write(16, size=372)  # entries of 500 bytes
         assert len(group.hosts[1].node.replica.entries()) == kept
-        assert ("machine.incomplete" in caplog.text) == (machine is WithoutSnapshots)
+
+
+async def test_without_refusals_every_exception_stops_the_member():
+    async with disk_group(1, machine=Plain) as group:
+        (host,) = await group.roles()
+        raise_in_apply(host, KeyError())
+        with pytest.raises(Unavailable, match="has stopped"):
+            await group.write(1)
+        await until(lambda: host.error)
+        host.hooks.clear()
+        await (await host.start()).read()

@@ -8,7 +8,7 @@ import pytest
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Configuration, Snapshot
 from pyswarm.raftnode.snapshots import Checkpoints, MemberSnapshots
-from pyswarm.raftnode.statemachine import SLICED, can_snapshot, restore_snapshot
+from pyswarm.raftnode.statemachine import SLICED, restore_snapshot
 from support.disk_machines import disk_group
 
 
@@ -81,11 +81,6 @@ def test_one_snapshot_is_taken_at_a_time_and_counts_only_once_it_is_saved(error)
 def test_a_snapshot_needs_the_method_for_its_kind(chunks, method):
     with pytest.raises(InvalidArgument, match=rf"needs {method}\("):
         list(restore_snapshot(object(), chunks))
-
-
-def test_snapshots_need_both_methods():
-    assert can_snapshot(Sliced())
-    assert not any(can_snapshot(Mock(spec=[name])) for name in ("snapshot", "restore"))
 
 
 @pytest.mark.virtual_time

@@ -71,7 +71,8 @@ class Lazy(Words):
 
 def member(machine: AnyStateMachine, disk: MemoryStorage) -> RaftNode:
     wire = MemoryTransport({}, "a")
-    return RaftNode(machine, disk, wire, id=1, founders={1: "a"}, snapshot_entries=10)
+    options = {"snapshot_entries": 10, "refusals": ValueError}
+    return RaftNode(machine, disk, wire, id=1, founders={1: "a"}, **options)
 
 
 async def fill(node: RaftNode, count: int = 30) -> None:
@@ -139,13 +140,11 @@ def test_async_state_machine_method_is_rejected() -> None:
         member(Lazy(), MemoryStorage())
 
 
-def test_a_method_named_snapshot_to_does_not_make_a_disk_machine(caplog) -> None:
-    class Exporter:
-        def apply(self, command): ...
-        def snapshot_to(self, path): ...
-
-    member(Exporter(), MemoryStorage())
-    assert "machine.incomplete" in caplog.text
+@pytest.mark.parametrize("method", ["snapshot_to", "snapshot", "restore"])
+def test_a_machine_without_snapshots_is_refused(method) -> None:
+    machine = type("Partial", (), {"apply": print, method: print})()
+    with pytest.raises(InvalidArgument, match="Partial has no snapshots"):
+        member(machine, MemoryStorage())
 
 
 def test_a_stopped_leader_refuses_a_proposal_from_outside_trio() -> None:

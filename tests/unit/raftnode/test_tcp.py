@@ -3,6 +3,7 @@
 import os
 import select
 import socket
+import ssl
 from functools import partial
 from unittest.mock import AsyncMock, MagicMock, Mock
 
@@ -28,7 +29,7 @@ def test_an_advertised_address_needs_a_host_and_a_port(address):
     [(None, "::ffff:127.0.0.1", "127.0.0.1:7"), (None, "::1", "[::1]:7"), ("a:8", "::1", "a:8")],
 )
 def test_a_wildcard_is_replaced_by_the_address_that_a_peer_reached(advertise, local, expected):
-    tcp = TcpTransport("[::]:7", advertise=advertise)
+    tcp = TcpTransport("[::]:7", advertise=advertise, insecure=True)
     tcp._learn_address(Mock(socket=Mock(getsockname=lambda: (local, 7))))
     assert tcp.address == expected
 
@@ -164,3 +165,18 @@ async def test_a_peer_has_one_queue_which_waits_for_a_full_connection():
     with trio.move_on_after(1):
         await link.feed(channel)
     assert link.channel is None
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "192.0.2.1", "node-1", "127.example.org"])
+def test_only_loopback_is_served_without_verified_peers(host):
+    server, client = (
+        ssl.SSLContext(one) for one in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
+    )
+    with pytest.raises(InvalidArgument, match="without TLS"):
+        TcpTransport(f"{host}:7")
+    with pytest.raises(InvalidArgument, match="without client certificates"):
+        TcpTransport(f"{host}:7", server_tls=server, client_tls=client)
+    server.verify_mode = ssl.CERT_REQUIRED
+    assert TcpTransport(f"{host}:7", server_tls=server, client_tls=client).address == f"{host}:7"
+    for loopback in "127.0.0.2:7", "[::1]:7", "localhost:7":
+        assert TcpTransport(loopback).address == loopback

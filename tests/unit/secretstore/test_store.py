@@ -123,6 +123,9 @@ def test_reseal_moves_everything_to_a_new_key(store: SecretStore) -> None:
     store.grant("one", "web")
     store.reseal()
     assert store.open("one", "web") == b"1"
+    assert store.sealer.open(old.payload) == b"1"
+    store.sealer.forget(old.payload.key_id)
+    assert store.open("one", "web") == b"1"
     with pytest.raises(UnknownSealingKey):
         store.sealer.open(old.payload)
 

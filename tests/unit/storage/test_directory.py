@@ -125,7 +125,7 @@ async def test_memory_directory_keeps_and_drops_its_log() -> None:
     assert log.load().is_empty
     await put(log, batch(*entries(1, 9), term=1), batch(snap=snapshot(4)))
     log.submit(batch(entry(10)), lambda error: None)  # and the node crashes
-    log = directory.open().log(IDENTITY)
+    log = directory.log(IDENTITY)
     found = log.load()
     assert found.entries == entries(5, 9) and found.snapshot == snapshot(4)
     await put(log, batch(*entries(7, 8, 2), term=2))

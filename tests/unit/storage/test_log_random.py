@@ -91,6 +91,7 @@ def check(steps, sealed, together) -> None:
     with tempfile.TemporaryDirectory() as name:
         root = Path(name)
         history, memory = History(), MemoryStorage(lambda job: job())
+        memory.load()
         log = Log(root, sealed=sealed, files=QuietFiles(), segment_bytes=1500)
         waiting: list[Batch] = []
         for step in [*steps, ("restart", True)]:

@@ -3,17 +3,18 @@
 from unittest.mock import Mock
 
 import pytest
-from storage_helpers import IDENTITY, batch, entry, snapshot
+from storage_helpers import batch, entry, snapshot
 
 from pyswarm.errors import FailedPrecondition, UsageError
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
-from pyswarm.storage import Identity, MemoryDirectory, MemoryState, MemoryStorage
+from pyswarm.storage import MemoryDirectory, MemoryState, MemoryStorage
 
 
 @pytest.mark.parametrize(("restart", "kept"), [("load", (entry(1),)), ("start_empty", ())])
 def test_a_restart_loses_the_unfinished_writes_of_a_log(restart, kept):
     passes, answers = [], []
     log = MemoryStorage(passes.append)
+    log.load()
     log.submit(batch(entry(1)), answers.append)
     passes.pop()()
     log.submit(batch(entry(2)), answers.append)
@@ -25,8 +26,9 @@ def test_a_restart_loses_the_unfinished_writes_of_a_log(restart, kept):
     assert log.load().entries == kept
 
 
-async def test_closing_finishes_the_writes_and_reopening_loses_later_ones():
+async def test_closing_finishes_the_writes_and_a_crash_loses_later_ones():
     answers, log = [], MemoryStorage(lambda job: None)
+    log.load()
     log.submit(batch(entry(1)), answers.append)
     await log.aclose()
     assert log.load().entries == (entry(1),) and log.instance != MemoryStorage().instance
@@ -38,8 +40,9 @@ async def test_closing_finishes_the_writes_and_reopening_loses_later_ones():
     assert directory.is_open
     await directory.aclose()
     assert not directory.is_open and answers == [None] * 3
-    directory.state.save("a/3", b"lost")
-    await directory.open().aclose()
+    directory.open().state.save("a/3", b"lost")
+    directory.state.crash()
+    await directory.aclose()
     assert directory.open().state.names("a/") == ["a/1"]
 
 
@@ -55,12 +58,6 @@ async def test_a_member_cannot_run_on_a_log_that_was_written_after_it_was_read()
 
 
 def test_a_write_outside_an_event_loop_is_refused():
+    (log := MemoryStorage()).load()
     with pytest.raises(UsageError, match="async context"):
-        MemoryStorage().submit(batch(entry(1)), lambda error: None)
-
-
-def test_only_the_log_of_a_second_node_is_warned_about(caplog):
-    directory = MemoryDirectory().open()
-    assert directory.log(IDENTITY) is directory.log(IDENTITY) and not caplog.messages
-    directory.log(Identity("swarm1", "other"))
-    assert "gets a second log" in caplog.text
+        log.submit(batch(entry(1)), lambda error: None)

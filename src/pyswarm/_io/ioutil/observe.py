@@ -152,7 +152,6 @@ class JsonFormatter(logging.Formatter):
     log record's ``fields``. An event omits those that do not apply.
 
     * ``address.foreign``: ``addr``, ``hint``
-    * ``apply.raised``: ``error``, ``hint``, ``index``
     * ``autoscale.contradicted``: ``service``, ``replicas``, ``wanted``, ``hint``
     * ``autoscale.failed``: ``service``, ``error``, ``count``
     * ``autoscale.scaled``: ``service``, ``before``, ``after``, ``reason``
@@ -200,7 +199,6 @@ class JsonFormatter(logging.Formatter):
     * ``lock.outer-ended``: ``lock``, ``object``, ``outer``, ``hint``
     * ``log.compacted``: ``index``, ``size_bytes``
     * ``loop.late``: ``late_s``, ``hint``
-    * ``machine.incomplete``: ``hint``
     * ``manager.extra-voter``: ``unreachable``
     * ``manager.replaced``: ``old``, ``new``
     * ``networks.failed``: ``error``, ``hint``
@@ -214,7 +212,7 @@ class JsonFormatter(logging.Formatter):
     * ``partitions.assigned``: ``singleton``, ``held``
     * ``peer.refused``: ``addr``, ``node``, ``reason``, ``error``, ``hint``, ``address``
     * ``plugin.failed``: ``plugin``, ``error``
-    * ``plugins.missing``, ``plugins.removed``, ``plugins.same_name``: ``plugins``
+    * ``plugins.missing``, ``plugins.removed``: ``plugins``
     * ``port.taken``: ``port``, ``service``, ``error``, ``hint``
     * ``problem.began``: ``code``, ``subject``, ``severity``, ``reason``, ``count``
     * ``problem.ended``: ``code``, ``subject``, ``duration_s``, ``count``
