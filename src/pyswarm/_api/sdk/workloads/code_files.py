@@ -26,16 +26,18 @@ import attrs
 
 from pyswarm._api.sdk.workloads.code_exclusions import (
     ENVIRONMENT_MARKERS,
-    IGNORE_FILE,
-    Rule,
     check_not_swarm_state,
     holds_swarm_state,
     is_archived_state,
-    is_ignored,
     looks_secret,
-    read_rules,
 )
-from pyswarm._api.sdk.workloads.code_packages import distribution_files, module_roots
+from pyswarm._api.sdk.workloads.code_packages import (
+    distribution_files,
+    installed_names,
+    is_installed,
+    module_roots,
+)
+from pyswarm._api.sdk.workloads.ignore_files import IGNORE_FILE, IgnoreRules
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.host.code_archive import Entry, write_parts
 from pyswarm.errors import InvalidArgument, shown
@@ -70,6 +72,8 @@ class _File(NamedTuple):
     """The file's name in the wheel at ``path``, if it comes from one."""
     companion_of: str = ""
     """The path of the module whose distribution has brought the file along, if that is so."""
+    may_be_key: bool = True
+    """Whether the caller has named the file, or it belongs to a distribution."""
 
 
 def list_code(code: Sequence[ModuleType | str | os.PathLike[str]]) -> list[tuple[str, int]]:
@@ -122,16 +126,17 @@ def _pack(files: dict[str, _File]) -> list[tuple[str, bytes]]:
                     open_wheel(path).read(file.member) if file.member else Path(path).read_bytes()
                 )
             entries[name] = Entry(data, bool(file.mode & stat.S_IXUSR))
-            if looks_secret(name, data):
-                suspects.append(str(Path(path, file.member)))
+            if not file.may_be_key and looks_secret(name, data):
+                suspects.append(path)
+    if suspects:
+        raise InvalidArgument(
+            "code includes files that look like private keys or env files, which whoever may read "
+            f"configs could read: {', '.join(map(repr, suspects))}",
+            hint=f"list them in .gitignore or {IGNORE_FILE}, and give tasks a secret instead; to "
+            f"ship such a file, write `!NAME` in {IGNORE_FILE}",
+        )
     parts = write_parts(entries, PART_BYTES)
     _check_size(files, sum(map(len, parts)))
-    if suspects:
-        _warn_once(
-            "code includes files that look like private keys or env files: "
-            f"{', '.join(map(repr, suspects))}. Whoever may read configs can read them. "
-            f"To leave them out, list them in a {IGNORE_FILE} file in their directory."
-        )
     if conflict := startup_conflict(files):  # harmless unless the command runs Python
         _warn_once(conflict)
     return [(part_name(part), part) for part in parts]
@@ -151,17 +156,19 @@ def _list_files(code: Sequence[object]) -> dict[str, _File]:
         with _read_errors(item):
             for root, root_name in _roots(item):
                 check_not_swarm_state(root)
-                for name, file in _walk(root, root_name):
+                for name, file in _files_of(root, root_name):
                     is_empty = False
                     if (other := files.setdefault(name, file)).path != file.path:
                         raise InvalidArgument(
                             f"code has {name} twice: {other.path} and {file.path}"
                         )
+                    if file.may_be_key:
+                        files[name] = file
                     if len(files) > FILES_MAX:  # the tree may be a whole disk
                         _check_size(files)
                 if isinstance(item, ModuleType):
                     for path, name in distribution_files(root, root_name):
-                        for companion, file in _walk(os.path.realpath(path), name):
+                        for companion, file in _files_of(os.path.realpath(path), name):
                             implied[companion] = file._replace(companion_of=root)
                 elif root_name.lower().endswith(".whl") and root_name in files:
                     implied.update(_wheel_members(files[root_name]))
@@ -169,7 +176,8 @@ def _list_files(code: Sequence[object]) -> dict[str, _File]:
             raise InvalidArgument(
                 f"the code {shown(item)} has no files",
                 hint="hidden files, __pycache__, virtual environments, state directories, backups "
-                f"and whatever {IGNORE_FILE} lists are left out",
+                f"and whatever .gitignore or {IGNORE_FILE} lists are left out; a line `!NAME` in "
+                f"{IGNORE_FILE} includes a file again",
             )
     return implied | files
 
@@ -190,15 +198,27 @@ def _roots(item: object) -> list[tuple[str, str]]:
     return [(os.path.realpath(path), os.path.basename(path) if is_importable else "")]
 
 
-def _walk(path: str, name: str, rules: Sequence[Rule] = ()) -> Iterator[tuple[str, _File]]:
-    """Yield the files at and below a path, except for those that are left out."""
+def _files_of(path: str, name: str) -> Iterator[tuple[str, _File]]:
+    """Yield the files of an item of ``code``, or of another part of its distribution."""
+    is_project = os.path.isdir(path) and not is_installed(path)
+    rules = IgnoreRules.above(path) if is_project else IgnoreRules()
+    return _walk(path, name, rules, is_project=is_project)
+
+
+def _walk(
+    path: str, name: str, rules: IgnoreRules, *, is_project: bool
+) -> Iterator[tuple[str, _File]]:
+    """Yield the files at and below a path, except for those that are left out. Only a project has
+    its keys refused and its ``.gitignore`` applied: libraries contain test keys, and a virtual
+    environment ignores everything."""
     info = os.lstat(path)
     if stat.S_ISREG(info.st_mode):
         if is_archived_state(path, info):
             _warn_once(f"code leaves out {path!r}, which contains a state directory or a backup.")
             return
         times = info.st_mtime, info.st_ctime
-        yield name, _File(path, info.st_size, info.st_mode, info.st_ino, *times)
+        file = _File(path, info.st_size, info.st_mode, info.st_ino, *times)
+        yield name, file._replace(may_be_key=rules.names(path)) if is_project else file
         return
     if not stat.S_ISDIR(info.st_mode):
         raise InvalidArgument(
@@ -208,13 +228,15 @@ def _walk(path: str, name: str, rules: Sequence[Rule] = ()) -> Iterator[tuple[st
     children = {entry.name: entry for entry in os.scandir(path)}
     if children.keys() & ENVIRONMENT_MARKERS or holds_swarm_state(path, children):
         return
-    if IGNORE_FILE in children:
-        rules = [*rules, *read_rules(path)]
+    rules = rules.within(path, with_git=is_project)
+    has_installs = is_project and any(child.endswith(".dist-info") for child in children)
+    installed = installed_names(path) if has_installs else ()
     for child, entry in sorted(children.items()):
         if child != IGNORE_FILE and child.lower().removesuffix(".txt") == IGNORE_FILE:
             _warn_once(f"{entry.path!r} has no effect on code. Rename it to {IGNORE_FILE}.")
-        if not is_ignored(entry.path, entry.is_dir(follow_symlinks=False), rules):
-            yield from _walk(entry.path, f"{name}/{child}".lstrip("/"), rules)
+        is_own = is_project and child not in installed
+        if not rules.excludes(entry.path, entry.is_dir(follow_symlinks=False), with_git=is_own):
+            yield from _walk(entry.path, f"{name}/{child}".lstrip("/"), rules, is_project=is_own)
 
 
 def _wheel_members(wheel: _File) -> Iterator[tuple[str, _File]]:

@@ -60,6 +60,21 @@ def distribution_files(path: str, name: str) -> Iterator[tuple[str, str]]:
                 yield str(info / file), f"{info.name}/{file}"
 
 
+def installed_names(directory: str) -> set[str]:
+    """Return the entries of a directory that a package installer has written."""
+    infos = [one for one in _metadata_directories(Path(directory)) if one.suffix == ".dist-info"]
+    rows = (row for info in infos for row in csv.reader(_read(info / "RECORD").splitlines()))
+    return {row[0].partition("/")[0] for row in rows if row}
+
+
+def is_installed(path: str) -> bool:
+    """Return whether a path belongs to an installed distribution, rather than to a project."""
+    item = Path(path)
+    return not {"site-packages", "dist-packages"}.isdisjoint(item.parts) or any(
+        one.name in installed_names(str(one.parent)) for one in (item, *item.parents)
+    )
+
+
 def _is_companion(recorded: str, package: str) -> bool:
     top, *_ = parts = recorded.split("/")
     if {"", ".", "..", "__pycache__"} & {*parts} or top == "bin":

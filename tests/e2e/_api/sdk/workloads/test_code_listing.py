@@ -90,11 +90,13 @@ def test_an_archive_of_a_backup_is_never_shipped(tmp_path, format, caplog):
         ("* !*/ !*.py", "a.py d/a.py"),
         ("*.log !d/", "a.py d/a.py"),
         ("* !d !d/**", "d/a.py d/b.log d/e/c.log"),
+        ("d/**/", "a.py d/a.py d/b.log"),
+        ("[[:alpha:]].log", "a.py d/a.py"),
         ("**/*.log !.known/", "a.py d/.known/f.py d/a.py"),
     ],
 )
 def test_an_ignore_file_has_the_syntax_of_gitignore(tmp_path, patterns, expected):
-    create(tmp_path, "a.py d/a.py d/b.log d/e/c.log d/.known/f.py d/.known/.env .gitignore", "*")
+    create(tmp_path, "a.py d/a.py d/b.log d/e/c.log d/.known/f.py d/.known/.env")
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         (tmp_path / ".pyswarmignore").write_text(patterns.replace(" ", " \r\n"), encoding)
         assert listed(tmp_path) == expected
@@ -137,6 +139,46 @@ def test_an_inner_ignore_file_overrides_an_outer_one(tmp_path):
     (tmp_path / "d/.pyswarmignore").write_bytes(b"caf\xe9")
     with pytest.raises(InvalidArgument, match=r"d/\.pyswarmignore is not valid"):
         listed(tmp_path)
+
+
+def test_gitignore_files_apply_from_the_top_of_the_repository(tmp_path):
+    create(tmp_path, ".gitignore", "*.py")  # it belongs to no repository of this project
+    top = tmp_path / "project"
+    create(top, ".git/HEAD src/shop/__init__.py src/shop/local.py src/shop/db.sqlite3")
+    create(top, "src/shop/a_pb2.py src/shop/seed.sqlite3 src/shop/.env.example")
+    create(top, ".gitignore", "*.sqlite3\n*_pb2.py\n!.env.example\n[z-a]\n\\")
+    create(top, "src/.gitignore", "/shop/local.py\n!seed.sqlite3")
+    shop = module("shop", top / "src/shop/__init__.py", [top / "src/shop"])
+    assert listed(shop) == listed(top / "src/shop") == "shop/__init__.py shop/seed.sqlite3"
+    create(top, ".pyswarmignore", "!*_pb2.py\nseed.*")
+    assert listed(shop) == "shop/__init__.py shop/a_pb2.py"
+
+
+@pytest.mark.parametrize("pattern", ["*", "/*", "build/", "site"])
+def test_a_named_item_is_shipped_although_git_ignores_it(tmp_path, pattern):
+    create(tmp_path, ".git/HEAD build/site/a.py build/site/credentials.json")
+    create(tmp_path, ".gitignore", f"{pattern}\ncredentials.json")
+    assert listed(tmp_path / "build/site") == "a.py"
+    assert listed(tmp_path / "build/site/credentials.json") == "credentials.json"
+
+
+@pytest.mark.parametrize("site", ["vendor", ".venv/site-packages"])
+def test_an_installed_distribution_keeps_its_keys_and_ignored_files(tmp_path, site):
+    create(tmp_path, ".gitignore", "*.so")
+    create(tmp_path / site, "lib/__init__.py lib/fast.so lib/test.key")
+    create(tmp_path / site, "lib-1.dist-info/RECORD", "lib/__init__.py,,")
+    for item in tmp_path / site, tmp_path / site / "lib":
+        assert "lib/fast.so lib/test.key" in listed(item) and pack([item])
+
+
+def test_a_key_is_refused_unless_it_is_named(tmp_path):
+    create(tmp_path, "a.py id_rsa.pub id_rsa PROD.ENV")
+    create(tmp_path, "account.json", '{"key": "-----BEGIN PRIVATE KEY-----\\nMIIE"}')
+    create(tmp_path, ".pyswarmignore", "!*\n!*.json")
+    with pytest.raises(InvalidArgument, match=r"PROD.ENV', .*account.json', .*id_rsa'\n"):
+        pack([tmp_path])
+    create(tmp_path, ".pyswarmignore", "!account.json\nPROD.ENV")
+    assert pack([tmp_path, tmp_path / "id_rsa"]) == pack([tmp_path / "id_rsa", tmp_path])
 
 
 def test_an_installed_package_brings_the_rest_of_its_distribution(tmp_path):

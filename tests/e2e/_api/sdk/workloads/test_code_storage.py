@@ -155,17 +155,6 @@ async def test_a_small_edit_keeps_the_other_parts(shop):
         assert len(await stored(cluster) - before) == 1
 
 
-async def test_one_warning_names_the_files_that_look_secret(shop, caplog):
-    key = '{"key": "-----BEGIN PRIVATE KEY-----\\nMIIE"}'
-    write(shop, {"id_rsa": "", "id_rsa.pub": "", "PROD.ENV": "", "account.json": key})
-    async with swarm() as (_, cluster):
-        for release in "12":
-            assert len(await shipped(cluster, write(shop, {"__init__.py": release}))) == 5
-    (warning,) = [message for message in caplog.messages if ".pyswarmignore" in message]
-    named = {path.name for path in shop.iterdir() if repr(str(path)) in warning}
-    assert named == {"id_rsa", "PROD.ENV", "account.json"}
-
-
 async def test_configs_and_code_change_independently(shop):
     async with swarm() as (_, cluster):
         await cluster.configs.create("motd", "hello")
