@@ -2,6 +2,7 @@
 
 The arguments arrive in a secret file. The reply is the task's last output, in base64 on marked
 lines, so it reaches the caller as logs do: straight from the node, and not through the Raft log.
+Others may read logs, so it is encrypted with a random key of this call, from another secret file.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import sys
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable
 from contextlib import suppress
+from hashlib import shake_256
 
 from pyswarm.runner.ending import abandon_background_work, flush_files
 from pyswarm.runner.functions import finish, load
@@ -31,6 +33,12 @@ ARGUMENTS_FILE = ".pyswarm-arguments"
 ARGUMENT_TYPES_FILE = ".pyswarm-argument-types"
 """The name of the secret file that holds the type tags of those arguments, if they have any."""
 
+KEY_FILE = ".pyswarm-reply-key"
+"""The name of the secret file that holds the key of the reply. A caller of 1.5 sends none."""
+
+ENCRYPTED = b"\xc1"  # begins an encrypted reply; MessagePack never uses this byte
+KEY_BYTES, NONCE_BYTES = 32, 16
+
 RESULT_BYTES_MAX = 8 * 1024 * 1024
 """In base64, a result must fit into the part of a task's log that survives rotation."""
 
@@ -45,7 +53,9 @@ def run_and_reply(name: str) -> NoReturn:
     # The function's own output goes to stderr, so that it cannot interleave with the reply.
     output = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
-    pid = os.getpid()
+    pid, key = os.getpid(), b""
+    with suppress(FileNotFoundError):
+        key = _read_secret(KEY_FILE)
     atexit.register(flush_files, pid)
     try:
         reply = _call(name)
@@ -58,6 +68,9 @@ def run_and_reply(name: str) -> NoReturn:
             stream.flush()
     if os.getpid() != pid:
         os._exit(0)  # only the original process replies
+    if key:
+        nonce = os.urandom(NONCE_BYTES)  # a call that is retried keeps its key
+        reply = ENCRYPTED + nonce + _apply_keystream(reply, key + nonce)
     text = b2a_base64(reply, newline=False).decode()
     output.write("\n")  # an interpreter's start-up code may have left a line open
     for start in range(0, len(text), LINE_CHARACTERS):
@@ -122,7 +135,18 @@ def _describe_error(error: BaseException) -> list[str]:
     return [text.encode(errors="backslashreplace").decode() for text in texts]
 
 
-def extract_reply(stdout: str) -> bytes:
-    """Return the reply in a task's output; it is empty if there is none."""
+def _apply_keystream(data: bytes, seed: bytes) -> bytes:
+    """Encrypt or decrypt with SHAKE256 as a stream cipher. Importing cryptography would slow down
+    every call, and readers of a log cannot change it, so no authentication is needed."""
+    stream = shake_256(seed).digest(len(data))
+    return (int.from_bytes(data) ^ int.from_bytes(stream)).to_bytes(len(data))
+
+
+def extract_reply(stdout: str, key: bytes) -> bytes:
+    """Return the reply in a task's output; it is empty if there is none. The runners of earlier
+    releases do not encrypt it."""
     lines = (line.removeprefix(MARK) for line in stdout.split("\n") if line.startswith(MARK))
-    return a2b_base64("".join(lines))
+    if not (reply := a2b_base64("".join(lines))).startswith(ENCRYPTED):
+        return reply
+    start = len(ENCRYPTED) + NONCE_BYTES
+    return _apply_keystream(reply[start:], key + reply[len(ENCRYPTED) : start])
