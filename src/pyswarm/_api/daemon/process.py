@@ -161,8 +161,7 @@ async def _serve_dashboard(
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
-    """Serve the dashboard and report its URL. If the URL is secret, report the path of the file
-    that contains it."""
+    """Serve the dashboard, and report the path of the file that contains its secret URL."""
     if not config.web:
         task_status.started("")
         return
@@ -170,14 +169,13 @@ async def _serve_dashboard(
 
     web_options = options(config.web, certificate=config.web_certificate)
     file = config.host.state_dir / DASHBOARD_URL_FILE
-    if web_options.token and file.exists():  # keep links and scrapes valid
+    if file.exists():  # keep links and scrapes valid
         web_options = attrs.evolve(
             web_options, token=file.read_text().rstrip("/\n").rpartition("/")[2]
         )
     async with served(lambda: make_cluster(host.member()), web_options) as dashboard:
-        if web_options.token:
-            replace_file(SystemFiles(), file, f"{dashboard.url}\n".encode())
-        task_status.started(f"see {file}" if web_options.token else dashboard.url)
+        replace_file(SystemFiles(), file, f"{dashboard.url}\n".encode())
+        task_status.started(f"see {file}")
         await trio.sleep_forever()
 
 

@@ -1,10 +1,10 @@
 """Serves the dashboard, its feed and the metrics over HTTP, read-only.
 
-On a loopback address, all programs of this host can read the dashboard. On other addresses, it is
-served only over TLS and below a secret path: the token is a part of the address, so that links,
-events and scrapes work without cookies and headers. Pages of other sites in the same browser cannot
-read it. The ``Host`` header must be an IP address or the dashboard's own host name, which prevents
-DNS rebinding, and responses have no CORS headers.
+The dashboard is served below a secret path: the token is a part of the address, so that links,
+events and scrapes work without cookies and headers. Beyond loopback it uses TLS; on loopback,
+``/metrics`` needs no token. Pages of other sites in the same browser cannot read it. The ``Host``
+header must be an IP address or the dashboard's own host name, which prevents DNS rebinding, and
+responses have no CORS headers.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from functools import cache, partial
 from hmac import compare_digest
 from importlib.resources import files
+from ipaddress import ip_address
 from os.path import splitext
 from socket import gethostname, socket
 from typing import TYPE_CHECKING, Any
@@ -55,7 +56,14 @@ from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.tracing import Untraced
 from pyswarm._runtime import callers
-from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    Unimplemented,
+)
 from pyswarm.model import NodeState
 from pyswarm.model.limits import Limit, Observe
 
@@ -71,6 +79,10 @@ QUERIES_MAX = 2  # the most explanations and plans that are computed at once
 LOG_LINES = 200  # lines of a log that are shown at first
 LOG_LINES_MIN = 10  # the fewest lines of each task in a service's combined log
 TOKEN_BYTES = 24
+NEEDS_TOKEN = (
+    "not found: the dashboard's address contains a token; open the `url` that cluster.web() has "
+    "returned, or the one in the file page-address of a daemon's state directory"
+)
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
@@ -95,7 +107,10 @@ CONTENT_TYPES = {
 class WebServer:
     """Answers the HTTP requests of one dashboard."""
 
-    def __init__(self, find: FindCluster, token: str = "", host: str = "") -> None:
+    def __init__(
+        self, find: FindCluster, token: str, host: str = "", *, has_open_metrics: bool = False
+    ) -> None:
+        self._has_open_metrics = has_open_metrics
         self._find_cluster = find
         self._token = token
         self._host = host
@@ -121,15 +136,15 @@ class WebServer:
         url = urlsplit(target)
         path = self._strip_token(url.path)
         if path is None:
-            return failure(404, "not found: the dashboard's address contains a token")
+            return failure(404, NEEDS_TOKEN)
         try:
             return await self._route(path, parse_qs(url.query))
         except SwarmError as error:
             return answer_to(error)
 
     def _strip_token(self, path: str) -> str | None:
-        if not self._token:
-            return path[1:]
+        if path == "/metrics" and self._has_open_metrics:
+            return "metrics"
         token, slash, rest = path[1:].partition("/")
         if not slash or not compare_digest(token.encode(), self._token.encode()):
             return None
@@ -254,7 +269,7 @@ class WebOptions:
     """The address and certificate of a dashboard."""
 
     address: HostPort
-    token: str = attrs.field(default="", repr=False)
+    token: str = attrs.field(repr=False)
     certificate: tuple[str, str] | None = None
     """The paths of the PEM files with the certificate chain and its key. If None, a self-signed
     certificate is used."""
@@ -265,23 +280,23 @@ def options(
 ) -> WebOptions:
     """Return checked options. Raises ``InvalidArgument``.
 
-    ``address`` is ``host:port``; port 0 is any free one. For an address other than loopback, a
-    random token is created unless one is given.
+    ``address`` is ``host:port``; port 0 is any free one. A random token is created unless one is
+    given.
     """
     require_unix("the dashboard")
     try:
         host_port = split(address, DEFAULT_PORT)
         if host_port.host == "localhost":
             host_port = attrs.evolve(host_port, host="127.0.0.1")
-        is_local = is_loopback(host_port)
+        ip_address(host_port.host)
     except (InvalidArgument, ValueError):
         raise InvalidArgument(
             f"cannot serve the dashboard at {address!r}",
             hint="expected an IP address and a port, such as 127.0.0.1:8090",
         ) from None
     if token is None:
-        token = "" if is_local else urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
-    if not is_local and len(token) < TOKEN_BYTES:
+        token = urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
+    if len(token) < TOKEN_BYTES:
         raise InvalidArgument(
             f"a token of {len(token)} characters can be guessed", hint=f"{TOKEN_BYTES} or more"
         )
@@ -303,6 +318,10 @@ def dashboard_block(
     @asynccontextmanager
     async def serving() -> AsyncIterator[Dashboard]:
         where = options(address, token=token, certificate=certificate)
+        if token is None:
+            # A worker, a credential, a Docker swarm and a manager of 1.5 keep the random one.
+            with suppress(FailedPrecondition, PermissionDenied, Unimplemented):
+                where = attrs.evolve(where, token=await cluster._dashboard_token() or where.token)
         async with served(lambda: cluster, where) as dashboard:
             yield dashboard
 
@@ -319,7 +338,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     host_port = where.address
     name = _public_host(host_port)
     uses_tls = not is_loopback(host_port) or where.certificate is not None
-    web = WebServer(find, where.token, name)
+    web = WebServer(find, where.token, name, has_open_metrics=is_loopback(host_port))
     server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
     serve: Callable[[SocketStream], Any] = server.serve
     if uses_tls:
@@ -332,8 +351,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
         nursery.start_soon(_accept_viewers, sock, serve, web.observe)
         port = sock.getsockname()[1]
         scheme = "https" if uses_tls else "http"
-        prefix = f"{where.token}/" if where.token else ""
-        yield Dashboard(f"{scheme}://{HostPort(name, port)}/{prefix}")
+        yield Dashboard(f"{scheme}://{HostPort(name, port)}/{where.token}/")
         nursery.cancel_scope.cancel()
 
 

@@ -95,7 +95,7 @@ async def each(*calls):
 
 
 async def get(server, target):
-    response = await server.respond("GET", target, {"host": "localhost"}, b"")
+    response = await server.respond("GET", f"/t{target}", {"host": "localhost"}, b"")
     assert response.status == 200, response.body
 
 
@@ -296,7 +296,7 @@ async def populated(swarm, exits, directory, scale):
     """Fill the swarm with every kind of object, and return a handle of each kind."""
     cluster = await swarm.leader()
     w = SimpleNamespace(cluster=cluster, backend=cluster._backend, keys=cluster.objects(Key))
-    w.objects, w.web = ObjectRequests(w.backend), WebServer(lambda: cluster)
+    w.objects, w.web = ObjectRequests(w.backend), WebServer(lambda: cluster, "t")
     w.node, w.stuck_node = await cluster.nodes.list(role="worker")
     async with cluster.transaction() as tx:
         for number in range(10 * scale):

@@ -214,7 +214,7 @@ async def test_dashboard_reconnects_after_its_node_restarts(tmp_path) -> None:
             await tab.do("Page.navigate", url=page.url)
             await tab.until(shown)
         await tab.until(f"!{trouble}.hidden")
-        address = page.url.removeprefix("http://").rstrip("/")
+        address = page.url.split("/")[2]
         async with Cluster.open(state_dir) as cluster, cluster.web(address):
             await tab.until(f"{trouble}.hidden && {shown}")
 
@@ -264,6 +264,28 @@ def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:
     trio.run(main)
 
 
+async def test_on_loopback_only_metrics_need_no_token_and_it_survives_a_restart(tmp_path) -> None:
+    def status(url: str) -> int:
+        try:
+            with urlopen(url, timeout=30) as answer:
+                return answer.status
+        except HTTPError as error:
+            return error.code
+
+    tokens = []
+    for name in "one", "one", "other":
+        async with (
+            Cluster.open_or_init(tmp_path / name) as cluster,
+            cluster.web("127.0.0.1:0") as page,
+        ):
+            root, token, _ = page.url.rsplit("/", 2)
+            tokens.append(token)
+            paths = "", "feed", "list/secrets", "service-log/web", "metrics", f"{token}/"
+            found = [await trio.to_thread.run_sync(status, f"{root}/{path}") for path in paths]
+            assert found == [404, 404, 404, 404, 200, 200]
+    assert tokens[0] == tokens[1] != tokens[2]
+
+
 def test_non_loopback_dashboard_requires_tls_and_a_token() -> None:
     async def main() -> None:
         async with Cluster.init() as cluster, cluster.web("0.0.0.0:0") as page:
@@ -295,6 +317,7 @@ async def test_wrong_addresses_are_refused_before_anything_is_served(tmp_path) -
             ("somewhere:80", {}),
             ("", {}),
             ("0.0.0.0:0", {"token": "short"}),
+            ("127.0.0.1:0", {"token": ""}),
             ("127.0.0.1:0", {"certificate": (tmp_path / "no.pem", tmp_path / "no.key")}),
         ):
             with pytest.raises(InvalidArgument):

@@ -22,7 +22,9 @@ async def idle(*arguments):
 
 
 async def get(cluster, path):
-    response = await WebServer(lambda: cluster).respond("GET", path, {"host": "localhost"}, b"")
+    response = await WebServer(lambda: cluster, "t").respond(
+        "GET", f"/t{path}", {"host": "localhost"}, b""
+    )
     return json.loads(response.body)
 
 
@@ -84,7 +86,7 @@ async def test_the_use_of_a_budget_follows_the_tasks():
         )
         settings = dict((await get(cluster, f"/service/{web.id}"))["settings"])
         assert (settings["Grants"], settings["Disruption budget"]) == ([], ["max_unavailable=50%"])
-        feed = WebServer(lambda: cluster).feed
+        feed = WebServer(lambda: cluster, "t").feed
         nursery.start_soon(feed.run)
         async with aclosing(feed.watch()) as events:
             await budget_becomes("0 of 2 replicas are unavailable, and at most 1 may be")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -97,6 +98,15 @@ async def join_token(backend: StoreBackend, role: Role | str) -> str:
     """Return the token with which a node joins as ``role``."""
     wanted = _role(role)
     return await backend.read(lambda store: _token_of(store.swarm, wanted))
+
+
+def dashboard_token(backend: StoreBackend) -> str:
+    """Return a token that is the same on every manager and after a restart, or "" on a node that
+    lacks the swarm's state. It needs no leader, because the dashboard must open without one."""
+    if not backend.store.has_swarm:
+        return ""
+    secret = backend.store.swarm.root_ca.manager_token.encode()
+    return hmac.new(secret, b"pyswarm dashboard", "sha256").hexdigest()[:32]
 
 
 async def rotate_join_token(backend: StoreBackend, role: Role | str) -> str:
