@@ -145,15 +145,21 @@ def check_ca_certificate(certificate: x509.Certificate) -> None:
         raise InvalidCertificate("the certificate is not one of a certificate authority")
 
 
+def _without_keys(pem: bytes) -> bytes:
+    """Return only the certificates of a file that also has a key, since they go to every node. Any
+    other file stays as it is, because join tokens contain its digest."""
+    return dump_bundle(load_bundle(pem)) if b"PRIVATE KEY" in pem else pem
+
+
 @exported_by("pyswarm.ca")
 @attrs.frozen
 class RootCA:
     """A swarm's certificate authority, in PEM. ``repr`` shows its digest and no key."""
 
-    cert_pem: bytes = attrs.field(repr=False)
+    cert_pem: bytes = attrs.field(repr=False, converter=_without_keys)
     key_pem: bytes | None = attrs.field(default=None, repr=False)
-    signing_cert_pem: bytes = attrs.field(default=b"", repr=False)
-    intermediates_pem: bytes = attrs.field(default=b"", repr=False)
+    signing_cert_pem: bytes = attrs.field(default=b"", repr=False, converter=_without_keys)
+    intermediates_pem: bytes = attrs.field(default=b"", repr=False, converter=_without_keys)
 
     @classmethod
     def create(cls, now: float, *, entropy: Entropy = system_entropy) -> RootCA:

@@ -20,10 +20,10 @@ import click
 from pyswarm._base.ids import abbreviates
 from pyswarm._io.ioutil.platforms import require_unix
 from pyswarm.cli.address import CONTROL, ON, chosen_address, chosen_engine, connected
-from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT, chosen_template
+from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import remove_each
 from pyswarm.cli.options import CONNECTING, AliasGroup
-from pyswarm.cli.output import print_inspected, print_rows, print_warning
+from pyswarm.cli.output import print_inspected, print_rows
 from pyswarm.cli.waiting import WaitNotices, waiting_for
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 
@@ -258,23 +258,21 @@ async def _relay(execution: Execution, command: Command) -> int:
 
 @click.command()
 @click.argument("reference", metavar="SERVICE|TASK")
-@click.option("--hide-secrets", is_flag=True, help="Leave out the variables that hold secrets.")
+@click.option("--show-secrets", is_flag=True, help="Include the variables that hold secrets.")
 @INSPECT_FORMAT
 @CONNECTING
-def inspect(reference: str, hide_secrets: bool) -> None:
+def inspect(reference: str, show_secrets: bool) -> None:
     """Print the details of a task on this node, as JSON."""
-    from pyswarm.model.env_secrets import remove_secret_variables, secret_variables
+    from pyswarm.model.env_secrets import remove_secret_variables
 
     async def read(client: EngineClient) -> Any:
         return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")
 
     with _naming_other_nodes(reference):
         container = _with_engine(read)
-        if hide_secrets:
+        if not show_secrets:
             remove_secret_variables(container)
         print_inspected([container], lambda details: details, pretty=False)
-        if not hide_secrets and secret_variables(container) and chosen_template() is None:
-            print_warning("this output has the values of secrets; --hide-secrets leaves them out")
 
 
 container: click.Group = click.Group(

@@ -347,3 +347,11 @@ def test_tls_accepts_node_certificates_during_a_rotation(tmp_path: Path) -> None
     assert (("commonName", WORKER.node_id),) in seen["subject"]  # type: ignore[operator]
     seen = handshake((root.sign(CSR, MANAGER, now), KEY), (manager, KEY), root.cert_pem, tmp_path)
     assert (("commonName", MANAGER.node_id),) in seen["subject"]  # type: ignore[operator]
+
+
+def test_no_certificate_of_a_root_contains_its_key() -> None:
+    root = RootCA.create(NOW)
+    both = root.key_pem + root.cert_pem
+    loaded = RootCA.load(both, both, signing_cert_pem=both, intermediates_pem=both)
+    assert loaded.cert_pem == loaded.signing_cert_pem == loaded.intermediates_pem == root.cert_pem
+    assert RootCA.load(b"# note\n" + root.cert_pem).cert_pem.startswith(b"# note")

@@ -39,7 +39,7 @@ from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
 from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors, read_errors
-from pyswarm.storage.files import SystemFiles, replace_file, sync_file
+from pyswarm.storage.files import SystemFiles, node_files, replace_file, sync_file
 from pyswarm.storage.staging import new_path, staged_directory
 
 MANIFEST_FILE = "backup.json"
@@ -194,9 +194,10 @@ def copy_files(source: Path, target: Path) -> None:
 
 def _state_files(directory: Path) -> list[Path]:
     """Return the files that hold the keys, the node's records, the log and the certificate. Other
-    contents, such as the directories of tasks, are left out."""
-    names = [directory / "keys", directory / "state", *sorted((directory / "raft").glob("*"))]
-    names += sorted((directory / CERTIFICATES).glob("*"))
+    contents, such as the directories of tasks and the user's own files, are left out."""
+    names = [directory / "keys", directory / "state"]
+    for folder in filter(Path.is_dir, (directory / "raft", directory / CERTIFICATES)):
+        names += sorted(node_files(SystemFiles(), folder))
     return [path for path in names if path.is_file() and path.suffix != ".tmp"]
 
 

@@ -38,9 +38,9 @@ def test_only_the_full_socket_shows_a_secret_variable(name: str, tmp_path: Path)
         shown = daemon(f"-H {read_only} container inspect {container}")
         assert "PLAIN=rose" in shown and "tulip" not in shown
         line = [sys.executable, "-m", "pyswarm", "--on", str(daemon.folder / "state")]
-        full = subprocess.run([*line, "inspect", "web"], text=True, capture_output=True, check=True)
-        assert "TOKEN=tulip" in full.stdout and "--hide-secrets" in full.stderr
-        shown = subprocess.check_output([*line, "inspect", "--hide-secrets", "web"], text=True)
+        full = subprocess.check_output([*line, "inspect", "--show-secrets", "web"], text=True)
+        assert "TOKEN=tulip" in full
+        shown = subprocess.check_output([*line, "inspect", "web"], text=True)
         assert "PLAIN=rose" in shown and "tulip" not in shown
         daemon(f"exec {container} echo tulip")
         assert name == "podman" or "tulip" in daemon(events_so_far())

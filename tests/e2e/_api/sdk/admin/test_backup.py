@@ -177,8 +177,11 @@ async def test_cold_backup_of_a_stopped_manager_can_be_restored(tmp_path: Path) 
         key = await cluster.unlock_key()
         code, output = await run("backup", state, target)
         assert code == 1 and "in use by another node in this process" in output
+    for folder in "certificates", "raft":
+        (state / folder).mkdir(exist_ok=True)
+        (state / folder / "www.key").write_text("the application's own key")
     code, output = await run("backup", state, target, "--json")
-    assert code == 0, output
+    assert code == 0 and not list(target.rglob("www.key")), output
     form = json.loads(output)
     assert form["locked"] is True and form["files"] == len(tree(target)) - 1
     code, output = await run("backup", state, target)
