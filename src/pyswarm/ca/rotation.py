@@ -22,7 +22,7 @@ from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role
 
 from .certificate import Issuer, dump_bundle, find_anchor, is_ca, load_bundle, signed_by
-from .keys import create_csr, create_key
+from .keys import create_csr, create_key, parse_errors
 from .root import RootCA, Rotation, forbids_intermediates
 from .verification import check_dates, check_path, is_self_issued, verify_chain
 
@@ -43,6 +43,8 @@ def check_desired_root(
             "the desired CA certificate cannot contain multiple certificates",
             hint="pass only the certificate that nodes are to trust, which can be an intermediate",
         )
+    with parse_errors("the CA certificate's subject"):  # such as a T61String beyond ASCII
+        bundle[0].subject.public_bytes()
     root = RootCA.load(dump_bundle(bundle), key_pem)
     if root.not_after < now + ROOT_LEFT_MIN_S:
         raise InvalidCertificate("CA certificate expires too soon")

@@ -22,6 +22,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.clock import simulated_clock
 from pyswarm._io.ioutil.user_calls import call_driver
+from pyswarm._runtime.tls.credentials import Credentials
+from pyswarm._runtime.tls.trial import try_handshake
 from pyswarm.ca import NodeCertificate, RootCA, create_key
 from pyswarm.ca.authority import signer
 from pyswarm.ca.certificate import names_of
@@ -191,14 +193,14 @@ async def probe(
     external: SigningFunction, cert_pem: bytes, swarm_id: str, now: float
 ) -> list[bytes]:
     """Return a trial certificate for each role under the root ``cert_pem``. Their keys are
-    discarded. Raises ``ExternalCAFailed``."""
+    discarded. Raises ``ExternalCAFailed`` and ``InvalidCertificate``."""
     root, started_at, chains = RootCA.load(cert_pem), trio.current_time(), []
     for role in (Role.WORKER, Role.MANAGER):
         identity, elapsed = Identity("probe", role, swarm_id), trio.current_time() - started_at
-        csr = csr_for(create_key(), identity)
-        chains.append(
-            await request_certificate(
-                external, root, csr, identity, now=now + elapsed, expiry_s=3600.0
-            )
+        csr = csr_for(key := create_key(), identity)
+        chain = await request_certificate(
+            external, root, csr, identity, now=now + elapsed, expiry_s=3600.0
         )
+        try_handshake(Credentials(key, chain, root.cert_pem))
+        chains.append(chain)
     return chains

@@ -40,6 +40,7 @@ from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.endpoint import describe_failure
 from pyswarm._runtime.tls.exchange import Hello, RootRequest, RootResponse
 from pyswarm._runtime.tls.external import wait_until_valid, with_csr
+from pyswarm._runtime.tls.trial import try_handshake
 from pyswarm.ca import FingerprintMismatch, JoinToken, create_csr, create_key
 from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.ca.request import csr_for
@@ -216,6 +217,7 @@ async def _join_through(
         check_issued(credentials, response.node_id, peer.swarm_id, early_s=BACKDATE_S)
         if response.swarm_id != peer.swarm_id or credentials.identity.role is not response.role:
             raise Unauthenticated("the certificate is not the one that the manager reported")
+        try_handshake(credentials)
         return response, credentials
 
 
