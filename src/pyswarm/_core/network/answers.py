@@ -11,6 +11,7 @@ only its addresses and ports, and leaves its other records to outside servers.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address, ip_network
 
@@ -22,6 +23,9 @@ from pyswarm.model.objects import Task
 from pyswarm.model.session import NetworkService
 
 TASKS = "tasks."  # ``tasks.SERVICE`` resolves to the service's tasks in every endpoint mode
+
+NAME_CHARACTERS_MAX = 253
+_LABELS = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
 
 
 @attrs.frozen
@@ -136,7 +140,12 @@ def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
     assert isinstance(service.member_or_service, NetworkService)
     if service.member_or_service.address and not name.startswith(TASKS):
         return [(name, service)]
-    return [(task.name.lower(), NameOwner(service.network, task)) for task in service.tasks]
+    tasks = [task for task in service.tasks if _is_dns_name(task.name)]
+    return [(task.name.lower(), NameOwner(service.network, task)) for task in tasks]
+
+
+def _is_dns_name(name: str) -> bool:
+    return len(name) <= NAME_CHARACTERS_MAX and _LABELS.fullmatch(name) is not None
 
 
 def _reverse_answer(names: Names, client: DnsClient, name: str) -> Answer | None:
@@ -144,7 +153,10 @@ def _reverse_answer(names: Names, client: DnsClient, name: str) -> Answer | None
     of being forwarded, since no other server could know it."""
     owners = names.find(client.networks, name)
     if owners:
-        return Answer((Record(name, "PTR", owners[0].name),))
+        # Docker allows a container a name that DNS does not. Its aliases include its short id.
+        owner = owners[0].member_or_service
+        targets = filter(_is_dns_name, (owners[0].name, owner.name, *owner.aliases))
+        return Answer(tuple([Record(name, "PTR", one.lower()) for one in targets][:1]))
     address = address_of(name)
     views = [names.view.networks[id] for id in client.networks if id in names.view.networks]
     subnets = [

@@ -7,13 +7,17 @@ opened no nursery and expects the plain exception, which it can tell apart by it
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any
+from functools import wraps
+from typing import Any, ParamSpec
 
 import trio
 
 from pyswarm.errors import SwarmError
+
+P = ParamSpec("P")
 
 
 @contextmanager
@@ -115,3 +119,17 @@ def cause_of(error: BaseException) -> BaseException:
     addresses were tried."""
     cause = error.__cause__ or error
     return next(leaves(cause)) if isinstance(cause, BaseExceptionGroup) else cause
+
+
+def contained(serve: Callable[P, Awaitable[None]]) -> Callable[P, Awaitable[None]]:
+    """Decorate a task that serves one request or connection, so that an unexpected exception is
+    logged and ends only that task. It would otherwise let any peer end the node."""
+
+    @wraps(serve)
+    async def logging_errors(*args: P.args, **kwargs: P.kwargs) -> None:
+        try:
+            await serve(*args, **kwargs)
+        except Exception:
+            logging.getLogger("pyswarm.node").exception("a request was dropped because of a bug")
+
+    return logging_errors

@@ -40,7 +40,7 @@ from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._core.node.members.rights import Rights
 from pyswarm._core.node.members.silence import CHECK_EVERY_S, PROBE_AFTER_S, Remedy, SilenceDetector
 from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.errorgroups import cause_of
+from pyswarm._io.ioutil.errorgroups import cause_of, contained
 from pyswarm._io.ioutil.net.addresses import split
 from pyswarm._io.ioutil.net.channel import Channel
 from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL
@@ -552,6 +552,7 @@ class TlsEndpoint:
         ours_is_smaller = self.identity.node_id < connection.identity.node_id
         return connection.dialed is ours_is_smaller
 
+    @contained
     async def _run_connection(self, link: PeerLink | None, connection: PeerConnection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
@@ -575,6 +576,7 @@ class TlsEndpoint:
         with suppress(trio.ClosedResourceError):
             await trio.serve_listeners(accept, [listener], handler_nursery=nursery)
 
+    @contained
     async def _accept(self, tcp: trio.SocketStream, *, only_tunnels: bool = False) -> None:
         """Serve an incoming connection from a member, a client or a joining node."""
         _set_socket_options(tcp)

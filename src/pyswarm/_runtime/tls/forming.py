@@ -21,6 +21,7 @@ import attrs
 import trio
 
 from pyswarm._core.node.formation import NoAnswer, PeerState
+from pyswarm._io.ioutil.errorgroups import contained
 from pyswarm._io.ioutil.net.shared_secret import (
     KEY_BYTES,
     NONCE_BYTES,
@@ -140,6 +141,7 @@ class Responder:
         else:
             nursery.start_soon(self._answer, connection, message.body, key, binding)
 
+    @contained
     async def _answer(
         self, connection: PeerConnection, question: bytes, key: bytes, binding: bytes
     ) -> None:

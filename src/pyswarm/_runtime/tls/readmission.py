@@ -15,6 +15,7 @@ import trio
 
 from pyswarm._core.node import FromPeer
 from pyswarm._core.node.formation import NoAnswer, PeerState
+from pyswarm._io.ioutil.errorgroups import contained
 from pyswarm._runtime.driver import INBOX_MAX
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.forming import ask_peer
@@ -54,6 +55,7 @@ class Readmission:
             self._pending.add(identity.node_id)
             self._nursery.start_soon(self._verify, identity, addr, request)
 
+    @contained
     async def _verify(self, identity: Identity, addr: str, request: OpenSession) -> None:
         answer: PeerState | NoAnswer = NoAnswer("unreachable", "no valid answer")
         # The address is the peer's claim, so it may not even be a valid host name.

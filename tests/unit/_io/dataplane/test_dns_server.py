@@ -7,17 +7,19 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
+from unittest.mock import Mock
 
 import attrs
 import pytest
 import trio
 from dnslib import EDNS0, QTYPE, RCODE, RR, TXT, A, DNSQuestion, DNSRecord
+from hypothesis import example, given, strategies as st
 
 from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._io.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, places, server
 from pyswarm.model import Network
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
-from pyswarm.model.specs import IPAMConfig, NetworkSpec
+from pyswarm.model.specs import IPAMConfig, NetworkSpec, PortConfig
 from support.limits import lower
 
 HOST = "127.0.0.1"
@@ -557,3 +559,57 @@ async def test_internal_networks_resolve_no_outside_names(
             assert not others.asked
         else:
             assert said(answer) == ["192.0.2.0"]
+
+
+def ask_directly(members, name, kind, ports=()):
+    view = NetworksView()
+    network = Network("back", NetworkSpec(name="back"), ipam=(IPAMConfig("10.0.0.0/16"),))
+    services = (NetworkService("web", "web", ports=ports),)
+    view.learn([NetworkNews("back", network, services=services, members=members)], full=True)
+    question = bytes(DNSRecord.question(name, kind).pack())
+    return DNSRecord.parse(NameServer(Names(view), None).answer(BACK, question, by_tcp=True))
+
+
+@given(st.from_regex(r"[a-zA-Z0-9](\.{1,2}|[a-zA-Z0-9_-]{1,70}){1,6}", fullmatch=True))
+@example("a" * 64)
+@example(".".join(["a" * 62] * 4))
+def test_every_name_that_docker_allows_gets_a_valid_reverse_answer(name):
+    container = attrs.evolve(task(1), name=name, aliases=("0123456789ab",))
+    reply = ask_directly((container,), "1.0.0.10.in-addr.arpa", "PTR")
+    [target] = [str(record.rdata) for record in reply.rr]
+    assert target in (f"{name.lower()}.back.", f"{name.lower()}.", "0123456789ab.")
+    ports = (PortConfig(target_port=80),)
+    assert ask_directly((container,), "_80._tcp.web", "SRV", ports).header.rcode == RCODE.NOERROR
+
+
+def test_an_answer_above_16_kib_is_intact():
+    members = tuple(
+        attrs.evolve(task(n), name=f"web.{n}.{n:025}", addresses=(*task(n).addresses, f"fd00::{n}"))
+        for n in range(1, 401)
+    )
+    reply = ask_directly(members, "_80._tcp.web", "SRV", (PortConfig(target_port=80),))
+    expected = {(f"{one.name}.", address) for one in members for address in one.addresses}
+    assert {(str(record.rname), str(record.rdata)) for record in reply.ar} == expected
+
+
+async def test_a_bug_fails_only_its_question_and_is_logged_once(monkeypatch, caplog):
+    async def fail(*args, **options):
+        raise ZeroDivisionError
+
+    name_server = NameServer(names(), Mock(ask=fail, uses_tcp=False))
+    datagrams, _ = opened = sockets()
+
+    async def code_for(name):
+        with trio.socket.socket(type=socket.SOCK_DGRAM) as client:
+            await client.sendto(DNSRecord.question(name).pack(), datagrams.getsockname())
+            return DNSRecord.parse(await client.recv(512)).header.rcode
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(name_server.serve, BACK, opened)
+        assert await code_for("outside.example") == RCODE.SERVFAIL
+        with monkeypatch.context() as patch:
+            patch.setattr(server, "answer_of", lambda *args: 1 / 0)
+            assert await code_for("db") == RCODE.SERVFAIL
+        assert await code_for("db") == RCODE.NOERROR
+        nursery.cancel_scope.cancel()
+    assert caplog.text.count("a DNS question failed") == 1

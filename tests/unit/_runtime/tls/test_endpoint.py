@@ -113,6 +113,17 @@ async def test_malformed_address_does_not_break_the_endpoint(
         await until(lambda: bool(b.heard))
 
 
+async def test_a_bug_in_the_handling_of_a_message_ends_only_its_connection(caplog) -> None:
+    async with peers(Peer("a"), Peer("b")) as (a, b):
+        receive, b.door._receive = b.door._receive, lambda *message: 1 / 0
+        a.say(b, Heartbeat("s"))
+        await until(lambda: bool(a.broken))
+        b.door._receive = receive
+        a.say(b, Heartbeat("s"))
+        await until(lambda: bool(b.heard))
+    assert "ZeroDivisionError" in caplog.text
+
+
 async def test_another_swarms_node_is_refused() -> None:
     async with peers(Peer("a"), Peer("b", root=RootCA.create(NOW))) as (a, b):
         a.say(b, Heartbeat("s"))

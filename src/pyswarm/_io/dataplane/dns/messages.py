@@ -18,6 +18,7 @@ from dnslib import (
     RR,
     SRV,
     A,
+    DNSBuffer,
     DNSError,
     DNSLabel,
     DNSRecord,
@@ -112,14 +113,32 @@ def encode_answer(question: DnsQuestion, answer: Answer, *, size: int, rotation:
     reply.add_ar(*_resource_records(answer.more[:RECORDS_MAX], question))
     if any(record.rtype == QTYPE.OPT for record in query.ar):
         reply.add_ar(EDNS0(udp_len=UDP_BYTES_MAX))
-    data = bytes(reply.pack())
+    data = _pack(reply)
     if len(data) > size and answer.more:
         reply.ar = [record for record in reply.ar if record.rtype == QTYPE.OPT]
-        data = bytes(reply.pack())
+        data = _pack(reply)
     if len(data) > size:
         reply.header.tc = 1
         data = _truncate(reply, size)
     return data
+
+
+class _PointerTargets(dict[object, int]):
+    """The offsets of the names in a message. dnslib would also point to those that do not fit into
+    a pointer's 14 bits."""
+
+    def __setitem__(self, name: object, offset: int) -> None:
+        if offset < 1 << 14:
+            super().__setitem__(name, offset)
+
+
+def _pack(reply: DNSRecord) -> bytes:
+    buffer = DNSBuffer()
+    buffer.names = _PointerTargets()
+    reply.set_header_qa()
+    for part in reply.header, *reply.questions, *reply.rr, *reply.ar:
+        part.pack(buffer)
+    return bytes(buffer.data)
 
 
 def _truncate(reply: DNSRecord, size: int) -> bytes:
@@ -128,7 +147,7 @@ def _truncate(reply: DNSRecord, size: int) -> bytes:
 
     def pack(count: int) -> bytes:
         reply.rr = records[:count]
-        return bytes(reply.pack())
+        return _pack(reply)
 
     return pack(bisect_right(range(1, len(records) + 1), size, key=lambda n: len(pack(n))))
 

@@ -7,6 +7,7 @@ until :meth:`NameServer.serve` is cancelled.
 
 from __future__ import annotations
 
+import logging
 import random
 import socket
 from collections import OrderedDict
@@ -76,6 +77,7 @@ class NameServer:
         self._cache: dict[tuple[DnsClient, bytes, bool], bytes] = {}
         self._rotations: dict[tuple[DnsClient, str, str], list[int]] = {}
         self._random = random.Random()
+        self._logged_errors: set[type[Exception]] = set()
 
     def changed(self) -> None:
         """Empty the cache of answers, since the names have changed."""
@@ -85,6 +87,20 @@ class NameServer:
     def answer(self, asker: DnsClient, data: bytes, *, by_tcp: bool = False) -> bytes | None:
         """Return the answer to the message ``data``, None if it must be forwarded, or b"" if it
         gets no answer."""
+        try:
+            return self._answer(asker, data, by_tcp)
+        except Exception as error:
+            return self._failure(data, error)
+
+    def _failure(self, question: bytes, error: Exception) -> bytes:
+        """Return the answer to a question that has met a bug, which must not end the node. Each
+        kind of error is logged once, because a task can ask thousands of times a second."""
+        if type(error) not in self._logged_errors:
+            self._logged_errors.add(type(error))
+            logging.getLogger("pyswarm.node").error("a DNS question failed", exc_info=error)
+        return messages.encode_error(question, "SERVFAIL")
+
+    def _answer(self, asker: DnsClient, data: bytes, by_tcp: bool) -> bytes | None:
         key = asker, data[2:], by_tcp
         cached = self._cache.get(key)
         if cached is not None:
@@ -179,6 +195,12 @@ class NameServer:
             sock.sendto(reply, address)
 
     async def _forward(self, state: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
+        try:
+            return await self._ask_upstream(state, data, by_tcp)
+        except Exception as error:
+            return self._failure(data, error)
+
+    async def _ask_upstream(self, state: _ClientState, data: bytes, by_tcp: bool) -> bytes:
         state.is_internal = state.is_internal or self._is_internal(state.client)
         reply = messages.encode_error(data, "SERVFAIL")
         state.open_queries[scope := trio.CancelScope()] = None

@@ -120,7 +120,10 @@ async def exchange(
         request_headers["Transfer-Encoding"] = "chunked"
     elif body or method not in ("GET", "HEAD"):
         request_headers["Content-Length"] = str(len(body))
-    request = h11.Request(method=method, target=target, headers=list(request_headers.items()))
+    try:
+        request = h11.Request(method=method, target=target, headers=list(request_headers.items()))
+    except (h11.LocalProtocolError, UnicodeError):  # their text may quote a token
+        raise Unavailable(f"a request to {peer} has a path or header that HTTP forbids") from None
     data = connection.send(request) or b""
     try:
         if isinstance(body, bytes):

@@ -25,6 +25,7 @@ import trio
 
 from pyswarm._base.machine import Caller
 from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.errorgroups import contained
 from pyswarm._io.ioutil.host import open_files
 from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
 from pyswarm._io.ioutil.net.addresses import HostPort, bind_tcp, is_ip
@@ -319,9 +320,13 @@ async def accept_all(
 ) -> None:
     """Run a task for each connection that gets one of the ``places``."""
 
+    @contained
     async def serve_connection(stream: SocketStream) -> None:
         try:
             await serve(stream)
+        except Exception:
+            await stream.aclose()
+            raise
         finally:
             places.release()
 

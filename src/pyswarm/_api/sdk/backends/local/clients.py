@@ -38,6 +38,7 @@ from pyswarm._base.machine import Caller
 from pyswarm._core.node.coordination.access import Access, find_access
 from pyswarm._core.node.coordination.credentials import credential_of, find_credential
 from pyswarm._core.node.formation import lacks_leader
+from pyswarm._io.ioutil.errorgroups import contained
 from pyswarm._io.ioutil.net.tls_server import TlsStream
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._runtime.commit_hint import wait_replayed
@@ -219,6 +220,7 @@ class ClientServer:
                 return attrs.evolve(self._describe(), refusal=encode_error(limit.exhausted(access)))
         return self._describe()
 
+    @contained
     async def _serve_limited(
         self, stream: ByteStream, access: Access, close: Callable[[], None]
     ) -> None:
@@ -229,6 +231,7 @@ class ClientServer:
         )
         await self._serve(GuardedFrames(stream, guard), guard, close)
 
+    @contained
     async def _serve(self, frames: Frames, guard: Guard | None, close: Callable[[], None]) -> None:
         caller = NETWORK_CLIENT if guard is None else guard.access.caller
         scopes = self._limited.get(caller.via, self._clients)
