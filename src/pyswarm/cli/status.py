@@ -103,7 +103,11 @@ def _service_rows(cluster: Cluster, nodes: Sequence[Node], stale: bool) -> Itera
 
 def _ports(service: Service) -> list[str]:
     ports = service.endpoint.ports if service.endpoint else ()
-    return [f"{port.published_port}->{port.target_port}/{port.protocol}" for port in ports]
+    return [
+        "127.0.0.1:" * port.is_loopback
+        + f"{port.published_port}->{port.target_port}/{port.protocol}"
+        for port in ports
+    ]
 
 
 @click.command()

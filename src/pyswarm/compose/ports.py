@@ -7,12 +7,18 @@ from collections.abc import Sequence
 from typing import Any
 
 from pyswarm._base.document import MappingNode, ScalarNode
-from pyswarm.compose.entry import Entry, Severity
+from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.compose.variables import Dialect
 from pyswarm.model.limits import PORTS
-from pyswarm.model.parse import PORT_MAX, check_port_count, parse_ports
+from pyswarm.model.parse import (
+    LOOPBACK_ADDRESSES,
+    ONLY_LOOPBACK,
+    PORT_MAX,
+    check_port_count,
+    parse_ports,
+)
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
 
@@ -83,14 +89,14 @@ def _parse_port(entry: Entry) -> tuple[PortConfig, ...]:
     if entry.value.__class__ is ScalarNode:
         return _parse_short_syntax(entry)
     raw = entry.fields(LONG_SYNTAX, required="target")
-    if "host_ip" in raw:
-        _warn_of_address(entry, raw["host_ip"])
+    is_loopback = _is_loopback(entry, raw.get("host_ip", ""))
     return tuple(
         PortConfig(
             target_port=raw["target"],
             published_port=published,
             protocol=Protocol(raw.get("protocol", "tcp")),
             publish_mode=PublishMode(raw.get("mode", "ingress")),
+            is_loopback=is_loopback,
         )
         for published in raw.get("published", [0])
     )
@@ -100,22 +106,17 @@ def _parse_short_syntax(entry: Entry) -> tuple[PortConfig, ...]:
     match = _short.fullmatch(text(entry).strip().lower())
     if match is None:
         raise entry.refuse(f"{text(entry)!r} is not a port", HINT)
-    if match["address"]:
-        _warn_of_address(entry, match["address"])
+    address = "127.0.0.1:" if _is_loopback(entry, match["address"] or "") else ""
     published, target = match["published"] or "", match["target"]
     protocol = f"/{match['protocol']}" if match["protocol"] else ""
     if "-" in published and "-" not in target:  # one target port with a range of published ports
         texts = [f"{port}:{target}{protocol}" for port in _port_range(entry, published)]
     else:
         texts = [f"{published}:{target}{protocol}" if published else f"{target}{protocol}"]
-    return tuple(port for item in texts for port in parse_ports(item))
+    return tuple(port for item in texts for port in parse_ports(address + item))
 
 
-def _warn_of_address(entry: Entry, address: str) -> None:
-    if address in ("0.0.0.0", "::", "[::]"):
-        return
-    entry.warn(
-        f"this port will be open to the network on every node: a swarm cannot bind it to {address}",
-        "to keep it private, remove it from 'ports': the stack's services reach it by name",
-        Severity.SERIOUS,
-    )
+def _is_loopback(entry: Entry, address: str) -> bool:
+    if address not in ("", "0.0.0.0", "::", "[::]", *LOOPBACK_ADDRESSES):
+        raise entry.refuse(f"a swarm cannot open a port only at {address}", ONLY_LOOPBACK)
+    return address in LOOPBACK_ADDRESSES

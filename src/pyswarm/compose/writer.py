@@ -92,7 +92,8 @@ def _text(text: str) -> str:
 def _port(port: PortConfig) -> dict[str, Any]:
     published = {"published": port.published_port} if port.published_port else {}
     mode, protocol = str(port.publish_mode), str(port.protocol)
-    return {"mode": mode, "target": port.target_port, **published, "protocol": protocol}
+    address = {"host_ip": "127.0.0.1"} if port.is_loopback else {}
+    return {"mode": mode, **address, "target": port.target_port, **published, "protocol": protocol}
 
 
 def _restart(policy: RestartPolicy) -> str:

@@ -161,6 +161,7 @@ def format_value(value: Any) -> str:
         return str(value)
     if isinstance(value, PortConfig):
         ends = f"{value.published_port or '*'}:{value.target_port}/{value.protocol}"
+        ends = f"127.0.0.1:{ends}" if value.is_loopback else ends
         return ends if str(value.publish_mode) == "ingress" else f"{ends} ({value.publish_mode})"
     if isinstance(value, Mount):
         return f"{value.source}:{value.target}{':ro' if value.read_only else ''}"

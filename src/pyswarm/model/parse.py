@@ -41,6 +41,8 @@ _port = re.compile(
 )
 
 PORT_MAX = 65_535
+LOOPBACK_ADDRESSES = ("127.0.0.1", "[::1]", "::1")
+ONLY_LOOPBACK = "a port's address can only be 127.0.0.1; publish_addr chooses a node's other one"
 
 W = TypeVar("W", Protocol, PublishMode)
 
@@ -81,11 +83,12 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
     ``"8000-8003:80-83/udp"``."""
     if isinstance(text, PortConfig):
         return (text,)
-    match = _port.fullmatch(short_port(str(text))) if not isinstance(text, bool) else None
+    is_loopback, rest = _split_loopback(str(text))
+    match = _port.fullmatch(short_port(rest)) if not isinstance(text, bool) else None
     if match is None:
         hint = 'write it like "8080:80", "53/udp" or "80:80@host"'
         if str(text).count(":") > 1:
-            hint += "; a port has no address, but a node's publish_addr chooses one for all ports"
+            hint += f"; {ONLY_LOOPBACK}"
         raise InvalidArgument(f"invalid port: {shown(text)}", hint=hint)
     targets = _range(text, match["target"], match["target_to"], lowest=1)
     PORTS.check(len(targets))
@@ -97,14 +100,21 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
     protocol = _word(Protocol, "protocol", match["protocol"] or "tcp")
     mode = _word(PublishMode, "publish mode", match["mode"] or "ingress")
     return tuple(
-        PortConfig(target, given, protocol, mode)
+        PortConfig(target, given, protocol, mode, is_loopback=is_loopback)
         for target, given in zip(targets, published, strict=True)
     )
 
 
+def _split_loopback(text: str) -> tuple[bool, str]:
+    """Return whether a port begins with a loopback address, and the rest of it."""
+    address = next((one for one in LOOPBACK_ADDRESSES if text.startswith(f"{one}:")), "")
+    return (True, text[len(address) + 1 :].removeprefix(":")) if address else (False, text)
+
+
 def count_ports(text: object) -> int:
     """Return how many ports a port or range stands for, without creating them."""
-    match = _port.fullmatch(short_port(text)) if isinstance(text, str) and "-" in text else None
+    is_range = isinstance(text, str) and "-" in text
+    match = _port.fullmatch(short_port(_split_loopback(str(text))[1])) if is_range else None
     if match is None:
         return 1
     ranges = match.group("published", "published_to"), match.group("target", "target_to")

@@ -335,6 +335,13 @@ def _check_endpoint(spec: EndpointSpec) -> None:
             raise InvalidArgument(
                 "EndpointSpec: port published with ingress mode can't be used with dnsrr mode"
             )
+        is_forwarded = port.publish_mode is PublishMode.INGRESS and str(port.protocol) != "sctp"
+        if port.is_loopback and not is_forwarded:
+            raise InvalidArgument(
+                f"port {port.target_port} cannot be limited to loopback, because in host mode or "
+                "with SCTP a task may open it itself",
+                hint="publish it in ingress mode, or remove the address",
+            )
     for port in spec.ports:
         key = (port.published_port, port.protocol)
         if port.published_port and key in published:

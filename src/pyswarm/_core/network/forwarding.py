@@ -49,6 +49,7 @@ class Forward:
     targets: tuple[Target, ...] = ()
     proxy_protocol: bool = False
     keeps_client_address: bool = False
+    is_loopback: bool = False
 
 
 def data_plane(view: TrafficView, services: Iterable[str] | None = None) -> dict[Port, Forward]:
@@ -79,6 +80,7 @@ def _forwards(frontend: Frontend, backends: Iterable[Backend]) -> Iterable[tuple
                 port.target_port,
                 tuple(targets),
                 frontend.proxy_protocol,
+                is_loopback=port.is_loopback,
             ),
         )
 

@@ -41,7 +41,8 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
     for port in task.task.endpoint.ports if task.task.endpoint else ():
         public = by_port.setdefault(f"{port.target_port}/{port.protocol}", [])
         if not has_mesh or port.publish_mode is not PublishMode.INGRESS:
-            host = {"HostIp": task.publish_addr} if task.publish_addr else {}
+            address = LOOPBACK if port.is_loopback else task.publish_addr
+            host = {"HostIp": address} if address else {}
             public.append({**host, "HostPort": str(port.published_port or "")})
     # The mesh can use any binding. Docker 28 gives the same free port to all bindings of a target
     # that ask for one, so a second would collide with the first.

@@ -71,7 +71,7 @@ def _direct_port(
     """Return a port of the task's node that leads to this task and no other."""
     service = store.service(task.service_id)
     is_only_replica = service is not None and service.spec.mode == Replicated(1)
-    ports = task.endpoint.ports if task.endpoint else ()
+    ports = [one for one in task.endpoint.ports if not one.is_loopback] if task.endpoint else ()
     config = published_for(task.port_status, ports, port, protocol, host)
     is_on_host = config is not None and config.publish_mode is PublishMode.HOST
     return config if is_only_replica or is_on_host else None

@@ -20,6 +20,7 @@ from pyswarm._core.docker_api.convert.parts import (
     version,
 )
 from pyswarm._core.docker_api.convert.tasks import (
+    LOOPBACK_MARK,
     PLUGIN,
     show_port,
     show_task_spec,
@@ -253,7 +254,8 @@ def port_of(data: GoStruct) -> PortConfig:
         published_port=data.number("PublishedPort"),
         protocol=enum_member(Protocol, data.text("Protocol"), Protocol.TCP),
         publish_mode=enum_member(PublishMode, data.text("PublishMode"), PublishMode.INGRESS),
-        name=data.text("Name"),
+        name=data.text("Name").removesuffix(LOOPBACK_MARK),
+        is_loopback=data.text("Name").endswith(LOOPBACK_MARK),
     )
 
 

@@ -365,10 +365,14 @@ def _had_container(task: Task) -> bool:
     return is_reported and task.applied_at > 0
 
 
+LOOPBACK_MARK = "@loopback"
+"""Ends the name of a port that is open only at loopback, so that Docker's clients keep that."""
+
+
 def show_port(port: PortConfig) -> dict[str, Any]:
     """Convert a published port, whose number is omitted if none was requested."""
     return omitempty(
-        Name=port.name,
+        Name=port.name + LOOPBACK_MARK * port.is_loopback,
         Protocol=str(port.protocol),
         TargetPort=port.target_port,
         PublishedPort=port.published_port,

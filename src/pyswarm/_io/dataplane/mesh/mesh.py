@@ -63,7 +63,7 @@ from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
 from pyswarm.model.limits import Limit
 from pyswarm.model.node_addresses import publish_addr_of
-from pyswarm.model.session import Traffic
+from pyswarm.model.session import Traffic, is_loopback
 from pyswarm.model.states import Protocol as Transport
 from pyswarm.model.stopping import WITHDRAWAL_S
 
@@ -490,6 +490,11 @@ class Mesh:
         hosts: Sequence[str] = (),
     ) -> None:
         proxy = self._proxies.get(key)
+        if proxy is not None and proxy.forward.is_loopback != forward.is_loopback:
+            self._close(key)
+            proxy = None
+        if forward.is_loopback and not all(map(is_loopback, self._hosts)):
+            hosts = LOOPBACK, "::1"
         if proxy is None:
             assert self._loop is not None
             port = key if isinstance(key, Port) else key.port

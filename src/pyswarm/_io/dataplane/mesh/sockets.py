@@ -66,13 +66,13 @@ def open_port(loop: PollLoop, hosts: Iterable[str], port: int, kind: int) -> lis
             try:
                 sockets.append(open_socket(loop, host, kind)[0])
             except OSError:
-                if host == "::":
+                if host in ("::", "::1"):
                     continue  # this system has no IPv6
                 raise
             try:
                 _bind(sockets[-1], host.removesuffix(ROUTER_ZONE), port)
             except OSError as error:
-                if host != "::" or error.errno != errno.EADDRNOTAVAIL:
+                if host not in ("::", "::1") or error.errno != errno.EADDRNOTAVAIL:
                     raise
                 sockets.pop().close()  # IPv6 is switched off
     except OSError:
