@@ -10,6 +10,7 @@ from pyswarm import Cluster, InvalidArgument, ReplicatedJob, RestartCondition
 from pyswarm.cli.output import yaml_of
 from pyswarm.compose import load_stack, merge_files
 from pyswarm.executors import CallableExecutor
+from pyswarm.model import PortConfig
 
 MAIN = "/app/compose.yaml"
 
@@ -229,9 +230,9 @@ def test_serious_warnings_come_first_and_harmless_ones_share_a_line():
     first, second, last = load("""
 services:
   a: {image: x, container_name: a, expose: [80], build: .}
-  b: {image: x, container_name: b, ports: ["127.0.0.1:5432:5432"]}
+  b: {image: x, container_name: b, network_mode: none}
 """).warnings
-    assert "will be open to the network" in first and "build" in second
+    assert "internal: true" in first and "build" in second
     assert last.endswith("container_name (2), expose (1)")
 
 
@@ -274,3 +275,15 @@ def test_pull_refresh_after_is_ignored_with_a_warning():
 def test_an_image_mount_is_refused_with_an_alternative(more):
     mount = f"{{type: image, source: assets, target: /a{more}}}"
     assert "copy the files" in refusal(f"services: {{app: {{image: x, volumes: [{mount}]}}}}")
+
+
+@pytest.mark.parametrize(
+    "port",
+    ['"127.0.0.1:81:80"', '"[::1]:81:80"', "{host_ip: 127.0.0.1, published: 81, target: 80}"],
+)
+def test_a_port_keeps_its_loopback_address_and_no_other(port):
+    [spec] = load(f"services: {{a: {{image: x, ports: [{port}]}}}}").services.values()
+    assert spec.endpoint.ports == (PortConfig(80, 81, is_loopback=True),)
+    with pytest.raises(InvalidArgument, match=r"only at 192\.0\.2\.1"):
+        other = port.replace("127.0.0.1", "192.0.2.1").replace("[::1]", "192.0.2.1")
+        load(f"services: {{a: {{image: x, ports: [{other}]}}}}")

@@ -2,18 +2,25 @@
 
 import socket
 import sys
+from functools import partial
 
 import pytest
 import trio
 
 from pyswarm import Cluster, InvalidArgument, MemoryNetwork, Unavailable
+from pyswarm._core.docker_api.convert.parts import GoStruct
+from pyswarm._core.docker_api.convert.services import port_of
+from pyswarm._core.docker_api.convert.tasks import show_port
 from pyswarm._io.ioutil.net import addresses
 from pyswarm._runtime import bootstrap, port_check, self_check
 from pyswarm._runtime.tls import joining
 from pyswarm.executors import ProcessExecutor
 from pyswarm.ipam import AddressPool
-from pyswarm.model import Node, NodeDescription
+from pyswarm.model import Node, NodeDescription, PortConfig
+from pyswarm.model.formats import within
 from pyswarm.model.node_addresses import SITES_LABEL, sites_of
+from pyswarm.model.session import Frontend
+from support.swarms import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses several loopback addresses")
 
@@ -35,6 +42,14 @@ async def is_served(host, port):
         return False
 
 
+async def is_closed(host, port):
+    try:
+        await (await trio.open_tcp_stream(host, port)).aclose()
+    except OSError:
+        return True
+    return False
+
+
 async def eventually(function, *arguments):
     with trio.fail_after(60):
         while not (result := await function(*arguments)):  # noqa: ASYNC110 - it has no event
@@ -54,6 +69,27 @@ async def test_a_reopened_node_opens_ports_only_at_its_publish_addr(listen_addr,
         await eventually(is_served, "127.0.0.9", port)
         assert not await is_served("127.0.0.1", port)
         assert await cluster.address(task, 80) == ("127.0.0.9", port)
+
+
+async def test_a_port_with_a_loopback_address_is_open_only_there():
+    port = free_port()
+    async with Cluster.init() as cluster:
+        web = await cluster.services.create("web", command=SERVER, ports=[f"127.0.0.1:{port}:80"])
+        await eventually(is_served, "127.0.0.1", port)
+        assert not await is_served("127.0.0.9", port)  # it stands for another address of the host
+        await web.update(ports=[f"{port}:80"])
+        await eventually(is_served, "127.0.0.9", port)
+        await web.update(ports=[f"127.0.0.1:{port}:80"])
+        await eventually(is_served, "127.0.0.1", port)
+        await until(partial(is_closed, "127.0.0.9", port))
+        with pytest.raises(InvalidArgument, match="host mode"):
+            await web.update(ports=[f"127.0.0.1:{port}:80@host"])
+
+
+def test_a_loopback_port_is_kept_by_dockers_clients_and_hidden_from_older_nodes():
+    ports = PortConfig(80, 81, is_loopback=True), PortConfig(90, 91)
+    assert within(Frontend("id", "web", ports), 12).ports == ports[1:]
+    assert port_of(GoStruct(show_port(ports[0]))) == ports[0]
 
 
 async def test_a_node_does_not_start_without_its_publish_addr(tmp_path, monkeypatch):

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from pyswarm._io.ioutil.net.httpclient import exchange
 from pyswarm._io.registry import http
 from pyswarm._io.registry.client import Credentials, RegistryClient
 from pyswarm._io.registry.http import RegistryResponse, fetch
@@ -118,3 +119,12 @@ async def test_authorization_is_dropped_on_a_redirect_to_http(
 def test_credential_keys_are_case_insensitive() -> None:
     header = auth(Username="me", PASSWORD="Hunter2", IdentityToken="T")
     assert Credentials.parse(header) == Credentials("me", "Hunter2", "T")
+
+
+@pytest.mark.parametrize(("target", "token"), [("/a b", "x"), ("/caf\xe9", "x"), ("/", "hunter2 ")])
+async def test_a_malformed_redirect_or_token_is_an_ordinary_failure(
+    target: str, token: str
+) -> None:
+    with pytest.raises(Unavailable, match="HTTP forbids") as caught:
+        await exchange(None, "GET", target, {"Authorization": f"Bearer {token}"}, peer="registry")
+    assert "hunter2" not in str(caught.value)

@@ -1,8 +1,11 @@
 """``cluster.run`` returns a program's output as it was written, or says that it cannot."""
 
+from base64 import b64decode
+
 import pytest
 
-from pyswarm import CompletedRun, FailedPrecondition, LocalSwarm, blocking
+from pyswarm import Cluster, CompletedRun, FailedPrecondition, LocalSwarm, blocking
+from pyswarm._api.sdk.workloads import jobs
 from support.run_output import check_cut_output_raises, check_output_is_unchanged
 
 
@@ -36,3 +39,12 @@ def test_only_the_incomplete_stream_cannot_be_read():
             getattr(done, name)
     data = done.to_dict()
     assert (data["stderr"], data["stderr_tail"], data["stdout"]) == (None, "end", "\ufffd")
+
+
+async def test_the_log_of_a_call_does_not_reveal_its_result(monkeypatch):
+    outputs, extract = [], jobs.extract_reply
+    monkeypatch.setattr(jobs, "extract_reply", lambda *it: outputs.append(it[0]) or extract(*it))
+    async with Cluster.init() as cluster:
+        assert await cluster.call("os.path:basename", "/token-493021") == "token-493021"
+    logged = b64decode(outputs[0].strip().partition(":")[2])
+    assert logged and b"493021" not in logged

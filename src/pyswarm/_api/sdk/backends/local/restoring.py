@@ -9,6 +9,7 @@ from contextlib import aclosing
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import attrs
 import trio
@@ -110,7 +111,7 @@ def restore(
     needed, ``Unavailable`` if a location cannot be reached, and ``DamagedBackup`` or ``NotABackup``
     for a source that cannot be restored.
     """
-    texts = unlock_key if isinstance(unlock_key, list | tuple) else [unlock_key]
+    texts: Any = unlock_key if isinstance(unlock_key, list | tuple) else [unlock_key]
     keys = [key for text in texts if (key := resuming(text).unlock_key) is not None]
     job = partial(restore_any, source, target, secret, at, keys, advertise_addr, clone=clone)
     if trio.lowlevel.in_trio_run():
