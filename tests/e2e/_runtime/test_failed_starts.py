@@ -134,6 +134,14 @@ async def test_a_start_that_may_have_had_an_effect_is_not_repeated_without_resta
     assert nodes.failures.total() == 1
 
 
+async def test_a_slot_that_has_no_data_in_its_volume_yet_tries_the_other_nodes():
+    nodes = Nodes(4, all_but(4, 4))
+    async with nodes.swarm() as swarm:
+        db = await swarm[BAD].services.create("db", image="work", mounts=["data:/data"])
+        await db.wait_converged(timeout=60)
+    assert nodes.failures and list(nodes.starts) == ["node-4"]
+
+
 @pytest.mark.parametrize(
     "options", [{"sticky": True}, {"mode": "global"}, {"mounts": ["data:/data"]}]
 )

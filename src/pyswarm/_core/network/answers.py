@@ -17,8 +17,8 @@ from ipaddress import ip_address, ip_network
 
 import attrs
 
-from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
+from pyswarm.model.loopback import loopback_of
 from pyswarm.model.objects import Task
 from pyswarm.model.session import NetworkService
 
@@ -33,7 +33,7 @@ class DnsClient:
     """A DNS client on these ``networks`` (ids); the first network that knows a name answers.
 
     ``on_loopback``: the client shares its host's network, where overlay addresses do not exist, and
-    reaches other tasks at loopback addresses (:mod:`pyswarm._core.network.loopback`).
+    reaches other tasks at loopback addresses (:mod:`pyswarm.model.loopback`).
     """
 
     networks: tuple[str, ...] = ()

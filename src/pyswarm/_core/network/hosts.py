@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyswarm._core.network.answers import TASKS, DnsClient, answer
-from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
 from pyswarm._core.network.topology import ChangeKey, NetworkView
 from pyswarm.model.limits import Limit
+from pyswarm.model.loopback import loopback_of
 from pyswarm.model.session import NetworkMember
 
 LINES = Limit(

@@ -19,7 +19,6 @@ from typing import Any
 
 import attrs
 
-from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.orchestrator.address_usage import awaits_subnets
 from pyswarm._core.orchestrator.ports import PublishedPorts, published_ports
 from pyswarm._core.orchestrator.recent import RecentHolders
@@ -29,6 +28,7 @@ from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journa
 from pyswarm.ipam.pool import LARGE_PREFIX
 from pyswarm.model.format_gates import LARGE_SUBNETS_FORMAT
 from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.loopback import loopback_of
 from pyswarm.model.node_addresses import sites_of
 from pyswarm.model.objects import VXLAN_OPTION, Network, Swarm
 from pyswarm.model.specs import IPAMConfig, NetworkSpec, ServiceSpec

@@ -21,9 +21,9 @@ from zlib import crc32
 import attrs
 
 from pyswarm._core.agent import TaskContext, parse_environment
-from pyswarm._core.network.loopback import is_of_network
 from pyswarm._io.ioutil.host.process_table import listening
 from pyswarm.model import PortConfig, PublishMode, Task
+from pyswarm.model.loopback import is_of_network
 from pyswarm.model.states import Protocol
 
 FIRST_PORT, LAST_PORT = 20_000, 29_999

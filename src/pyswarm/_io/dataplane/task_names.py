@@ -21,7 +21,6 @@ import trio
 
 from pyswarm._core.agent import TaskContext, parse_environment
 from pyswarm._core.network import DnsClient, Names, NetworksView
-from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm._io.dataplane.hosts_files import HOSTS, HostsFiles
@@ -31,6 +30,7 @@ from pyswarm._io.ioutil.host.host_report import HostReport
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.model import PortConfig, Task
 from pyswarm.model.limits import Observe
+from pyswarm.model.loopback import loopback_of
 
 if TYPE_CHECKING:
     from pyswarm._io.dataplane.dns import Forwarder, NameServer

@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 
 from pyswarm._core.network import LoopbackListener, NetworksView, Port, listener_rules
-from pyswarm._core.network.loopback import loopback_of
 from pyswarm.model import Network, PortConfig, PublishMode
+from pyswarm.model.loopback import loopback_of
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
 
