@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster, MemoryNetwork
-from pyswarm.errors import InvalidArgument, Locked
+from pyswarm import BackupPolicy, Cluster, MemoryNetwork, new_secret
+from pyswarm.errors import FailedPrecondition, InvalidArgument, Locked
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, StorageLocked, WrongUnlockKey
 from pyswarm.testing import LocalSwarm
@@ -181,3 +181,23 @@ async def test_a_setting_can_change_while_another_caller_switches_autolock_off()
                 nursery.start_soon(partial(cluster.update, heartbeat_period=period))
             spec = (await cluster.swarm()).spec
             assert (spec.autolock, spec.heartbeat_period) == (False, period)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_autolock_for_an_existing_swarm_is_in_force_or_refused(tmp_path, is_restored):
+    backup = BackupPolicy(tmp_path / "backup", secret=new_secret()) if is_restored else None
+    start = partial(Cluster.open_or_init, backup=backup)
+    async with start(tmp_path / "state"):
+        pass
+    directory = tmp_path / ("new" if is_restored else "state")
+    with pytest.raises(FailedPrecondition, match="exists already and is not locked"):
+        await start(directory, autolock=True).start()
+    async with start(directory) as cluster:
+        await cluster.wait_ready()
+        await cluster.update(autolock=True)
+        key = await cluster.unlock_key()
+    async with start(directory, autolock=True, unlock_key=key) as cluster:
+        await cluster.wait_ready()
+        await cluster.update(autolock=False)
+    with pytest.raises(FailedPrecondition, match="is not locked"):  # an old key proves nothing
+        await start(directory, autolock=True, unlock_key=key).start()

@@ -7,6 +7,7 @@ steps. Each function checks its arguments and raises ``InvalidArgument`` before 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import attrs
@@ -102,8 +103,10 @@ def _open_or_init(
     swarm = bootstrap.new_swarm(
         default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
     )
-    prepare = bootstrap.reopen_or_found(settings, swarm, resuming(unlock_key))
-    return StartPlan(settings, (prepare, until_founded))
+    prepare = partial(bootstrap.reopen_or_found, settings, swarm, resuming(unlock_key))
+    # A takeover continues the swarm as it is, even if autolock has been turned off meanwhile.
+    first, takeover = prepare(needs_autolock=autolock), prepare(needs_autolock=False)
+    return StartPlan(settings, (first, until_founded), (takeover, until_founded))
 
 
 def _form(
