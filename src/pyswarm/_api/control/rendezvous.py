@@ -9,9 +9,13 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from pyswarm._io.ioutil.host.paths import checked_path
 from pyswarm.errors import InvalidArgument, Unavailable
 
 SOCKET = "control.sock"
+SOCKET_MODE = (
+    0o600  # its clients have full control, and an existing directory may be open to others
+)
 LOCK = "shared.lock"
 RETRY_S = 0.05
 
@@ -27,7 +31,7 @@ def directory_of(state_dir: object) -> Path:
         raise InvalidArgument(
             "shared=True needs a state directory on disk, in which the processes meet"
         )
-    return Path(state_dir)
+    return checked_path(state_dir, "state_dir")
 
 
 def not_started(directory: Path, timeout: float) -> Unavailable:

@@ -25,6 +25,7 @@ import trio
 
 from pyswarm._api.control import rendezvous
 from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster
+from pyswarm._api.control.shared_options import is_replacement_wanted
 from pyswarm._api.daemon.child_reports import Reports
 from pyswarm._api.daemon.shared import serve_node
 from pyswarm._api.sdk.backends.child.description import NodeLaunch, unpack
@@ -124,7 +125,7 @@ class NodeProcess:
                 stack.enter_context(hide_from_tasks(self._directory / name))
             address = ListenAddress(path=str(self._directory / SOCKET))
             async with (
-                listening([address]) as (sock,),
+                listening([address], mode=rendezvous.SOCKET_MODE) as (sock,),
                 run_alongside(partial(accept_all, sock, serve, places)),
                 run_alongside(self._poll),
             ):
@@ -206,6 +207,11 @@ class NodeProcess:
         while (now := trio.current_time()) < deadline and self._signals < 2:
             if self._signals:
                 deadline = min(deadline, now + TERMINATED_S)
+            if not self.launch.is_temporary and is_replacement_wanted(self._directory):
+                log_event(self._name, "process.replaced", "info", {"pid": os.getpid()})
+                reason = "the node restarts with the options of a reloaded worker"
+                self._failure = encode_error(Unavailable(reason, details={"is_replaced": True}))
+                break
             is_server_gone = bool(self._server_pid) and not _exists(self._server_pid)
             if not self._clients:
                 is_unused = now >= self._unused_until and not self._awaits_worker()

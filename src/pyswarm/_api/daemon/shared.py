@@ -26,6 +26,7 @@ from pyswarm._api import sdk
 from pyswarm._api.control import rendezvous
 from pyswarm._api.control.client import Connection
 from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster
+from pyswarm._api.control.shared_options import SharedOptions
 from pyswarm._api.sdk.backends.local.constructors import StartPlan
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
@@ -51,11 +52,11 @@ class SharedNode:
 
     plan: StartPlan
     make_cluster: MakeCluster
-    directory: Path = attrs.field(init=False)
+    options: SharedOptions
 
-    @directory.default
-    def _directory(self) -> Path:
-        return rendezvous.directory_of(self.plan.settings.state_dir)
+    @property
+    def directory(self) -> Path:
+        return self.options.directory
 
     @asynccontextmanager
     async def connected(self, timeout: float | None = None) -> AsyncIterator[RemoteBackend]:
@@ -99,9 +100,10 @@ class SharedNode:
                     if owning.value and (lock := self._try_lock()) is not None:
                         owning.acquire_nowait()
                         nursery.start_soon(run_node, lock, connection.established.is_set())
-                    with suppress(Unavailable):
-                        await connection.run_at(path)
-                        deadline = trio.current_time() + rendezvous.TAKEOVER_S
+                    if self.options.has_joined:
+                        with suppress(Unavailable):
+                            await connection.run_at(path)
+                            deadline = trio.current_time() + rendezvous.TAKEOVER_S
                     if trio.current_time() >= deadline:
                         if connection.established.is_set():
                             connection.fail_calls()
@@ -114,12 +116,14 @@ class SharedNode:
         return self.plan.settings.name or "shared"
 
     def _try_lock(self) -> ExitStack | None:
-        """Take the lock file and return what releases it, or None if another process has it."""
-        with ExitStack() as stack:
+        """Take the lock file and return what releases it, or None to leave it to another."""
+        with ExitStack() as stack, disk_errors(f"the state directory {self.directory}"):
             try:
-                with disk_errors(f"the state directory {self.directory}"):
-                    stack.callback(unlock_file, lock_file(self.directory / rendezvous.LOCK))
+                stack.callback(unlock_file, lock_file(self.directory / rendezvous.LOCK))
             except DirectoryInUse:
+                self.options.note_running()
+                return None
+            if not self.options.may_start():
                 return None
             stack.enter_context(hide_from_tasks(self.directory / rendezvous.LOCK))
             return stack.pop_all()
@@ -142,7 +146,7 @@ async def serve_node(
     prepare, wait = steps
     # The socket is created first, since a path must exist before it can be hidden from tasks.
     async with (
-        listening([ListenAddress(path=path)]) as (sock,),
+        listening([ListenAddress(path=path)], mode=rendezvous.SOCKET_MODE) as (sock,),
         sdk.running(settings, partial(_prepare, prepare), sdk.at_once) as member,
     ):
         await wait_replayed(member.node)

@@ -37,15 +37,22 @@ def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Clu
     if isinstance(arguments.get("state_dir"), str | os.PathLike):
         require_unix("a state directory")
     block: AbstractAsyncContextManager[Backend]
-    if arguments.pop("own_process", False):
+    if own_process := arguments.pop("own_process", False):
         require_unix("own_process=True")
-        block = sdk.ProcessSupervisor(constructor, arguments, shared=shared).connected()
+    options = None
+    if shared:
+        from pyswarm._api.control.shared_options import SharedOptions
+
+        kind = {"constructor": constructor, "own_process": bool(own_process) or None}
+        options = SharedOptions(arguments | kind)
+    if own_process:
+        block = sdk.ProcessSupervisor(constructor, arguments, options).connected()
     else:
         plan = sdk.constructors.plan(constructor, arguments)
-        if shared:
+        if options is not None:
             from pyswarm._api.daemon.shared import SharedNode
 
-            node = SharedNode(plan, cls)
+            node = SharedNode(plan, cls, options)
             block = node.connected(arguments.get("timeout"))
         else:
             block = sdk.running(plan.settings, *plan.first)

@@ -192,8 +192,10 @@ class SocketStream:
 
 
 @asynccontextmanager
-async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[socket.socket]]:
-    """Listen for the duration of the block, then remove the unix sockets.
+async def listening(
+    addresses: Sequence[ListenAddress], *, mode: int = SOCKET_MODE
+) -> AsyncIterator[list[socket.socket]]:
+    """Listen for the duration of the block, then remove the unix sockets, which get ``mode``.
 
     Raises ``AlreadyExists`` if another process listens there, ``Unavailable`` without permission.
     """
@@ -201,7 +203,7 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
         sockets = []
         for address in addresses:
             try:
-                sockets.append(_open(address, stack))
+                sockets.append(_open(address, stack, mode))
             except OSError as problem:
                 reason = f"cannot listen at {address}: {problem.strerror or problem}"
                 if problem.errno == errno.EADDRINUSE:
@@ -210,7 +212,7 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
         yield sockets
 
 
-def _open(address: ListenAddress, stack: ExitStack) -> socket.socket:
+def _open(address: ListenAddress, stack: ExitStack, mode: int) -> socket.socket:
     """Return a listening socket, which ``stack`` closes. A Unix socket is private, replaces a stale
     one, and is removed at the end."""
     if path := address.path:
@@ -219,7 +221,7 @@ def _open(address: ListenAddress, stack: ExitStack) -> socket.socket:
         with socket_address(path) as short:
             sock.bind(short)
         stack.callback(_remove_socket, path, os.lstat(path))
-        os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
+        os.chmod(path, mode)  # nobody can connect before `listen`
         stack.enter_context(hide_from_tasks(path))
     else:
         sock = stack.enter_context(bind_tcp(HostPort(address.host, address.port)))

@@ -20,6 +20,7 @@ from pathlib import Path
 import trio
 
 from pyswarm._api.control.rendezvous import LOCK
+from pyswarm._api.control.shared_options import SharedOptions
 from pyswarm._api.sdk.backends.child.description import NodeLaunch
 from pyswarm._api.sdk.backends.child.methods import OUTPUT
 from pyswarm._io.ioutil import fork
@@ -49,10 +50,15 @@ class ChildProcess:
 
     @classmethod
     def start(
-        cls, python: Interpreter, module_path: list[str], directory: Path, cwd: str
+        cls,
+        python: Interpreter,
+        module_path: list[str],
+        directory: Path,
+        cwd: str,
+        options: SharedOptions | None,
     ) -> ChildProcess | None:
         """Start a process that inherits the directory's lock. Returns None if another process holds
-        that lock. Raises ``OSError``."""
+        that lock, or is to start the node with its options. Raises ``OSError``."""
         program = f"{python.import_path_code(module_path)}; {PROGRAM}"
         is_below_init = os.getpid() == 1 or server_pid() == 1
         start = partial(ReapedProcess, python) if is_below_init else subprocess.Popen
@@ -62,6 +68,10 @@ class ChildProcess:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
+                if options is not None:
+                    options.note_running()
+                return None
+            if options is not None and not options.may_start():
                 return None
             output = os.open(directory / OUTPUT, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
             inherited.callback(os.close, output)

@@ -23,6 +23,7 @@ import trio
 
 from pyswarm._api.control import rendezvous
 from pyswarm._api.control.client import Connection
+from pyswarm._api.control.shared_options import SharedOptions
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.child.description import NodeLaunch, pack
 from pyswarm._api.sdk.backends.child.launch import ChildProcess, ends_container, server_pid
@@ -86,7 +87,9 @@ class ProcessSupervisor:
     Raises ``InvalidArgument`` for an argument that cannot be passed to another process.
     """
 
-    def __init__(self, constructor: str, arguments: Mapping[str, Any], *, shared: bool) -> None:
+    def __init__(
+        self, constructor: str, arguments: Mapping[str, Any], shared: SharedOptions | None
+    ) -> None:
         options = dict(arguments)
         options.pop("own_thread", None)
         self._python = checked_python(options.pop("python", None))
@@ -95,8 +98,8 @@ class ProcessSupervisor:
         self._observer = None if observer is None else SafeObserver(observer, self._name)
         state_dir = options.get("state_dir")
         if isinstance(state_dir, str | os.PathLike):
-            state_dir = options["state_dir"] = checked_path(state_dir, "state_dir")
-        self._shared_directory = rendezvous.directory_of(state_dir) if shared else None
+            options["state_dir"] = checked_path(state_dir, "state_dir")
+        self._shared = shared
         timeout = options.get("timeout")
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._constructor = constructor
@@ -138,10 +141,10 @@ class ProcessSupervisor:
 
     def _open_directory(self, stack: ExitStack) -> Path:
         try:
-            if self._shared_directory is not None:
-                self._server_pid = server_pid()
-                make_directory(self._shared_directory, sync=True)
-                return self._shared_directory
+            if (shared := self._shared) is not None:
+                self._server_pid = shared.server_pid = server_pid()
+                make_directory(shared.directory, sync=True)
+                return shared.directory
             temporary = TemporaryDirectory(Path(tempfile.gettempdir()).absolute())
             stack.callback(temporary.close)
             make_directory(private := temporary.ensure() / "node")
@@ -155,9 +158,10 @@ class ProcessSupervisor:
         connection, deadline = self._connection, trio.current_time() + self._timeout
         with closing(connection):
             while True:
-                with suppress(Unavailable):
-                    await connection.run_at(path)
-                    deadline = trio.current_time() + rendezvous.TAKEOVER_S
+                if self._has_joined:
+                    with suppress(Unavailable):
+                        await connection.run_at(path)
+                        deadline = trio.current_time() + rendezvous.TAKEOVER_S
                 if trio.current_time() >= deadline:
                     if connection.established.is_set():
                         connection.fail_calls()
@@ -180,6 +184,9 @@ class ProcessSupervisor:
                 try:
                     died = await self._run_once(path)
                 except SwarmError as error:
+                    if "is_replaced" in error.details:
+                        await self._pause(rendezvous.RETRY_S)
+                        continue
                     # Without a retry, the application would keep running with a cluster that never
                     # works.
                     may_retry = is_unattended.get() or isinstance(error, Unavailable)
@@ -200,6 +207,10 @@ class ProcessSupervisor:
                     await self._pause(next(pauses))
 
     @property
+    def _has_joined(self) -> bool:
+        return self._shared is None or self._shared.has_joined
+
+    @property
     def _is_in_service(self) -> bool:
         return self._connection.established.is_set()
 
@@ -213,7 +224,7 @@ class ProcessSupervisor:
         python = find_interpreter(self._python)
         try:
             child = self._child = ChildProcess.start(
-                python, self._module_path, self._directory, self._cwd
+                python, self._module_path, self._directory, self._cwd, self._shared
             )
         except OSError as problem:
             if problem.filename == python.path:
@@ -223,9 +234,12 @@ class ProcessSupervisor:
                 ) from None
             raise _start_error(problem) from None
         if child is None:
+            if not self._has_joined:  # as a client, it would keep the other node running
+                return False
             was_connected, error = await self._attach(path)
             # If another client failed to start the node, this one next tries with its own options.
-            if error is not None and self._is_in_service:
+            is_outdated = error is not None and self._shared and self._shared.is_outdated()
+            if error is not None and self._is_in_service and not is_outdated:
                 raise error
             if was_connected and error is None and not self._is_leaving:
                 log_event(self._name, "process.ended", "warning", {})
@@ -258,7 +272,7 @@ class ProcessSupervisor:
             arguments=self._arguments,
             has_observer=self._observer is not None,
             directory=str(self._directory),
-            is_temporary=self._shared_directory is None,
+            is_temporary=self._shared is None,
             uses_asyncio=isinstance(user_loop(), AsyncioLoop),
             client=self._id,
             log_level=logger.getEffectiveLevel(),
