@@ -240,6 +240,16 @@ def test_an_update_without_a_change_writes_what_was_read(mirror: Mirror) -> None
         assert said is not None and call.body == said["Spec"]
 
 
+def test_a_change_that_would_make_docker_resume_a_failed_update_is_refused(mirror: Mirror) -> None:
+    id = mirror.store.by_name("service", "full").id
+    paused = {**mirror.said("service", id), "UpdateStatus": {"State": "paused"}}
+    mirror.take({SwarmPart("service", "id", id): [paused]}, 2.0)
+    service = mirror.store.service(id)
+    scaled = attrs.evolve(service.spec, mode=Replicated(7))
+    with pytest.raises(FailedPrecondition, match="Docker would resume it"):
+        call_for(UpdateService(id, service.version, scaled), mirror)
+
+
 def test_the_variables_that_the_client_adds_are_hidden(mirror: Mirror) -> None:
     service = mirror.store.by_name("service", "full")
     said = mirror.said("service", service.id)
