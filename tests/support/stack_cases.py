@@ -18,6 +18,7 @@ def sources(case: dict[str, Any]) -> dict[str, Any]:
     return {
         "files": [str(FOLDER / case["name"] / file) for file in case["files"]],
         "env": {"HOME": "/home/user", **case["env"]},
+        "dialect": "stack",
         "profiles": ["*"],  # the recordings have every service
         "read": lambda path: Path(path).read_bytes(),
     }

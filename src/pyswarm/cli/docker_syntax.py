@@ -54,7 +54,6 @@ def env_file(path: str) -> list[str]:
     with open(path, "rb") as file:
         variables = literal_variables(file.read(SIZE_MAX + 1), path, "write NAME=VALUE")
     values = {
-        name: os.environ.get(name) if value is None else value
-        for name, (value, _) in variables.items()
+        name: os.environ.get(name) if value is None else value for name, value in variables.items()
     }
     return [f"{name}={value}" for name, value in values.items() if value is not None]

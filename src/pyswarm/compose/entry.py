@@ -58,6 +58,7 @@ class Diagnostics:
         self.variables: Variables = Variables(env, dialect)
         self.mistakes: dict[tuple[Any, ...], InvalidArgument] = {}  # the first error per location
         self.refusals: int = 0  # the number of errors, including repeats through YAML anchors
+        self.substituted: dict[tuple[Any, ...], Entry] = {}  # values with variables, by location
         self._files = count(1)
         self._warnings: dict[tuple[Any, ...], tuple[Severity, InvalidArgument]] = {}
 
@@ -149,6 +150,7 @@ class Entry(Place):
         except InvalidArgument as error:
             self.notes.mistake(self.refuse(error.message, error.hint))
             return
+        self.notes.substituted[node.file, node.line, node.column] = self
         if text != node:
             self.value = ScalarNode(text)
             self.value.file, self.value.line, self.value.column = node.file, node.line, node.column

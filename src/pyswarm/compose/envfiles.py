@@ -1,8 +1,7 @@
 """Reads the variables of tasks from a service's ``environment`` and ``env_file``.
 
 A variable without a value takes its value from the shell's environment. In the ``stack`` dialect,
-so does a variable with an empty value, and quotes and comments in a file are part of the value, as
-with the docker CLI. There is a warning wherever the result differs from that of ``docker compose``.
+quotes and comments in a file are part of the value, as with the docker CLI.
 
 Env files are read only after all stack files are merged, because a later file can discard them.
 ``label_file`` and ``labels`` are related in the same way.
@@ -11,19 +10,16 @@ Env files are read only after all stack files are merged, because a later file c
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import attrs
 
-from pyswarm._base.document import MappingNode, Place, ScalarNode
+from pyswarm._base.document import Place, ScalarNode
 from pyswarm.compose.dotenv import decode_lines, parse_dotenv
-from pyswarm.compose.entry import Entry, Severity
+from pyswarm.compose.entry import Entry
 from pyswarm.compose.mounts import BaseDirectories
 from pyswarm.compose.values import flag, name, one_of, pairs
 from pyswarm.compose.variables import USE_COMPOSE, Dialect, layered
-from pyswarm.errors import InvalidArgument
 
 FILE_KEYS = {"env_file": "environment", "label_file": "labels"}
 """The keys of a service that name files, with the keys that receive their variables."""
@@ -92,23 +88,8 @@ def overridden_by(later: Mapping[str, Any], service: Mapping[str, Any]) -> dict[
 
 def environment(entry: Entry) -> dict[str, str | None]:
     """Return the variables that a service sets itself."""
-    is_mapping = entry.value.__class__ is MappingNode
-    return {
-        key: _value_or_inherited(key, value, entry.at(key) if is_mapping and not value else entry)
-        for key, value in pairs(entry).items()
-    }
-
-
-def _value_or_inherited(key: str, value: str | None, value_entry: Entry) -> str | None:
-    """Return ``value``, or the variable's value in the shell's environment if ``value`` is missing
-    (or, in the ``stack`` dialect, empty)."""
-    notes, warn = value_entry.notes, partial(value_entry.warn, severity=Severity.SERIOUS)
-    if value is None:
-        return notes.env[key] if notes.variables.is_set(key, warn) else None
-    if value or notes.dialect == "compose" or not notes.env.get(key):
-        return value
-    warn(f"{key} is empty here, so it gets the value from your shell", USE_COMPOSE)
-    return notes.env[key]
+    env = entry.notes.env
+    return {key: env.get(key) if value is None else value for key, value in pairs(entry).items()}
 
 
 def read_variables(
@@ -126,29 +107,16 @@ def read_variables(
     Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """
     notes = file.entry.notes
-    own = {key: value for key, value in service_values.items() if value is not None}
-    env = layered(notes.env, own)
     if notes.dialect == "compose" and not file.is_raw:
-        return parse_dotenv(data, path, env, "compose", earlier)
-    as_compose: dict[str, str] = {}
-    if not file.is_raw:
-        with suppress(InvalidArgument):  # Compose rejects the file, so there is nothing to compare
-            as_compose = parse_dotenv(data, path, env, "compose", earlier)
-    variables: dict[str, str | None] = {}
-    lines = literal_variables(data, path, f"write KEY=VALUE, or {USE_COMPOSE}")
-    for key, (written, number) in lines.items():
-        node = ScalarNode()
-        node.file, node.line = path, number
-        value_entry = Entry(node, path, "", notes)
-        variables[key] = _value_or_inherited(key, written, value_entry)
-        if written and as_compose.get(key, written) != written:
-            problem = f"quotes, comments, spaces and $ are part of the value of {key}"
-            value_entry.warn(problem, USE_COMPOSE, Severity.SERIOUS)
+        own = {key: value for key, value in service_values.items() if value is not None}
+        return parse_dotenv(data, path, layered(notes.env, own), "compose", earlier)
+    written = literal_variables(data, path, f"write KEY=VALUE, or {USE_COMPOSE}")
+    variables = {key: notes.env.get(key) if text is None else text for key, text in written.items()}
     return {key: value for key, value in variables.items() if value is not None}
 
 
-def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str | None, int]]:
-    """Return each variable's literal value and line number, as the docker CLI reads an env file.
+def literal_variables(data: bytes, path: str, hint: str) -> dict[str, str | None]:
+    """Return each variable's literal value, as the docker CLI reads an env file.
 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file, line and ``hint``.
     """
@@ -163,5 +131,5 @@ def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str 
                 "a variable name contains white space" if key else "a name is missing before '='"
             )
             raise Place(None, path).refuse(problem, hint, line=number)
-        variables[key] = (value if sign else None, number)
+        variables[key] = value if sign else None
     return variables

@@ -8,9 +8,7 @@ own folder for relative paths.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
-from functools import cache
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -178,18 +176,11 @@ class ProjectFiles:
                 return {}
             return parse_dotenv(data, path, env, "compose")
 
-        @cache
-        def unread() -> Collection[str]:
-            with suppress(InvalidArgument):
-                return dotenv()
-            return ()
-
+        variables = Variables(env, "stack")
         if notes.dialect == "compose":
             dotenv_values = Entry(None, path, "", notes).attempt(lambda _: dotenv()) or {}
             named = {"COMPOSE_PROJECT_NAME": name} if name else {}
             variables = Variables(layered(named, env, dotenv_values), "compose")
-        else:
-            variables = Variables(env, "stack", unread)
         return cls(base, notes.with_variables(variables), read, within)
 
     def add(self, file: str, named_by: Entry | None = None) -> None:
@@ -234,10 +225,9 @@ class ProjectFiles:
             )
             return top, None
         if len(documents) > 1:
+            problem = "a second YAML document begins here, but a stack file has only one"
             hint = "make it a file of its own: -c FILE -c FILE2"
-            Entry(documents[1], file, "", self.notes).warn(
-                "everything from here on is ignored", hint
-            )
+            self.notes.mistake(Entry(documents[1], file, "", self.notes).refuse(problem, hint))
         entry = Entry(documents[0], file, "", self.notes)
         return entry, entry.attempt(lambda at: at.fields(FILE))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from os import PathLike, fsdecode
 from typing import Any, get_args
 
@@ -11,6 +12,7 @@ import attrs
 from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.compose import local, resources
 from pyswarm.compose.entry import Diagnostics, Entry, Severity
+from pyswarm.compose.envfiles import FILE_KEYS
 from pyswarm.compose.files import FILE, ProjectFiles, Read
 from pyswarm.compose.mounts import BaseDirectories, parent_directory
 from pyswarm.compose.normalize import normalize, select_profiles, without_dropped_keys
@@ -20,12 +22,13 @@ from pyswarm.compose.rules import Rules, constraint_errors, violations
 from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, PREDEFINED_NETWORKS
 from pyswarm.compose.specs import Origin, StackContext, check_uses, spec_of
 from pyswarm.compose.stack import External, Kind, Stack
-from pyswarm.compose.variables import Dialect
+from pyswarm.compose.variables import CHOOSE_DIALECT, Dialect
 from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.references import reference_parts, references
 from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.strings import abridged
 
 
 def load_stack(
@@ -36,7 +39,7 @@ def load_stack(
     read: Read | None = None,
     folder: str = "",
     rules: Rules | None = None,
-    dialect: Dialect = "stack",
+    dialect: Dialect | None = None,
     profiles: Sequence[str] | None = None,
     require_contents: bool = True,
 ) -> Stack:
@@ -50,11 +53,11 @@ def load_stack(
     would refuse is reported as a mistake too. Raises one :class:`~pyswarm.errors.InvalidArgument`
     with a line for each mistake (``FILE:LINE: path: …``); ``details["mistakes"]`` has them as data.
 
-    ``dialect`` decides whether env files, ``.env``, nested variables and empty values are read as
-    ``docker stack deploy`` or as ``docker compose`` reads them. ``profiles`` are the active
-    profiles, which default to the list in the variable ``COMPOSE_PROFILES``. Without
-    ``require_contents``, a secret or config whose content cannot be read is a warning, and the
-    stack cannot be deployed.
+    ``dialect`` decides whether env files, ``.env`` and nested variables are read as
+    ``docker stack deploy`` or as ``docker compose`` reads them. Without it, the former applies, and
+    a variable for which the two differ is a mistake. ``profiles`` are the active profiles, which
+    default to the list in the variable ``COMPOSE_PROFILES``. Without ``require_contents``, a secret
+    or config whose content cannot be read is a warning, and the stack cannot be deployed.
     """
     paths = _paths(files)
     project = _read(paths, env, read, folder, dialect, profiles, name)
@@ -112,7 +115,7 @@ def merge_files(
     env: Mapping[str, str] | None = None,
     read: Read | None = None,
     folder: str = "",
-    dialect: Dialect = "stack",
+    dialect: Dialect | None = None,
     profiles: Sequence[str] | None = None,
 ) -> dict[str, Json]:
     """Merge the files into one document of plain data, from which :func:`load_stack` loads the same
@@ -140,25 +143,58 @@ def _read(
     env: Mapping[str, str] | None,
     read: Read | None,
     folder: str,
-    dialect: Dialect,
+    dialect: Dialect | None,
     profiles: Sequence[str] | None,
     name: str = "",
 ) -> ProjectFiles:
     if not files:
         raise InvalidArgument("a stack needs a file")
-    if dialect not in get_args(Dialect):
+    if dialect not in (None, *get_args(Dialect)):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
     env = local.variables(env)
     if read is None:
         read, folder = local.read_file, folder or local.folder_of(files[0])
     home = env.get("HOME", env.get("USERPROFILE", ""))  # Windows sets only the latter
     base = BaseDirectories(folder or parent_directory(files[0]), home)
-    project = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
-    for file in files:
-        project.add(file)
-    select_profiles(project.raw.get("services", {}), _active_profiles(profiles, project))
-    project.read_env_files()
+    read = cache(read)
+
+    def read_as(dialect: Dialect) -> ProjectFiles:
+        project = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
+        for file in files:
+            project.add(file)
+        select_profiles(project.raw.get("services", {}), _active_profiles(profiles, project))
+        project.read_env_files()
+        return project
+
+    project = read_as(dialect or "stack")
+    if dialect is None and not project.notes.mistakes:
+        for entry, what in _differences(project, read_as("compose"), files[0]):
+            problem = f"docker stack deploy and docker compose read {what} differently"
+            entry.note(entry.refuse(problem, CHOOSE_DIALECT))
     return project
+
+
+def _differences(
+    stack: ProjectFiles, compose: ProjectFiles, file: str
+) -> Iterator[tuple[Entry, str]]:
+    """Yield where variables have other values in the two dialects. A value that Compose rejects has
+    only one meaning. Values may be secret, so they are never shown."""
+    is_found = False
+    for location, entry in stack.notes.substituted.items():
+        if entry.value != compose.notes.substituted.get(location, entry).value:
+            is_found = True
+            yield entry, "the variables in this value"
+    if is_found:
+        return  # the rest would report them again
+    services = stack.raw.get("services", {})
+    for key, service in compose.raw.get("services", {}).items():
+        if key not in services:
+            yield Entry(None, file, "services", stack.notes), "COMPOSE_PROFILES"
+            continue
+        for section in FILE_KEYS.values():
+            own = services[key].get(section, {})
+            if names := [n for n, value in service.get(section, {}).items() if own.get(n) != value]:
+                yield stack.origins[key][-1], f"{abridged(names)} in its {section}"
 
 
 def _assemble(

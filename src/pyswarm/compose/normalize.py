@@ -16,7 +16,6 @@ from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.mounts import VolumeUse
 from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, ObjectUse
 from pyswarm.compose.specs import Origin
-from pyswarm.compose.variables import USE_COMPOSE
 from pyswarm.model.parse import parse_cpus
 
 Service = dict[str, Any]
@@ -50,8 +49,8 @@ def normalize(project: ProjectFiles) -> None:
     for service in services.values():
         _links(service, services)
         _make_dependencies_jobs(service, services)
-    for key, service in services.items():
-        _no_restart(service, Origin(project.origins[key]))
+    for service in services.values():
+        _no_restart(service)
 
 
 def without_dropped_keys(raw: Mapping[str, Any]) -> dict[str, Any]:
@@ -206,14 +205,8 @@ def _make_dependencies_jobs(service: Service, services: Mapping[str, Service]) -
             other["deploy"] = {"mode": "replicated-job", **once, **deploy}
 
 
-def _no_restart(service: Service, origin: Origin) -> None:
+def _no_restart(service: Service) -> None:
     """Apply ``restart: "no"``, which ``docker stack deploy`` reads as no policy at all."""
     deploy = service.get("deploy", {})
-    if service.get("restart") != "no" or "restart_policy" in deploy:
-        return
-    entry = origin.find("restart")
-    if entry.notes.dialect == "compose":
+    if service.get("restart") == "no" and "restart_policy" not in deploy:
         service["deploy"] = {**deploy, "restart_policy": {"condition": "none"}}
-    else:
-        instead = f"set deploy.restart_policy.condition: none, or {USE_COMPOSE}"
-        entry.warn("a swarm restarts it regardless", instead, Severity.SERIOUS)

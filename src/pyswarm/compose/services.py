@@ -128,7 +128,7 @@ def _health_test(entry: Entry) -> tuple[str, ...]:
         return "CMD-SHELL", text(entry)
     test = texts(entry)
     if test and test[0] not in ("CMD", "CMD-SHELL", "NONE"):
-        entry.warn("this list runs no health check", "begin it with CMD")
+        raise entry.refuse("this list would run no health check", "begin it with CMD")
     return test
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import ChainMap
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Literal, cast
 
 from pyswarm.errors import InvalidArgument
@@ -28,13 +28,16 @@ _operator = re.compile(r":?[-?+]|\}")
 _inner = re.compile(rf"\$\{{(?={_name}(?::?[-?+]|\}}))|\}}")
 _brace = re.compile(r"[{}]")
 _dropped = re.compile(r":?[-?][^}]")
-_unbraced = re.compile(r"\$[$A-Za-z_]")
 
 Dialect = Literal["stack", "compose"]
 """Which tool's rules apply where ``docker stack deploy`` and ``docker compose`` read a file
 differently."""
 
 USE_COMPOSE = "use the dialect 'compose' to read it as docker compose does"
+CHOOSE_DIALECT = (
+    "pass --dialect (or dialect=): 'compose' reads .env and interprets quotes and $ in env files, "
+    "and 'stack' does not"
+)
 
 Warn = Callable[[str, str], None]  # takes the problem, and what to do about it
 
@@ -42,26 +45,11 @@ Warn = Callable[[str, str], None]  # takes the problem, and what to do about it
 class Variables:
     """The variables of a stack. Each variable that is not set causes one warning."""
 
-    def __init__(
-        self,
-        env: Mapping[str, str],
-        dialect: Dialect = "stack",
-        unread: Callable[[], Collection[str]] = tuple,
-    ) -> None:
-        """``unread`` returns the names in a ``.env`` file that this dialect does not use."""
+    def __init__(self, env: Mapping[str, str], dialect: Dialect = "stack") -> None:
         self.env = env
         self._is_compose = dialect == "compose"
-        self._unread = unread
         self._warned: set[str] = set()
         self._size = 0
-
-    def is_set(self, name: str, warn: Warn) -> bool:
-        """Return whether a variable is set, and warn if only the unused ``.env`` file sets it."""
-        if name not in self.env and name not in self._warned and name in self._unread():
-            self._warned.add(name)
-            problem = f"variable {name} is set in .env, which docker stack deploy does not read"
-            warn(problem, f"pass --env-file .env, or {USE_COMPOSE}")
-        return name in self.env
 
     def substitute(self, text: str, warn: Warn, depth: int = 0) -> str:
         """Return ``text`` with its variables replaced, but in a default (``depth`` > 0) only those
@@ -98,7 +86,7 @@ class Variables:
         return self._value(name, warn)
 
     def _value(self, name: str, warn: Warn) -> str:
-        if not self.is_set(name, warn) and name not in self._warned:
+        if name not in self.env and name not in self._warned:
             self._warned.add(name)
             instead = f"set it, name a .env file with --env-file, or write ${{{name}:-}}"
             warn(f"variable {name} is not set, so an empty string is used", instead)
@@ -116,21 +104,20 @@ class Variables:
             return self._value(name, warn), operator.end()
         end = self._closing_brace(text, name, operator.end())
         word, sign = text[operator.end() : end], operator[0][-1]
-        has_value = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
+        has_value = name in self.env and bool(self.env[name] or ":" not in operator[0])
         if sign == "+":
             return self._substitute_default(word, depth, warn) if has_value else "", end + 1
         if has_value:
             return self.env[name], end + 1
         if sign == "?":
             suffix = f": {word}" if word else ""
-            raise InvalidArgument(f"required variable {name} is missing a value{suffix}")
+            hint = "" if self._is_compose else f"if .env sets it, {USE_COMPOSE}"
+            raise InvalidArgument(f"required variable {name} is missing a value{suffix}", hint=hint)
         return self._substitute_default(word, depth, warn), end + 1
 
     def _substitute_default(self, word: str, depth: int, warn: Warn) -> str:
         if depth >= NESTING_MAX:
             raise InvalidArgument(f"defaults are nested more than {NESTING_MAX} deep")
-        if not self._is_compose and _unbraced.search(word):
-            warn("a $ without braces in a default is kept as it is", USE_COMPOSE)
         return self.substitute(word, warn, depth + 1)
 
     def _closing_brace(self, text: str, name: str, start: int) -> int:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -128,9 +127,8 @@ def _text(where: str, value: object) -> str:
             "everyone who can inspect the service can read",
         )
     if cls.__str__ is object.__str__ and cls.__format__ is object.__format__:
-        warnings.warn(  # not an error, since a program may parse that text
-            f"{where} is a {cls.__name__}, so the program receives its Python repr; pass a string, "
-            "such as the result of json.dumps()",
-            stacklevel=1,  # the caller may be in another thread
+        raise InvalidArgument(
+            f"{where} is a {cls.__name__}, so the program would receive its Python repr",
+            hint="pass a string, such as the result of json.dumps()",
         )
     return f"{value}"

@@ -142,6 +142,11 @@ async def test_stack_object_and_event_commands(tmp_path: Path) -> None:
                 f"services: {{web: {{image: sleeps, deploy: {{replicas: {replicas}}}}}}}"
             )
             await run("stack deploy -d shop")
+        (other := tmp_path / "stack.yml").write_text(file.read_text())
+        assert "choose one with -c" in (await run("stack deploy shop", 2)).stderr
+        other.unlink()
+        (variables := tmp_path / "vars").write_text("A=1\t# note")
+        assert "read A differently" in (await run(f"stack config --env-file {variables}", 1)).stderr
         assert "shop_web: 1/1 running" in (await run("stack rollback shop")).stderr
         assert "pyswarm stack diff -c compose.yaml" in (await run("plan compose.yaml", 1)).stderr
 

@@ -27,6 +27,21 @@ from pyswarm.model import ServiceSpec
 from support.stack_cases import CASES, FOLDER, WRONG, load, sources
 from support.stack_form import differences, normal
 
+ENV = "TaskTemplate.ContainerSpec.Env"
+DEPARTURES = {
+    "env-files-odd-lines": [
+        f'shop_a.{ENV}[0]: expected "A=shell", got "A="',
+        f'shop_b.{ENV}[6]: expected "HOME2=h", got "HOME2="',
+    ],
+    "environment-sources": [
+        f'shop_mapped.{ENV}[3]: expected "OVERRIDE=from shell", got "OVERRIDE="'
+    ],
+    "restart-forms": [
+        'shop_c.TaskTemplate.RestartPolicy: expected null, got {"Condition": "none"}'
+    ],
+}
+"""The CLI fills an empty variable from the shell, and ignores ``restart: "no"``."""
+
 
 def as_the_cli(case: dict[str, Any]) -> Stack:
     """The stack without the keys that the CLI drops, and without `platform`, which it rejects."""
@@ -43,7 +58,7 @@ def test_stack_produces_the_same_requests_as_the_docker_cli(name: str) -> None:
     case = CASES[name]
     stack = as_the_cli(case)
     requests = normal(json.loads(json.dumps(requests_of(stack))), (FOLDER / name).as_posix())
-    assert not differences(case["requests"], requests)
+    assert [*differences(case["requests"], requests)] == DEPARTURES.get(name, [])
     assert sorted(f"{one.kind}:{one.name}" for one in stack.external) == case["external"]
 
 
@@ -56,7 +71,8 @@ def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
     theirs = [service_spec_of(GoStruct(SERVICE_SPEC.convert(body, ""))) for body in sent]
     ours = as_the_cli(CASES[name]).services
     assert sorted(ours) == [spec.name for spec in theirs]
-    for spec in theirs:
+    departing = [text.partition(".")[0] for text in DEPARTURES.get(name, [])]
+    for spec in [spec for spec in theirs if spec.name not in departing]:
         assert comparable(spec) == comparable(with_stored_limit(ours[spec.name], spec))
 
 

@@ -205,25 +205,22 @@ def test_network_modes_links_and_shared_volumes_are_translated():
 
 
 @pytest.mark.parametrize(
-    ("keys", "files", "as_stack", "as_compose", "place"),
+    ("keys", "files", "as_stack", "as_compose"),
     [
-        ("env_file: e", {"/app/e": "\nA=tulip # new"}, "tulip # new", "tulip", "/app/e:2"),
-        ("env_file: e", {"/app/e": 'A="1"'}, '"1"', "1", "/app/e:1"),
-        ("env_file: e", {"/app/e": 'A="x\ny"'}, '"x', "x\ny", "/app/e:1"),
-        ("environment: {A: '${B:-no}'}", {"/app/.env": "B=tulip"}, "no", "tulip", f"{MAIN}:2"),
-        ("environment: {A: '${B:-$SET}'}", {}, "$SET", "yes", f"{MAIN}:2"),
-        ("environment: {A: '${B:-$$host}'}", {}, "$$host", "$host", f"{MAIN}:2"),
-        ("environment: {A: ''}", {}, "shell", "", f"{MAIN}:2"),
+        ("env_file: e", {"/app/e": "\nA=tulip # new"}, "tulip # new", "tulip"),
+        ("env_file: e", {"/app/e": 'A="1"'}, '"1"', "1"),
+        ("env_file: e", {"/app/e": 'A="x\ny"'}, '"x', "x\ny"),
+        ("environment: {A: '${B:-no}'}", {"/app/.env": "B=tulip"}, "no", "tulip"),
+        ("environment: {A: '${B:-$SET}'}", {}, "$SET", "yes"),
+        ("environment: {A: '${B:-$$host}'}", {}, "$$host", "$host"),
     ],
 )
-def test_where_the_dialects_differ_the_default_warns(keys, files, as_stack, as_compose, place):
+def test_a_named_dialect_decides_a_value_without_a_warning(keys, files, as_stack, as_compose):
     text, env = f"services:\n  app: {{image: x, {keys}}}", {"SET": "yes", "A": "shell"}
-    default, compose = load(text, files, env), load(text, files, env, dialect="compose")
-    assert default.services["s_app"].task.container.env == (f"A={as_stack}",)
-    assert compose.services["s_app"].task.container.env == (f"A={as_compose}",)
-    (warning,) = default.warnings
-    assert warning.startswith(place + ":") and "tulip" not in warning
-    assert compose.warnings == ()
+    for dialect, expected in (("stack", as_stack), ("compose", as_compose)):
+        stack = load(text, files, env, dialect=dialect)
+        assert stack.services["s_app"].task.container.env == (f"A={expected}",)
+        assert stack.warnings == ()
 
 
 def test_serious_warnings_come_first_and_harmless_ones_share_a_line():

@@ -95,9 +95,8 @@ def test_a_secret_is_in_no_error_and_no_repr() -> None:
 
 
 def test_keys_unsupported_in_swarm_mode_produce_warnings() -> None:
-    stack = read("services:\n  a:\n    image: x\n    container_name: y\n    restart: 'no'\n")
+    stack = read("services:\n  a:\n    image: x\n    container_name: y\n")
     assert [warning.partition("; ")[0] for warning in stack.warnings] == [
-        "/s/1.yml:5: services.a.restart: a swarm restarts it regardless",
         "these keys have no effect in a swarm, and are ignored: container_name (1)",
     ]
 
@@ -155,10 +154,9 @@ def test_files_load_in_any_encoding_and_line_ending(encoding: str) -> None:
     assert spec.task.container.labels["a"] == "ü"
 
 
-def test_further_documents_are_warned_of() -> None:
-    stack = read("services: {a: {image: x}}\n---\nservices: {b: {image: x}}\n")
-    assert list(stack.services) == ["shop_a"]
-    assert "1.yml:3: everything from here on is ignored" in stack.warnings[0]
+def test_a_second_document_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match=r"1\.yml:3: a second YAML document"):
+        read("services: {a: {image: x}}\n---\nservices: {b: {image: x}}\n")
 
 
 @pytest.mark.parametrize(
@@ -215,7 +213,7 @@ def test_later_file_can_reset_the_restart_policy() -> None:
     }
     read = files.__getitem__
     stack = load_stack("shop", [*files], env={}, read=read)
-    assert stack.services["shop_web"].task.restart is None
+    assert stack.services["shop_web"].task.restart.condition.value == "none"
     assert merge_files([*files], env={}, read=read)["services"]["web"]["restart"] == "no"
 
 

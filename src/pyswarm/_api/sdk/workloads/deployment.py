@@ -54,6 +54,7 @@ from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unimplemented
 from pyswarm.model import ServiceSpec
 from pyswarm.model.images import ImageReference
+from pyswarm.model.objects import ENCRYPTED_OPTION
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateConfig, CreateSecret, Step, Together
 from pyswarm.secretstore import Kind, Sealer
@@ -71,7 +72,7 @@ async def read_stack(
     name: str,
     files: Files,
     env: Mapping[str, str] | None = None,
-    dialect: Dialect = "stack",
+    dialect: Dialect | None = None,
     profiles: Sequence[str] | None = None,
 ) -> Stack:
     """Read the stack. ``env`` defaults to this process's environment. Raises
@@ -79,7 +80,7 @@ async def read_stack(
     if isinstance(files, Stack):
         if files.name != name:
             raise InvalidArgument(f"the stack was read as {files.name!r}, not as {name!r}")
-        if dialect != "stack" or profiles is not None:
+        if dialect not in (None, "stack") or profiles is not None:
             raise InvalidArgument(
                 "the stack has been read already, so dialect and profiles cannot be applied",
                 hint="pass them to load_stack",
@@ -270,18 +271,42 @@ async def draft_deployment(
                 nursery.start_soon(prepare)
     services = {name: pinned[name] for name in stack.services}
 
+    # A preview shows the tasks that the deployment replaces in the end.
+    awaits_jobs = supports(backend, "start_order") and not is_preview
+
     def decide(view: Reader) -> StackDraft:
+        for error in _missing_protections(view, stack):
+            if not is_preview:
+                raise error
+            warnings.append(f"{error.message}, so a deployment is refused")
         for name, setting in unapplied_network_changes(view, stack):
             problem = f"network {name} already exists and is left unchanged, without {setting}"
             advice = "give it another name, or remove the stack first"
             warnings.append(f"{_located(stack, 'network', name, problem)}; {advice}")
         wanted = {name: _keep_replicas(view, stack, spec) for name, spec in services.items()}
-        steps = deployment_steps(view, stack, wanted, chosen, prune=prune, ordered=ordered)
+        steps = deployment_steps(
+            view, stack, wanted, chosen, prune=prune, ordered=ordered, awaits_jobs=awaits_jobs
+        )
         distinct = tuple(dict.fromkeys(warnings))  # a mirror may call this function repeatedly
         draft = StackDraft(stack.name, steps, inverse_steps(view, steps), distinct)
         return draft.within_limit()
 
     return await _ask(backend, stack, decide)
+
+
+def _missing_protections(view: Reader, stack: Stack) -> Iterator[FailedPrecondition]:
+    """Yield an error for each existing network that is less protected than the files ask for."""
+    for name, wanted in stack.networks.items():
+        if (network := view.by_name("network", name)) is None:
+            continue
+        for word, is_wanted, is_present in (
+            ("encrypted", ENCRYPTED_OPTION in wanted.driver_options, network.is_encrypted),
+            ("internal", wanted.internal, network.spec.internal),
+        ):
+            if is_wanted and not is_present:
+                problem = f"network {name} already exists, and is not {word}"
+                hint = "a network cannot be changed: give it another name, or remove the stack"
+                yield FailedPrecondition(_located(stack, "network", name, problem), hint=hint)
 
 
 def _keep_replicas(view: Reader, stack: Stack, spec: ServiceSpec) -> ServiceSpec:
@@ -388,7 +413,8 @@ async def _choose_version(
             break
     candidates = [version for version in existing if version is same or version in rotated]
     if found := await backend.read(lambda view: current_version(view, kind, candidates)):
-        return ChosenVersion(found.spec.name, is_rotated=found is not same)
+        is_deployed = found is same and not is_preview
+        return ChosenVersion(found.spec.name, is_rotated=found is not same, is_deployed=is_deployed)
     if (
         is_preview
         and kind == "secret"

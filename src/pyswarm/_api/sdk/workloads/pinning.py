@@ -10,6 +10,7 @@ from functools import partial
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._api.sdk.workloads.mistakes import log_mistakes
+from pyswarm.errors import InvalidArgument
 from pyswarm.model import Platform, ServiceSpec
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.image_platforms import image_platforms, with_platforms, with_platforms_label
@@ -33,7 +34,12 @@ async def pin_image(
     to the same tag. With ``resolve=False`` the registry is never queried. ``inherits_platforms``
     says that ``spec`` is an edited copy of ``current``, so that equal platforms are no new choice.
     """
+    from pyswarm._core.node.handlers.ignored import senseless_values  # only a server needs it
+
     check_spec(spec, current)  # reject an invalid spec without waiting for a registry
+    stored = [*senseless_values(current)] if current is not None else []
+    if problems := [text for text in senseless_values(spec) if text not in stored]:
+        raise InvalidArgument(problems[0])
     old_platforms = image_platforms(current) if current is not None else ()
     is_inherited = inherits_platforms and _platforms(spec) == old_platforms
     has_own_platforms = bool(_platforms(spec)) and not is_inherited

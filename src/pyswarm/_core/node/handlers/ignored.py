@@ -31,7 +31,7 @@ from pyswarm.model import (
     ServiceSpec,
 )
 from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
-from pyswarm.model.mistakes import Mistake
+from pyswarm.model.probes import has_health_check
 from pyswarm.model.resources import NANO
 from pyswarm.model.specs import total_completions
 from pyswarm.model.validate import is_ip_address
@@ -78,9 +78,7 @@ def _ignored_proxy_protocol(spec: ServiceSpec) -> Iterator[str]:
 
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each setting of a service that Docker's managers ignore too."""
-    yield from _in_wrong_units(spec)
-    if spec.task.container is not None:
-        yield from _container_mistakes(spec, spec.task.container)
+    yield from senseless_values(spec)
     yield from ignored_preferences(spec)
     for need in spec.task.resources.reservations.generic:
         if need.count < 0:
@@ -104,13 +102,21 @@ def ignored_preferences(spec: ServiceSpec) -> Iterator[str]:
             )
 
 
-def _container_mistakes(spec: ServiceSpec, container: ContainerSpec) -> Iterator[str]:
+def senseless_values(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a message for each value that no program means. The Engine API accepts them with a
+    warning, since Docker accepts them too."""
+    yield from _in_wrong_units(spec)
+    if (container := spec.task.container) is None:
+        return
+    test = container.healthcheck.test if container.healthcheck is not None else ()
+    if test and test[0] != "NONE" and not has_health_check(spec.task):
+        yield f'service {spec.name}: its health check would not run; begin the list with "CMD"'
     for entry in container.hosts:
         words = entry.split()
         if len(words) > 1 and words[0] != "host-gateway" and not is_ip_address(words[0]):
             yield (
-                f"service {spec.name}: the host entry {shown(entry)} {Mistake.NO_ADDRESS}; "
-                'write it like "192.0.2.7 db"'
+                f"service {spec.name}: the host entry {shown(entry)} does not begin with an IP "
+                'address; write it like "192.0.2.7 db"'
             )
 
 
@@ -129,12 +135,12 @@ def _in_wrong_units(spec: ServiceSpec) -> Iterator[str]:
             if isinstance(value, float) and value >= IMPLAUSIBLE_S:
                 yield (
                     f"service {spec.name}: {prefix}{name} is {value // (365 * 86400):.0f} years; "
-                    f'{Mistake.NANOSECONDS}, so you may mean "{value / NANO:g}s"'
+                    f'durations are seconds, not nanoseconds, so you may mean "{value / NANO:g}s"'
                 )
     cpus = max(task.resources.limits.nano_cpus, task.resources.reservations.nano_cpus) // NANO
     if cpus >= IMPLAUSIBLE_CPUS:
         yield (
-            f"service {spec.name} asks for {cpus} CPUs; {Mistake.NANO_CPUS}, so you "
+            f"service {spec.name} asks for {cpus} CPUs; the unit is CPUs, not nano-CPUs, so you "
             f"may mean {cpus / NANO:g}"
         )
 

@@ -82,6 +82,8 @@ def update_payload(
     obj: Secret | Config = tx.need(kind, request.id)
     spec = replace(obj.spec, labels=request.labels)
     changed = replace(obj, spec=spec)
+    if request.is_deployed and obj.predecessors is not None:
+        changed = replace(changed, predecessors=replace(obj.predecessors, digests=()))
     because = Reason(f"update-{kind}", (spec.name,))
     if request.name and request.name != spec.name:
         check_version(obj.version, request.version)

@@ -187,6 +187,19 @@ async def test_a_rotation_lasts_until_the_files_of_a_stack_change(tmp_path):
         }
 
 
+async def test_files_that_have_caught_up_with_a_rotation_can_return_to_the_old_content(tmp_path):
+    async with one_node() as (swarm, cluster):
+        await cluster.secrets.create("shared", "first")
+        await deploy_stack(cluster, tmp_path, key="A")
+        await swarm.advance(5)
+        await cluster.secrets.rotate("shop_key", "B")
+        before = await spec_of(cluster, "shop_web")
+        await deploy_stack(cluster, tmp_path, key="B")
+        assert await spec_of(cluster, "shop_web") == before
+        assert not (await deploy_stack(cluster, tmp_path, key="A")).warnings
+        assert (await secrets_of(cluster, "shop_web"))["key"] != "shop_key_v2"
+
+
 async def test_deployments_keep_autoscaled_replicas_unless_they_name_a_number(tmp_path):
     async with one_node() as (swarm, cluster):
 

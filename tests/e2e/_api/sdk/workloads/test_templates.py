@@ -58,13 +58,11 @@ async def test_invalid_templates_are_rejected_on_submission() -> None:
 
 
 @pytest.mark.parametrize("hostname", ["web\n", "{{.Service.Name}}\n"])
-async def test_a_wrong_host_name_or_entry_does_not_stop_a_service(hostname: str) -> None:
+async def test_a_wrong_host_name_does_not_stop_a_service(hostname: str) -> None:
     seen: list[TaskContext] = []
     async with one_node(executor=executor(seen)) as cluster:
-        hosts = ["::1 a b", "c:host-gateway", "notanip db"]
+        hosts = ["::1 a b", "c:host-gateway"]
         web = await cluster.services.create("web", image="keep", hostname=hostname, hosts=hosts)
-        (warning,) = (text for text in web.warnings if "host entry" in text)
-        assert "'notanip db' does not begin with an IP address" in warning
         await web.wait_converged(timeout=WAIT_S)
         assert seen[0].container.hostname == "web"
 
