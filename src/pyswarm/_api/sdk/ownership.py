@@ -83,5 +83,5 @@ def _applied_by(handle: Any) -> tuple[str, Sequence[Resource | Service]]:
     if isinstance(handle, pyswarm.ObjectHandle):
         return "resource", [handle._resource]
     if isinstance(handle, pyswarm.StackHandle):
-        return "service", handle.value.services
+        return "service", handle._deployed_services()
     return "service", [handle.value]

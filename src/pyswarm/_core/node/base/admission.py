@@ -25,7 +25,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unde
 from pyswarm.model import Labels, Network, Node, ResourceSpec, Service, ServiceSpec, Task, replace
 from pyswarm.model.custom_objects.kinds import check_kind
 from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
-from pyswarm.model.format_gates import RUNS_FORMAT as OBJECTS_FORMAT
+from pyswarm.model.format_gates import OBJECTS_FORMAT
 from pyswarm.model.labels import no_labels
 from pyswarm.model.limits import truncated
 from pyswarm.model.object_names import name_of

@@ -37,7 +37,7 @@ from pyswarm.model.custom_objects.kinds import (
     check_kind as check_kind,
 )
 from pyswarm.model.custom_objects.known_fields import can_replace
-from pyswarm.model.format_gates import RUNS_FORMAT as OBJECTS_FORMAT
+from pyswarm.model.format_gates import OBJECTS_FORMAT
 from pyswarm.model.formats import check_within, within
 from pyswarm.model.limits import (
     LOCK_NAME_CHARACTERS,

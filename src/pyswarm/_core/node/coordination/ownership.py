@@ -16,7 +16,7 @@ from pyswarm._core.store.indexes import OWNABLE_KINDS
 from pyswarm.errors import NotFound
 from pyswarm.model import Resource
 from pyswarm.model.code import has_code
-from pyswarm.model.format_gates import RUNS_FORMAT as OBJECTS_FORMAT
+from pyswarm.model.format_gates import OBJECTS_FORMAT
 from pyswarm.model.requests import RequestScope
 
 

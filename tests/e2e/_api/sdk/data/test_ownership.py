@@ -194,6 +194,21 @@ async def test_an_update_shares_only_within_a_kind():
         assert [one.name for one in await cluster.objects(Invoice).list()] == ["Tenant"]
 
 
+async def test_objects_that_deploy_into_one_stack_keep_their_own_services(tmp_path):
+    async def reconcile(tenant, cluster):
+        path = tmp_path / f"{tenant.name}.yml"
+        path.write_text(f"services: {{{tenant.name}: {{image: work}}}}")
+        await cluster.stacks.deploy("sites", path)
+
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile):
+        for name in "ab":
+            await jobs.cluster.objects(Tenant).create(name, Tenant())
+            await jobs.advance(1)
+        await jobs.cluster.objects(Tenant).remove("a")
+        await jobs.advance(1)
+        assert [one.name for one in await jobs.cluster.services.list()] == ["sites_b"]
+
+
 async def test_a_shared_service_returns_before_the_move_and_is_kept_after_it(monkeypatch):
     async def reconcile(tenant, cluster):
         await cluster.services.apply("proxy", **SERVER)
