@@ -51,11 +51,11 @@ async def test_no_reader_of_a_cache_can_change_what_another_sees():
         async with objects.cache() as cache:
             before = cache.snapshot()
             for view in (cache, before):
-                found = [view["Shop"], view["shop"], view.get("SHOP"), dict(view)["Shop"]]
+                found = [view["Shop"], view.get("Shop"), dict(view)["Shop"]]
                 for spec in (*found, *view.values(), *dict(view.items()).values()):
                     spec.admins.append("guest")
             assert cache == before == {"Shop": Access(["root"])}
-            assert ("SHOP", Access(["root"])) in cache.items()
+            assert ("Shop", Access(["root"])) in cache.items()
             assert ("other", Access(["root"])) not in cache.items()
 
 
@@ -85,7 +85,7 @@ def test_waits_defaults_statuses_and_conditional_removals(caller):
             await done(flag.wait_for(lambda current: "url" in current.status, timeout="30s"))
         async with entered(flags.cache(stale=True)) as cache:
             await done(cache.sync())
-            assert cache.status("DARK") == flag.status == {"url": "dark"}
+            assert cache.status("dark") == flag.status == {"url": "dark"}
             with pytest.raises(KeyError):
                 cache.status("absent")
         await done(flag.update(Flag(2)))

@@ -36,7 +36,6 @@ from pyswarm._core.store import Store, indexes, snapshot, transaction, watch
 from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
 from pyswarm.model import replace
-from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, manager_and_task
 
@@ -196,8 +195,8 @@ READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "objects._list_all": lambda w: w.objects._list_all(),
     "objects._problems": lambda w: w.objects._problems(),
     "objects._updates": lambda w: each(
-        drained(w.objects._updates("Key", True)),
-        drained(w.objects._updates("Key", False, where=ObjectFilter(prefix="key"))),
+        drained(w.objects._updates("Key", True, where=w.keys._filter())),
+        drained(w.objects._updates("Key", False, where=w.keys._filter(prefix="key"))),
     ),
     "objects._wait_changed": lambda w: briefly(w.objects._wait_changed(w.key.id, w.key.version)),
     "locks._check_grant": lambda w: w.cluster.locks._check_grant("lock0", 10),
@@ -331,7 +330,6 @@ async def populated(swarm, exits, directory, scale):
         for number in range(60 * scale):
             tx.objects(Key).create(f"key{number}", Key(number), labels={"a": "b"})
     w.key = await w.keys.get("key0")
-    await w.objects._created_by_finalizer(w.key.id)  # only its first call builds an index
     w.rotation = await cluster.rotate_ca()
     await w.rotation.wait()
     for number in range(7 * scale):  # these come late, so that `w.node` has many tasks

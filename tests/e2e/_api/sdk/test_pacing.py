@@ -8,6 +8,7 @@ import trio
 from pyswarm import Grants, ResourceExhausted
 from pyswarm._api.control import guard, pacing, permissions, server
 from support.credentials import Flag, Report, limited_to, manager, manager_and_task
+from support.held_objects import Mailbox
 
 pytestmark = pytest.mark.long
 
@@ -90,6 +91,7 @@ async def test_searching_the_locks_of_other_tenants_is_paced_apart(monkeypatch):
 async def test_a_tenant_gets_its_objects_once_and_in_order_of_creation():
     grants = Grants(read={Report: ["eu-*", "eu-b*", "ada"], "REPORT": "us"})
     async with manager() as cluster, limited_to(cluster, grants) as limited:
+        await (await cluster.objects(Mailbox, kind="Report").create("a", Mailbox())).remove()
         everything, reports = cluster.objects(Report), limited.objects(Report)
         for name in "eu-z", "us", "Ada", "adam", "eu", "eu-b":
             await everything.create(name, Report())

@@ -17,6 +17,7 @@ from pyswarm._runtime.node import RunningNode
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, limited_to, manager
+from support.held_objects import Mailbox
 from support.locks import queued
 from support.object_caches import Flag, virtual
 from support.swarms import free_ports, until
@@ -227,14 +228,26 @@ async def test_only_a_waiting_watch_of_the_same_query_proves_that_nothing_has_ch
 
 
 async def test_a_write_wakes_the_watches_of_all_its_prefixes_in_any_case():
-    async with virtual() as (swarm, _, flags), AsyncExitStack() as stack:
+    async with virtual() as (swarm, cluster, _), AsyncExitStack() as stack:
+        flags = cluster.objects(Mailbox)
         prefixes = "S", "straß", "Straße/ΛΣ", "straße/λσδ"
         caches = [await stack.enter_async_context(flags.cache(prefix=one)) for one in prefixes]
         async with flags.cache(prefix="x"):  # a prefix of the same length comes and goes
             await swarm.advance("10ms")
-        await flags.create("Straße/ΛΣΔ", Flag())
+        await flags.create("Straße/ΛΣΔ", Mailbox())
         await swarm.advance("10ms")
         assert [len(cache) for cache in caches] == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize("first", [Flag, Mailbox])
+async def test_a_watch_that_precedes_its_kind_follows_either_rule(first):
+    async with virtual() as (swarm, cluster, flags), flags.cache(prefix="A b") as cache:
+        await cluster.objects(first, kind="Flag").create("other", first())
+        for name in "A b1", "a b2":
+            await swarm.advance("10ms")
+            await flags.create(name, Flag())
+        await swarm.advance("10ms")
+        assert [*cache] == ["A b1"]
 
 
 async def test_a_remote_watch_gets_every_change_and_rarely_wakes_its_task(waits, monkeypatch):

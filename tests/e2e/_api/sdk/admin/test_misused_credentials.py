@@ -60,7 +60,9 @@ async def test_nothing_is_stored_that_is_oversized_or_breaks_other_readers():
                 )
         assert cluster._store_backend.store.count("request") == records
 
-        await cluster.objects(Report)._requests._create("Report", "deep", deep, {})
+        await cluster.objects(Report)._requests._create(
+            "Report", "deep", deep, {}, case_sensitive=None
+        )
         async with cluster.objects(Report).cache() as cache:
             assert [*cache.undecodable] == ["deep"]
 
@@ -155,7 +157,7 @@ async def test_a_hold_blocks_neither_a_finalizer_nor_a_rotation():
                 await swarm.advance("2s")
                 assert set(done) == {"rotated", "eu-ended"}
             await swarm.advance("2s")
-        assert await reports.list() == await cluster.configs.list() == []
+        assert await reports.list() == [] and len(await cluster.configs.list()) == 2
         assert len(await cluster.secrets.list()) == 1
 
 

@@ -269,7 +269,7 @@ async def test_a_blocking_function_connects_and_new_grants_replace_its_task():
 def test_a_label_stands_for_grants_in_stack_files_and_for_docker():
     grants = Grants(read={Progress: ["a,b%2C", "c:*"]}, locks=["a=b"], monitor=True)
     assert parse_grants(str(grants)) == grants and grants.read == (
-        "Progress:a,b%2c",
+        "Progress:a,b%2C",
         "Progress:c:*",
     )
     text = b"services: {ada: {image: x, deploy: {labels: {pyswarm.grants: 'write=Progress:ada'}}}}"

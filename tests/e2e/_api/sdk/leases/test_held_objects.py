@@ -32,7 +32,7 @@ async def test_holders_of_a_name_take_turns_in_order_of_arrival():
     order = []
 
     async def hold(number):
-        async with members.hold("One" if number % 2 else "one", Member(number), ttl=5 + number):
+        async with members.hold("one", Member(number), ttl=5 + number):
             order.append((await members.get("one")).spec.load)
             await trio.sleep(20)
 

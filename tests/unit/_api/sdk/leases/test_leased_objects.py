@@ -78,7 +78,7 @@ async def test_a_timeout_of_zero_waits_neither_for_a_holder_nor_in_a_queue(name)
     async with (
         one_node() as (_, cluster, members),
         members.hold("held", Member()),
-        cluster.lock("hold/Member/queued"),
+        cluster.lock("hold/Member=/queued"),
     ):
         with trio.fail_after(0.5), pytest.raises(DeadlineExceeded):
             await members.hold(name, Member(), timeout=0).start()
@@ -234,7 +234,7 @@ async def test_a_hold_raises_the_error_that_ended_its_watch_while_it_was_queued(
     denial = AsyncMock(side_effect=PermissionDenied("no watch"))
     intercept(monkeypatch, ObjectUpdates, "take", None, delayed(denial))
     async with one_node() as (_, cluster, members), trio.open_nursery() as nursery:
-        await (queue := cluster.lock("hold/Member/me")).start()
+        await (queue := cluster.lock("hold/Member=/me")).start()
         nursery.start_soon(delayed(delayed(lambda send: send())), queue.aclose)
         with pytest.raises(PermissionDenied, match="no watch"):
             async with members.hold("me", Member()):
