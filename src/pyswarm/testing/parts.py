@@ -26,7 +26,7 @@ from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._io.ioutil.clock import perf_counter
 from pyswarm._io.ioutil.errorgroups import first_error, plain_errors, run_alongside
 from pyswarm._io.ioutil.loops import run_under_trio
-from pyswarm._io.ioutil.user_calls import call_user
+from pyswarm._io.ioutil.user_calls import call_user, resolve
 from pyswarm._runtime.network import Transport, TransportEndpoint
 from pyswarm._runtime.plugins.ipam_drivers import CALL_SECONDS_MAX
 from pyswarm._runtime.plugins.secret_drivers import (
@@ -236,7 +236,7 @@ class _IpamCheck:
 
     async def _call(self, method: Callable[..., object], argument: object) -> object:
         with trio.move_on_after(CALL_SECONDS_MAX):
-            return await call_user(method, argument, may_block=True)
+            return await call_user(method, argument)
         raise AssertionError(f"a driver must answer within {CALL_SECONDS_MAX:g} s")
 
 
@@ -357,7 +357,7 @@ async def check_secret_driver(
     async def ask() -> None:
         for_task = attrs.evolve(request, task_id=_new_id())
         with trio.move_on_after(DRIVER_SECONDS_MAX) as scope:
-            payload = await call_user(driver, for_task, may_block=True)
+            payload = await call_user(driver, for_task)
         _expect(not scope.cancelled_caught, f"a driver must answer within {DRIVER_SECONDS_MAX:g} s")
         _expect(isinstance(payload, bytes | str), "a driver must return bytes or a string")
         check_payload_size("secret", len(payload.encode() if isinstance(payload, str) else payload))
@@ -378,7 +378,7 @@ async def _longest_stall(work: Callable[[], Awaitable[None]]) -> float:
 
     async def ping() -> None:
         while True:
-            await call_user(lambda: None)
+            await call_user(resolve, lambda: None)
             times.append(trio.current_time())
             await trio.sleep(BLOCKING_S / 10)
 

@@ -111,7 +111,7 @@ def limited_block(
         block = (_start_within if has_tasks else _enter_within)(limit, block)
     startable = Startable(noun, block, backend.loop, if_closed=if_closed)
     if ends_with_lease:
-        startable._parents = backend.started_blocks
+        startable._parents = backend.dependents
     return startable
 
 

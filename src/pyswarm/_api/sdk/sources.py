@@ -81,7 +81,7 @@ async def _read_all(kind: core.Kind, reader: Any) -> bytes:
     """Read in pieces, in a thread unless the reader is asynchronous."""
     data, limit = b"", core.DATA_BYTES_LIMIT
     while len(data) < limit:
-        piece = await call_user(reader.read, limit - len(data), may_block=True)
+        piece = await call_user(reader.read, limit - len(data))
         if isinstance(piece, str):
             piece = encoded(piece, f"{kind} data")
         if not isinstance(piece, (bytes, bytearray)):

@@ -15,6 +15,7 @@ import contextvars
 import os
 import sys
 import warnings
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
@@ -211,15 +212,11 @@ class HostedBlock(Generic[T_co]):
         self._scope.cancel()
         self._leaving.set()
 
-    def _end_with_parent(
-        self, error: Callable[[], SwarmError] | None, report: Callable[[Any], None]
-    ) -> None:
+    def _end_with_parent(self, on_lost: Callable[[Any], SwarmError]) -> None:
         if self._leaving.is_set():
             return
         if self._if_closed is not None:  # a singleton cannot be lost
-            report(self._values[0])
-            if error is not None:
-                self._failure = error()
+            self._failure = on_lost(self._values[0])
         atexit.unregister(self._exit_with_interpreter)
         self._abort()
 
@@ -291,20 +288,22 @@ class HostedBlock(Generic[T_co]):
             self._thread.stop(wait=False)
 
 
-class StartedBlocks:
-    """The blocks that ``start()`` has begun under one lease. Use this in their loop. ``report``
-    receives each lock and held object that the lease's end takes from its holder."""
+class StartedBlocks(ABC):
+    """The blocks that ``start()`` has begun under one lease. Use this in their loop."""
 
-    def __init__(self, report: Callable[[Any], None]) -> None:
-        self._report = report
+    def __init__(self) -> None:
         self._blocks: dict[HostedBlock[Any], None] = {}
         self._has_ended = False
-        self._error: Callable[[], SwarmError] | None = None
+
+    @abstractmethod
+    def on_lost(self, inner: Any) -> SwarmError:
+        """Note a lock or held object that the lease's end takes from its holder, and return the
+        error that closing it raises."""
 
     def add(self, block: HostedBlock[Any]) -> None:
         """Make a block end with this group, or at once if the group has ended."""
         if self._has_ended:
-            block._end_with_parent(self._error, self._report)
+            block._end_with_parent(self.on_lost)
         elif not block._ended.is_set():
             self._blocks[block] = None
 
@@ -312,11 +311,11 @@ class StartedBlocks:
         """Forget a block that has ended."""
         self._blocks.pop(block, None)
 
-    def end(self, error: Callable[[], SwarmError] | None = None) -> None:
-        """Cancel the blocks. Those that can be lost raise ``error()`` when they are closed."""
-        self._has_ended, self._error = True, error
+    def end(self) -> None:
+        """Cancel the blocks."""
+        self._has_ended = True
         for block in self._blocks:
-            block._end_with_parent(error, self._report)
+            block._end_with_parent(self.on_lost)
 
 
 async def _wait_for_unwinding_blocks(loop: TrioLoop) -> None:

@@ -21,7 +21,7 @@ from typing import Any
 import trio
 
 from pyswarm._io.ioutil.calls import STOPPED, Call, nothing
-from pyswarm._io.ioutil.clock import simulated_clock
+from pyswarm._io.ioutil.clock import simulated_clock, virtual_clock
 from pyswarm._io.ioutil.determinism import report_wrong_loop
 from pyswarm._io.ioutil.errorgroups import is_cancellation, is_exit, plain_errors
 from pyswarm._io.ioutil.loops import (
@@ -58,6 +58,15 @@ _ENDINGS = (trio.Cancelled, asyncio.CancelledError, SystemExit, KeyboardInterrup
 """The exceptions with which a cancelled function ends without having failed."""
 
 
+class InLoop(partial[Any]):
+    """What a function in a thread returns to have this call continue in the application's loop.
+    Unlike a coroutine, it can be dropped without a warning if the caller is cancelled first."""
+
+
+def _continues(result: object) -> bool:
+    return isinstance(result, InLoop) or inspect.isawaitable(result)
+
+
 def is_async(function: Callable[..., object]) -> bool:
     """Return whether ``function`` is an ``async def``, or an object whose ``__call__`` is one."""
     call = type(function).__call__
@@ -69,22 +78,24 @@ def can_use_threads() -> bool:
     return simulated_clock() is None or trio_loop().has_virtual_threads
 
 
-def _runs_in_thread(function: Callable[..., object], may_block: bool) -> bool:
-    return (may_block or user_loop() is None) and not is_async(function) and can_use_threads()
+def _runs_in_thread(function: Callable[..., object], may_wait: bool) -> bool:
+    has_threads = can_use_threads() or (may_wait and virtual_clock() is not None)
+    return has_threads and not is_async(function)
 
 
 async def call_user(
     function: Callable[..., Any],
     *args: Any,
-    may_block: bool = False,
+    may_wait: bool = False,
     on_cancel: Callable[[], object] | None = None,
 ) -> Any:
     """Call a plain or async function of the application, from a trio task, and return its result.
 
-    It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
-    this loop and a plain function in a worker thread. With ``may_block``, a plain function always
-    runs in a worker thread, which is abandoned if the caller is cancelled. A loop with a simulated
-    clock uses only virtual threads, since its time would pass while any other thread runs.
+    An async function runs in the application's own loop, or in this one for blocking code. A plain
+    function runs in a worker thread, which is abandoned if the caller is cancelled.
+
+    A simulated clock would run on while a real thread works. A blocking test has virtual threads
+    instead. An async test calls a plain function in its loop, unless it ``may_wait`` for the swarm.
 
     ``SystemExit`` and the like end the block that the caller works for. If nobody would notice that
     (see :data:`is_unattended`), they become an ordinary error, which the caller logs and survives.
@@ -95,7 +106,7 @@ async def call_user(
     try:
         if on_cancel is not None:
             return await trio_loop().run_callback(loop, Call(function, args), on_cancel)
-        if _runs_in_thread(function, may_block):
+        if _runs_in_thread(function, may_wait):
             return await call_in_thread(loop, function, *args, abandon=True)
         return await loop.run(resolve, function, *args)
     except TaskCancelled:
@@ -115,14 +126,27 @@ async def call_in_thread(
     """Call a plain function in a worker thread. If it returns an awaitable, as a lambda that calls
     an async function does, await that in ``loop``."""
     # The result is wrapped, because trio would refuse a bare coroutine.
-    (result,) = await trio_loop().run_in_thread(lambda: (function(*args),), abandon=abandon)
-    return await loop.run(resolve, lambda: result) if inspect.isawaitable(result) else result
+    run = trio_loop().run_in_thread if can_use_threads() else _run_in_turns
+    (result,) = await run(lambda: (function(*args),), abandon=abandon)
+    return await loop.run(resolve, lambda: result) if _continues(result) else result
+
+
+async def _run_in_turns(function: Callable[[], Any], *, abandon: bool) -> Any:
+    """Call ``function`` in a virtual thread of an async test."""
+    from pyswarm._io.ioutil.virtual import virtual_threads  # only tests need it
+
+    def main() -> Any:
+        virtual_threads.loop_of_virtual_thread()  # this readies the loop for blocking calls
+        return function()
+
+    return await virtual_threads.run_in_virtual_thread(main, abandon=abandon)
 
 
 async def resolve(function: Callable[..., Any], *args: Any) -> Any:
     """Return ``function(*args)``, awaited if it is awaitable."""
     try:
         result = function(*args)
+        result = result() if isinstance(result, InLoop) else result
         return await result if inspect.isawaitable(result) else result
     except Exception as error:
         report_wrong_loop(error)
@@ -185,13 +209,13 @@ class SupervisedCall:
         self.ended: trio.Event = trio.Event()
         """Set when the function has ended, which can be after :meth:`run` has."""
 
-    async def run(self, function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
+    async def run(self, function: Callable[..., Any], *args: Any, may_wait: bool = False) -> Any:
         """Do what :func:`call_user` does. If the caller is cancelled, an exception of the function
         goes to :meth:`on_late_error` instead."""
-        self.uses_thread = _runs_in_thread(function, may_block)
+        self.uses_thread = _runs_in_thread(function, may_wait)
         wrapper = self._call_in_thread if self.uses_thread else self._call_in_loop
         home = trio_loop()
-        call = partial(call_user, partial(wrapper, home, function, args), may_block=may_block)
+        call = partial(call_user, partial(wrapper, home, function, args), may_wait=may_wait)
         outcome = Call(function, args)  # the nursery would wrap an exception in a group
         if self.uses_thread or self._slow < inf or user_loop() in (None, home):
             with plain_errors():
@@ -280,8 +304,9 @@ class SupervisedCall:
     ) -> Any:
         with self._enclosing(home) as is_wanted:
             result = function(*args) if is_wanted else None
-        if inspect.isawaitable(result) and not self._has_returned:
-            return self._call_in_loop(home, lambda: result, ())
+        if _continues(result) and not self._has_returned:
+            self.uses_thread = False
+            return InLoop(self._call_in_loop, home, lambda: result, ())
         return result
 
     @contextmanager
@@ -474,7 +499,7 @@ async def call_driver(
     async def run() -> None:
         is_unattended.set(True)
         try:
-            outcome.value, outcome.error = await call.run(function, request, may_block=True), None
+            outcome.value, outcome.error = await call.run(function, request), None
         except Exception as error:
             outcome.error = error
             if not isinstance(error, SwarmError):

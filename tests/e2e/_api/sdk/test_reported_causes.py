@@ -1,50 +1,12 @@
 """The log, the errors and ``health()`` name what an application could not see otherwise."""
 
 import asyncio
-import time
 
 import pytest
 
 from pyswarm import CallableExecutor, Cluster, Unavailable, blocking
-from pyswarm._api.sdk.leases import callbacks
 from pyswarm._io.ioutil import internals
-from support.held_objects import Member, one_node
 from support.storages import DictStorage
-from support.swarms import WAIT_S, until
-
-
-async def test_a_lock_or_object_that_ends_with_its_outer_lease_is_logged(caplog):
-    async with one_node() as (swarm, cluster, _):
-        async with cluster.lock("shop") as shop, shop.cluster.lock("queue") as lease:
-            await lease.cluster.lock("order-17").start()
-            await lease.cluster.objects(Member).hold("packer", Member()).start()
-            await (await lease.cluster.lock("released").start()).release()
-            independent = await cluster.lock("order-18").start()
-        await swarm.advance(1)
-        lock, held = (line for line in caplog.messages if "lock.outer-ended" in line)
-        assert "order-17" in lock and "queue" in lock and "packer" in held
-        assert independent.is_held
-        await independent.release()
-
-
-@pytest.mark.parametrize(("method", "count"), [("singleton", []), ("partitions", [2])])
-async def test_a_plain_function_is_named_while_it_blocks(method, count, caplog, monkeypatch):
-    monkeypatch.setattr(callbacks, "BLOCKING_S", 0.001)
-    calls, deadline = [], time.monotonic() + WAIT_S
-
-    def send_invoices(*arguments):
-        while "send_invoices" not in caplog.text and time.monotonic() < deadline:
-            time.sleep(0.001)
-        time.sleep(0.02)
-        calls.append(arguments)
-
-    async with (
-        Cluster.init(executor=CallableExecutor({})) as cluster,
-        getattr(cluster, method)("billing", *count, send_invoices, ttl=300),
-    ):
-        await until(lambda: len(calls) == max(count, default=1))
-    (warning,) = (line for line in caplog.messages if "callback.blocking" in line)
-    assert "billing" in warning and "send_invoices" in warning
 
 
 def test_health_under_asyncio_reports_a_missing_safeguard_and_a_close(monkeypatch, request):

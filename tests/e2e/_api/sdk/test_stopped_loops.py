@@ -1,8 +1,10 @@
 """Callbacks whose asyncio loop stands still or has closed, and nodes that have crashed."""
 
 import asyncio
+import gc
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 
 import pytest
@@ -46,7 +48,7 @@ def test_after_its_loop_has_closed_a_callback_gives_up_its_lock_and_says_why(cap
 
     async def start():
         cluster = await Cluster.init(executor=CallableExecutor({"idle": idle})).start()
-        controller = await cluster.controller(Note, idle).start()
+        controller = await cluster.controller(Note, idle, ttl=2).start()
         await until(lambda: controller.is_active)
         return cluster, controller
 
@@ -60,6 +62,80 @@ def test_after_its_loop_has_closed_a_callback_gives_up_its_lock_and_says_why(cap
     cluster, controller = asyncio.run(start())
     for owner in (asyncio.run(in_a_later_loop()), controller):
         assert "loop that started the cluster has been closed" in str(owner.last_error)
+
+
+@pytest.mark.parametrize("is_lambda", [False, True])
+def test_a_singleton_whose_loop_stands_still_gives_up_its_lock_until_it_runs(is_lambda):
+    starts = []
+
+    async def work(lease):
+        starts.append(lease.token)
+        await asyncio.Event().wait()
+
+    async def take_over():
+        async with cluster.lock("billing", timeout=60):
+            assert len(await cluster.locks.list("billing")) == 1
+
+    with asyncio.Runner() as home:
+        cluster = home.run(Cluster.init(executor=CallableExecutor()).start())
+        function = (lambda lease: work(lease)) if is_lambda else work
+        home.run(cluster.singleton("billing", function, ttl=1).start())
+        home.run(until(lambda: starts))
+        asyncio.run(take_over())
+        home.run(until(lambda: len(starts) > 1))
+        home.run(cluster.aclose())
+
+
+@pytest.mark.long
+def test_work_that_gets_along_without_a_running_loop_keeps_its_lock():
+    async def done(lease):
+        pass
+
+    async def forever(lease):
+        await asyncio.Event().wait()
+
+    async def start(name, function):
+        singleton = await cluster.singleton(name, function, ttl=3).start()
+        await until(lambda: singleton.is_active)
+        await asyncio.sleep(0.2)
+        return singleton._lease
+
+    with asyncio.Runner() as home:
+        cluster = home.run(Cluster.init(executor=CallableExecutor()).start())
+        leases = [home.run(start("a", done)), home.run(start("b", lambda one: one.wait_lost()))]
+        time.sleep(3.5)
+        leases.append(home.run(start("c", forever)))
+        for _ in range(15):  # as in a program that runs its loop only for each request
+            time.sleep(0.25)
+            home.run(asyncio.sleep(0))
+        assert all(lease.is_held for lease in leases)
+        home.run(cluster.aclose())
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+def test_function_tasks_fail_with_the_reason_once_their_loop_has_closed():
+    async def serve(task):
+        await asyncio.Event().wait()
+
+    async def start():
+        cluster = await Cluster.init(executor=CallableExecutor({"serve": serve})).start()
+        service = await cluster.services.create("web", image="serve", restart_delay=0)
+        await service.wait_converged()
+        return cluster, service
+
+    async def in_a_later_loop():
+        async with asyncio.timeout(60):
+            while len(failed := [one for one in await service.tasks() if one.err]) < 2:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        await cluster.aclose()
+        return failed
+
+    loop = asyncio.new_event_loop()
+    cluster, service = loop.run_until_complete(start())
+    loop.close()
+    for task in asyncio.run(in_a_later_loop()):  # the one that was running, and its replacement
+        assert "loop that started the cluster has been closed" in task.err
+    gc.collect()  # asyncio reports the tasks that it has dropped
 
 
 SHARED_FIXTURE = """
@@ -77,8 +153,10 @@ class Note:
 {mark}
 async def test_controller(cluster, caplog):
     calls = []
+    async def reconcile(*_):
+        calls.append(1)
     await cluster.objects(Note).create("note", Note())
-    async with asyncio.timeout(60), cluster.controller(Note, lambda *_: calls.append(1)) as one:
+    async with asyncio.timeout(60), cluster.controller(Note, reconcile) as one:
         while not (calls or (one.last_error and "loop_scope" in caplog.text)):
             await asyncio.sleep(0.02)
     print("called" if calls else "told why not")

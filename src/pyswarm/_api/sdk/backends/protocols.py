@@ -53,6 +53,7 @@ if TYPE_CHECKING:
 
     from pyswarm._api.sdk.admin.recovery_plan import Recovery
     from pyswarm._api.sdk.admin.status import Status
+    from pyswarm._api.sdk.leases.dependents import Dependents
     from pyswarm._api.sdk.streams import Stream
     from pyswarm._core.node.base.admission import Admission
     from pyswarm._core.node.coordination.listeners import Interest, Topic
@@ -60,7 +61,6 @@ if TYPE_CHECKING:
     from pyswarm._core.store import Store
     from pyswarm._core.store.view import View
     from pyswarm._io.dataplane.mesh import Mesh
-    from pyswarm._io.ioutil.startable import StartedBlocks
     from pyswarm._runtime.backups.backup import Image
     from pyswarm._runtime.log_broker import LogBroker, LogSource
     from pyswarm._runtime.plugins.secret_drivers import SecretDrivers
@@ -127,8 +127,8 @@ class Backend(Protocol):
     process, which rejoins as a new node if its disk is refused."""
     scope: RequestScope | None = None
     """The fences and the owner that are sent with every request."""
-    started_blocks: tuple[StartedBlocks, ...] = ()
-    """For each of those fences, the blocks that end with its lease."""
+    dependents: tuple[Dependents, ...] = ()
+    """For each of those fences, what ends with its lease."""
     fenced_views: WeakSet[Backend] | None = None
     """The views whose last fence their lease invalidates as soon as it considers itself lost."""
     note_applied: Callable[[Backend, str, Sequence[Any]], Awaitable[None]] | None = None

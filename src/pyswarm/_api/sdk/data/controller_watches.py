@@ -18,7 +18,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.admin.nodes import NodeHandle
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.data.objects import Objects
-from pyswarm._api.sdk.leases.callbacks import arguments_for
+from pyswarm._api.sdk.leases.callbacks import UserFunctions
 from pyswarm._api.sdk.object_requests import ObjectUpdates
 from pyswarm._api.sdk.sync import to_async
 from pyswarm._api.sdk.workloads.services import ServiceHandle
@@ -78,12 +78,13 @@ class ControllerWatch:
         if self.selector is None:
             return None
         selected: list[str] = []
+        functions = UserFunctions()
         try:
             for value in changed:
                 name = f"the selector of a watch on {self.kind}"
                 call = SupervisedCall(self.backend.log_name, name, slow=SLOW_S)
-                arguments = arguments_for(self.selector, self.to_handle(value))
-                if (names := await call.run(self.selector, *arguments)) is None:
+                selector, handle = functions.adapt(self.selector), self.to_handle(value)
+                if (names := await call.run(selector, handle, may_wait=True)) is None:
                     return None
                 selected += _checked_names(names)
         except Exception as error:  # reconcile all objects: that is harmless, unlike a missed call

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import threading
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,70 +12,51 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.sync import to_blocking
 from pyswarm._io.ioutil.calls import nothing
-from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.loops import trio_loop, user_loop
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.loops import TrioLoop, trio_loop, user_loop
 from pyswarm._io.ioutil.stop_signal import StopSignal
-from pyswarm._io.ioutil.user_calls import SupervisedCall, is_async
+from pyswarm._io.ioutil.user_calls import InLoop, SupervisedCall, is_async, resolve
 from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.model.work import WHOLE
 
 if TYPE_CHECKING:
     from pyswarm._api.sdk.leases.locks import Lease
 
-BLOCKING_S = 0.25  # a longer pause of a node's loop approaches the election timeout
 
+class UserFunctions:
+    """Gives each of the application's functions the kind of API objects that it expects."""
 
-def arguments_for(function: Callable[..., object], *arguments: object) -> tuple[Any, ...]:
-    """Return the arguments as ``function`` expects them: blocking code gets blocking objects."""
-    if user_loop() is None and not is_async(function):
-        return tuple(to_blocking(trio_loop(), argument) for argument in arguments)
-    return arguments
+    def __init__(self) -> None:
+        self._found_async: list[Callable[..., object]] = []
 
+    def is_async(self, function: Callable[..., object]) -> bool:
+        """Return whether ``function`` is known to run in an event loop."""
+        # In blocking code, a plain wrapper may run the async function itself.
+        inner = function if user_loop() is None else inspect.unwrap(function)
+        return is_async(function) or is_async(inner) or function in self._found_async
 
-class BlockingCheck:
-    """Warns once if the plain function of a singleton or of partitions blocks the application's
-    loop. Such a function may use that loop, so it cannot be moved to a thread."""
+    def adapt(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that takes async objects, for a call with ``may_wait``."""
+        if self.is_async(function):
+            return function if is_async(function) else partial(resolve, function)
+        return partial(self._call_plain, trio_loop(), function)
 
-    def __init__(self, node: str, singleton: str) -> None:
-        self._node, self._singleton = node, singleton
-        self._is_decided = False
-
-    def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """Return ``function``, with the check if it needs one."""
-        if is_async(function) or user_loop() is None or simulated_clock() is not None:
-            return function
-        return partial(self._call, function)
-
-    def _call(self, function: Callable[..., Any], *arguments: object) -> Any:
-        if self._is_decided:
-            return function(*arguments)
-        # The function may never return, and the loop that it blocks may be the node's own.
-        timer = threading.Timer(BLOCKING_S, self._warn, [function])
-        timer.start()
-        try:
-            if inspect.isawaitable(result := function(*arguments)):
-                self._is_decided = True  # it only calls an async function
+    def _call_plain(self, loop: TrioLoop, function: Callable[..., Any], *arguments: object) -> Any:
+        result = function(*to_blocking(loop, arguments))
+        if not inspect.isawaitable(result):
             return result
-        finally:
-            timer.cancel()
-
-    def _warn(self, function: Callable[..., Any]) -> None:
-        self._is_decided = True
-        function = function.func if isinstance(function, partial) else function
-        fields = {
-            "singleton": self._singleton,
-            "callback": getattr(function, "__qualname__", type(function).__name__),
-            "hint": "this plain function blocks the event loop; make it async, and move its "
-            "blocking calls to a thread",
-        }
-        log_event(self._node, "callback.blocking", "warning", fields)
+        # It only calls an async function, as a lambda may, and has given it the wrong objects.
+        if inspect.iscoroutine(result):
+            result.close()
+        if function not in self._found_async:
+            self._found_async.append(function)
+        return InLoop(function, *arguments)
 
 
-class RunningCallbacks:
+class RunningCallbacks(UserFunctions):
     """The calls of one block that have not ended, including those of leases that it has lost."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.calls: dict[Callback, None] = {}
         self.changed: RepeatingEvent = RepeatingEvent()  # set when a call ends or is overdue
         self.on_overdue: Callable[[], object] = nothing
@@ -120,10 +100,9 @@ class Callback(SupervisedCall):
     async def call(self, function: Callable[..., Any], *arguments: object) -> Any:
         """Return ``function(*arguments)``."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        arguments = arguments_for(function, *arguments)
         self._running.calls[self] = None
         try:
-            return await self.run(function, *arguments)
+            return await self.run(self._running.adapt(function), *arguments, may_wait=True)
         except trio.Cancelled:
             self._stop.set()
             raise

@@ -47,7 +47,7 @@ class AsyncioTasks:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
+        self._tasks: dict[asyncio.Task[None], Call] = {}  # asyncio itself holds weak references
         self._sentinel: asyncio.Task[object] | None = None  # an idle task; see `_stop_once`
         self._followed: dict[asyncio.Task[Any], AwaitedWork] = {}
 
@@ -63,7 +63,7 @@ class AsyncioTasks:
             call.error = error
             call.finish()
             return
-        self._tasks.add(task)
+        self._tasks[task] = call
         task.add_done_callback(partial(self._finish, call), context=call.context)
         call.abort = _stop_once(task, self._sentinel, partial(self._cancel, task))
 
@@ -103,7 +103,7 @@ class AsyncioTasks:
                 raise  # Ctrl-C stops the loop, whichever task it interrupts
 
     def _finish(self, call: Call, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
+        del self._tasks[task]
         del task.cancel
         self._dismiss_sentinel()
         if task.cancelled():
@@ -123,6 +123,11 @@ class AsyncioTasks:
         else:
             call.flush()
 
+    def abandon(self) -> list[Call]:
+        """Forget and return the calls that a closed loop has left. Any thread may call this."""
+        tasks, self._tasks = self._tasks, {}
+        return [*tasks.values()]
+
     def resume_for(self, function: Callable[[], Awaitable[object]]) -> None:
         """See :meth:`Loop.resume_for`."""
         loop = self._loop
@@ -131,7 +136,7 @@ class AsyncioTasks:
         # Running the loop again would also resume the application's other tasks. That is wrong in a
         # script that the user has interrupted with Ctrl-C. It is harmless in a notebook, whose
         # user never asked for the kernel's loop to stop.
-        others = asyncio.all_tasks(loop) - self._tasks - {self._sentinel}
+        others = asyncio.all_tasks(loop) - self._tasks.keys() - {self._sentinel}
         if others and "ipykernel" not in sys.modules:
             return
         task = asyncio.ensure_future(function(), loop=loop)

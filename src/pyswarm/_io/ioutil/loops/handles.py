@@ -345,6 +345,13 @@ class AsyncioLoop(Loop):
         if self.is_closed:
             self._is_woken = False  # any wake-up was dropped; the next flush refuses the calls
 
+    def fail_calls_if_closed(self) -> None:
+        """End the calls that wait for a closed loop, which asyncio drops without notice."""
+        if self.is_closed:
+            self._refuse_all()
+            for call in self.tasks.abandon():
+                self._refuse(call)
+
     def _refuse(self, call: Call) -> None:
         call.error = self.standstill_error()
         call.finish()

@@ -1,13 +1,13 @@
 """How a lease is released without a block, and what ends together with it."""
 
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 import pytest
 import trio
 
 from pyswarm import Cluster, DeadlineExceeded, LeaseLost, PermissionDenied, Unavailable
-from pyswarm.errors import NotStarted
+from pyswarm.errors import FailedPrecondition, NotStarted
 from pyswarm.testing import LocalSwarm
 from support.calling_styles import caller as caller, daemon, done, entered
 
@@ -149,11 +149,13 @@ async def test_a_job_is_stopped_when_the_next_holder_gets_its_lock(ending, error
 
 def test_a_lock_that_was_started_through_a_lease_is_released_with_it(caller):
     async def behaviour(cluster):
-        async with entered(cluster.lock("outer")) as outer:
-            inner = await done(outer.cluster.with_timeout(60).lock("inner", ttl=600).start())
+        with pytest.raises(FailedPrecondition, match="outer was released while inner"):
+            async with entered(cluster.lock("outer")) as outer:
+                inner = await done(outer.cluster.with_timeout(60).lock("inner", ttl=600).start())
         async with entered(cluster.lock("inner", timeout=10)):
             assert not inner.is_held
-        await done(inner.release())
+        with pytest.raises(LeaseLost, match="inner is no longer held"):
+            await done(inner.release())
 
     caller.run(behaviour)
 
@@ -174,7 +176,7 @@ async def start_blocks(cluster):
 async def test_what_was_started_through_a_lease_ends_with_it(ending):
     async with LocalSwarm(1, 0, virtual_time=True) as swarm:
         cluster = await swarm.leader()
-        with pytest.raises(LeaseLost) if ending == "loss" else nullcontext():
+        with pytest.raises(LeaseLost if ending == "loss" else FailedPrecondition):
             async with cluster.lock("outer") as outer:
                 if ending == "before":
                     await outer.release()
@@ -182,11 +184,10 @@ async def test_what_was_started_through_a_lease_ends_with_it(ending):
                 else:
                     inner = await start_blocks(outer.cluster)
                     await (cluster.locks.release("outer") if ending == "loss" else outer.release())
-                with trio.CancelScope(shield=True):
-                    await swarm.advance(4)
-                    remaining = await cluster.locks.list()
-        assert remaining == [] and not inner.is_held
-        with pytest.raises(LeaseLost, match="outer") if ending == "loss" else nullcontext():
+                await swarm.advance(4)
+        await swarm.advance(1)
+        assert [lock.name for lock in await cluster.locks.list()] == [] and not inner.is_held
+        with pytest.raises(LeaseLost, match="outer"):
             await inner.release()
 
 
@@ -225,7 +226,7 @@ async def test_a_lost_partition_ends_what_it_has_started_even_if_its_function_ha
             lease, singleton, inner = started
             await lease.cluster.locks.release("work")  # a write may end its own lease
             await swarm.advance(1)
-            assert not inner.is_held and not lease._started_blocks._blocks
+            assert not inner.is_held and not lease._dependents._blocks
             await singleton.aclose()
 
 

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from pyswarm import InvalidArgument, LeaseLost, LocalSwarm
+from pyswarm import InvalidArgument, LeaseLost, LocalSwarm, blocking
 from support.calling_styles import caller as caller, done, entered
 
 
@@ -131,8 +131,12 @@ def test_partitions_work_for_every_kind_of_caller(caller):
             with pytest.raises(InvalidArgument, match="partitions"):
                 cluster.partitions("orders", count, print)
         calls = []
-        first = cluster.partitions("orders", 4, lambda *call: calls.append(call))
-        second = cluster.partitions("orders", 4, lambda *call: calls.append(call))
+
+        async def note(*call):
+            calls.append(call)
+
+        work = (lambda *call: calls.append(call)) if isinstance(cluster, blocking.Cluster) else note
+        first, second = (cluster.partitions("orders", 4, work) for _ in range(2))
         async with entered(first) as one, entered(second) as other:
             # A partition that moves is held shortly before its new call records the new lease.
             while (len(one.held), len(other.held), sum(c[1].is_held for c in calls)) != (2, 2, 4):

@@ -115,7 +115,8 @@ async def test_a_released_lease_ends_its_call_and_what_it_has_started(count):
         await trio.sleep(0.3)
         assert [lease.is_held for lease in work.leases] == [False, True]
         assert not inner.is_held
-        await inner.release()
+        with pytest.raises(LeaseLost, match="inner is no longer held"):
+            await inner.release()
 
 
 async def test_a_singleton_pauses_after_releasing_its_lease():
@@ -291,11 +292,11 @@ async def test_a_partition_moves_only_when_its_abandoned_thread_has_ended(monkey
     class Abandoning(callbacks.Callback):
         """Like a thread after its grace period, the first call outlasts its cancellation."""
 
-        async def run(self, function, partition, lease):
+        async def run(self, function, partition, lease, **options):
             if partition == 1 and not abandoned:
                 abandoned.append(self)
                 await hang()
-            return await super().run(function, partition, lease)
+            return await super().run(function, partition, lease, **options)
 
     monkeypatch.setattr(partitions, "Callback", Abandoning)
     async with (
@@ -400,61 +401,6 @@ def test_a_call_keeps_the_error_of_its_clean_up():
     assert callback.late_error is None
     callback.on_late_error(error)
     assert callback.late_error is error
-
-
-@pytest.fixture
-def timer(monkeypatch):
-    monkeypatch.setattr(callbacks, "threading", SimpleNamespace(Timer=Mock()))
-    return callbacks.threading.Timer
-
-
-def timed(function):
-    return callbacks.BlockingCheck("node", "job").around(function)
-
-
-async def test_an_async_function_is_not_timed():
-    assert timed(hang) is hang
-
-
-async def test_each_call_of_a_plain_function_is_timed(timer):
-    function = timed(abs)
-    assert [function(-1), function(-2)] == [1, 2]
-    assert timer.return_value.start.call_count == timer.return_value.cancel.call_count == 2
-
-
-async def test_a_function_that_blocks_is_reported_once(timer, caplog):
-    function = timed(partial(abs))
-    function(-1)
-    _, on_timeout, arguments = timer.call_args.args
-    on_timeout(*arguments)
-    assert "callback=abs" in caplog.text
-    assert function(-1) == 1
-    timer.assert_called_once()
-
-
-async def test_a_function_that_returns_an_awaitable_is_timed_only_once(timer):
-    function = timed(lambda: AsyncMock()())
-    await function()
-    await function()
-    timer.assert_called_once()
-
-
-async def test_a_function_of_blocking_code_is_not_timed(monkeypatch):
-    monkeypatch.setattr(callbacks, "user_loop", lambda: None)
-    assert timed(abs) is abs
-
-
-@pytest.mark.virtual_time
-async def test_no_function_is_timed_in_virtual_time():
-    assert timed(abs) is abs
-
-
-@pytest.mark.parametrize("has_loop", [False, True])
-async def test_only_a_plain_function_of_blocking_code_gets_blocking_objects(has_loop, monkeypatch):
-    monkeypatch.setattr(callbacks, "user_loop", lambda: has_loop or None)
-    monkeypatch.setattr(callbacks, "to_blocking", lambda loop, argument: "blocking")
-    assert callbacks.arguments_for(hang, "async") == ("async",)
-    assert callbacks.arguments_for(print, "async") == ("async" if has_loop else "blocking",)
 
 
 @pytest.mark.parametrize("has_expired", [False, True])
