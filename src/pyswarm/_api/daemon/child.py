@@ -25,7 +25,7 @@ import trio
 
 from pyswarm._api.control import rendezvous
 from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster
-from pyswarm._api.control.shared_options import is_replacement_wanted
+from pyswarm._api.control.shared_options import FILE as OPTIONS_FILE, is_replacement_wanted
 from pyswarm._api.daemon.child_reports import Reports
 from pyswarm._api.daemon.shared import serve_node
 from pyswarm._api.sdk.backends.child.description import NodeLaunch, unpack
@@ -121,7 +121,8 @@ class NodeProcess:
         serve = partial(self._serve, ControlServer(self, self._make_cluster, methods))
         places = ConnectionPlaces(SOCKET_CLIENTS, limit_observer("process", self.node))
         with ExitStack() as stack:
-            for name in (rendezvous.LOCK, OUTPUT):
+            shared = () if self.launch.is_temporary else (OPTIONS_FILE,)
+            for name in (rendezvous.LOCK, OUTPUT, *shared):
                 stack.enter_context(hide_from_tasks(self._directory / name))
             address = ListenAddress(path=str(self._directory / SOCKET))
             async with (

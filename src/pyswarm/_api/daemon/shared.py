@@ -26,7 +26,7 @@ from pyswarm._api import sdk
 from pyswarm._api.control import rendezvous
 from pyswarm._api.control.client import Connection
 from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster
-from pyswarm._api.control.shared_options import SharedOptions
+from pyswarm._api.control.shared_options import FILE as OPTIONS_FILE, SharedOptions
 from pyswarm._api.sdk.backends.local.constructors import StartPlan
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
@@ -125,7 +125,8 @@ class SharedNode:
                 return None
             if not self.options.may_start():
                 return None
-            stack.enter_context(hide_from_tasks(self.directory / rendezvous.LOCK))
+            for name in (rendezvous.LOCK, OPTIONS_FILE):
+                stack.enter_context(hide_from_tasks(self.directory / name))
             return stack.pop_all()
 
     async def _serve(self, path: str, is_takeover: bool) -> None:

@@ -165,8 +165,6 @@ class JsonFormatter(logging.Formatter):
       ``node.recovering``: none
     * ``backup.restored``: ``version``, ``time``
     * ``backup.superseded``: ``reason``, ``hint``
-    * ``cache.stopped``, ``watch.waiting``: ``kind``, ``reason``
-    * ``callback.blocking``: ``singleton``, ``callback``, ``hint``
     * ``callback.failed``: ``callback``, ``error``
     * ``callback.overdue``: ``callback``, ``cancelled_s``
     * ``callback.slow``: ``callback``, ``running_s``
@@ -195,8 +193,8 @@ class JsonFormatter(logging.Formatter):
     * ``leader.elected``: ``term``
     * ``leader.resigned``: ``term``, ``reason``
     * ``limit.reached``: ``limit``, ``maximum``, ``hint``
-    * ``lock.lost``: ``lock``, ``token``
-    * ``lock.outer-ended``: ``lock``, ``object``, ``outer``, ``hint``
+    * ``lock.lost``: ``lock``, ``token``, ``outer``
+    * ``lock.may-overlap``: ``lock``, ``reason``
     * ``log.compacted``: ``index``, ``size_bytes``
     * ``loop.late``: ``late_s``, ``hint``
     * ``manager.extra-voter``: ``unreachable``
@@ -218,6 +216,7 @@ class JsonFormatter(logging.Formatter):
     * ``problem.ended``: ``code``, ``subject``, ``duration_s``, ``count``
     * ``process.ended``: ``pid``, ``reason``
     * ``process.failed``, ``shared.takeover-failed``: ``error``, ``retry_s``
+    * ``process.replaced``: ``pid``
     * ``process.started``: ``pid``, ``restart``
     * ``replica.refused``: ``replica``, ``addr``, ``reason``, ``hint``
     * ``replica.removed``, ``voter.added``, ``voter.removed``: ``replica``, ``name``
@@ -226,7 +225,7 @@ class JsonFormatter(logging.Formatter):
     * ``shared.serving``: ``pid``, ``takeover``
     * ``singleton.failed``: ``singleton``, ``error``, ``retry_s``, ``partition``, ``count``
     * ``singleton.simulated``: ``singleton``, ``command``
-    * ``singleton.standby``, ``singleton.stopped``: ``singleton``, ``reason``
+    * ``singleton.standby``, ``singleton.stopped``: ``singleton``, ``reason``, ``hint``
     * ``singleton.started``: ``singleton``, ``token``
     * ``snapshot.failed``: ``index``, ``error``
     * ``state.differs``: ``version``
@@ -237,6 +236,7 @@ class JsonFormatter(logging.Formatter):
     * ``state.withheld``: ``hint``, ``peer``
     * ``task.command``: ``task``, ``program``, ``caller``
     * ``watch.resynchronized``: ``kind``
+    * ``watch.waiting``: ``kind``, ``reason``
     """
 
     def format(self, record: logging.LogRecord) -> str:

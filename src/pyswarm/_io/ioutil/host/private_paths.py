@@ -22,7 +22,7 @@ WAIT_S = 0.01
 
 _NODE_ENTRY = re.compile(
     r"""(keys|state|raft|certificates|lock|host|page-address|control|backup|tasks|volumes)(\..*)?
-    | (containers\.json|control-address|shared\.lock|process\.(sock|log))(\.tmp)?
+    | (containers\.json|control-address|shared\.(lock|options)|process\.(sock|log))(\.tmp)?
     | set-aside-\d+ | setting-aside | pyswarm-tasks-.*
     | .+\.\w{8}\.part  # a backup that is being written
     """,
