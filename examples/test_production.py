@@ -51,7 +51,7 @@ def test_the_next_release_rolls_out(fleet: placement.Fleet) -> None:
 
 def test_no_release_while_a_zone_is_down(fleet: placement.Fleet) -> None:
     """A start-first update needs room for new tasks beside the old ones."""
-    busy = fleet.lose(zone="a").settled()
+    busy = fleet.lose(zone="a")
     busy = busy.scale("web", busy.capacity("web"))
     placement.assert_placed(busy, "web")
     with pytest.raises(AssertionError, match="web: the update is stuck after 0"):

@@ -7,7 +7,6 @@ time. With ``--priorities``, databases, GPU services and global agents have a hi
 
 from __future__ import annotations
 
-import warnings
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -18,7 +17,6 @@ from typing import NamedTuple
 import harness
 from harness import Row, row
 from harness.realistic_fleets import Sample, generate
-from pyswarm.testing import placement
 
 SLOW_S = 1.0
 LOADS = (0.4, 0.55, 0.7, 0.9)  # the upper end of each range
@@ -44,12 +42,9 @@ def questions(sample: Sample) -> dict[str, Callable[..., None]]:
 def ask(question: Callable[[], None]) -> Answer:
     started, verdict = process_time(), "passed"
     try:
-        with warnings.catch_warnings(action="error", category=placement.UnprovedWarning):
-            question()
-    except AssertionError:
-        verdict = "failed"
-    except placement.UnprovedWarning:
-        verdict = "unproved"
+        question()
+    except AssertionError as error:
+        verdict = "unproved" if str(error).startswith("unproved") else "failed"
     return Answer(verdict, process_time() - started)
 
 

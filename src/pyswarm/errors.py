@@ -99,7 +99,6 @@ __all__ = [
     "VxlanIdsExhausted",
     "TemplateError",
     "TemplateFailure",
-    "UnprovedWarning",
     "PlacementWarning",
     "ScalingWarning",
     "CODES",
@@ -862,22 +861,11 @@ class TemplateFailure(Exception):
 
 
 class PlacementWarning(UserWarning):
-    """A fleet has a placement rule without effect, or a service that survives only without its
-    data. The outcome of the test does not change, unless an ``error`` filter names this class."""
+    """A fleet has a placement rule without effect."""
 
 
 class ScalingWarning(UserWarning):
-    """An autoscaler may be unable to start its service again. The warning is raised only if an
-    ``error`` filter names this class."""
-
-
-class UnprovedWarning(UserWarning):
-    """A fleet's result holds in each order of events that was tried, but there are too many orders
-    to try them all, and no proof for the others.
-
-    pytest reports the test as skipped instead of passed, unless an ``ignore`` filter names this
-    class.
-    """
+    """An autoscaler may be unable to start its service again."""
 
 
 # -- Sending errors to other processes -------------------------------------------------------------

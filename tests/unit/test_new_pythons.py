@@ -20,17 +20,6 @@ with Cluster.init() as cluster:
 assert scheduler.Plan.__module__ == "pyswarm.scheduler"
 assert all(map(callable, (model.replace, scheduler.plan, scheduler.explain)))
 """
-WARNING_FILTERS = """
-import warnings
-from pyswarm.errors import UnprovedWarning
-from pyswarm.testing.unproved import record_unproved, warn_unproved
-
-with record_unproved() as results:
-    with warnings.catch_warnings(action="ignore", category=UnprovedWarning):
-        warn_unproved("accepted")
-    warn_unproved("open")
-assert [result.text for result in results] == ["open"]
-"""
 
 
 def needs_python(minor):
@@ -51,13 +40,6 @@ def test_an_alias_may_name_a_class_that_only_type_checkers_import():
 def test_a_frozendict_keeps_its_class_in_a_mapping_field():
     value = builtins.frozendict(a=1)
     assert repr(round_trip(value, Mapping[str, int])) == repr(value)
-
-
-@needs_python(14)
-def test_context_aware_filters_accept_an_unproved_result():
-    subprocess.run(
-        [sys.executable, "-Xcontext_aware_warnings=1", "-c", WARNING_FILTERS], check=True
-    )
 
 
 @needs_python(15)

@@ -306,6 +306,15 @@ async def _check_delivery(transport: Transport) -> None:
                     _expect(trio.current_time() < deadline, rule)
                     _timed_send(sender, peer.addr, message, rule)
                     await trio.sleep(next(pauses))
+            stray, last = _append(2), _append(3)
+            rule = "a message with a node_id must reach that node, and no other at its address"
+            deadline = trio.current_time() + DELIVERY_S
+            while (one, sender.addr, last) not in received:
+                _expect(trio.current_time() < deadline, rule)
+                _timed_send(sender, peer.addr, stray, rule, _new_id())
+                _timed_send(sender, peer.addr, last, rule, other.node_id)
+                await trio.sleep(0.05)
+            _expect((one, sender.addr, stray) not in received, rule)
 
 
 def _append(size: int) -> RaftPacket:
@@ -317,10 +326,12 @@ def _append(size: int) -> RaftPacket:
     )
 
 
-def _timed_send(sender: TransportEndpoint, addr: str, message: object, rule: str) -> float:
+def _timed_send(
+    sender: TransportEndpoint, addr: str, message: object, rule: str, node_id: str = ""
+) -> float:
     began = perf_counter()
     try:
-        result = sender.send(addr, message, "")
+        result = sender.send(addr, message, node_id)
     except Exception as error:
         raise AssertionError(f"{rule}, but it raised {type(error).__name__}") from error
     _expect(isinstance(result, int), f"send() must return True or False, not {result!r}")

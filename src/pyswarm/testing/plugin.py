@@ -5,8 +5,7 @@ plain tests. Both take the arguments of :class:`~pyswarm.testing.LocalSwarm`, an
 when the test ends in any way.
 
 ``placement`` is :mod:`pyswarm.testing.placement`, which plans nodes, services and fleets without a
-swarm; ``assert_placed``, ``assert_pending`` and ``assert_spread`` are its assertions. A test that
-relies on an unproved result of a fleet runs to its end, and is then reported as skipped.
+swarm; ``assert_placed``, ``assert_pending`` and ``assert_spread`` are its assertions.
 """
 
 from __future__ import annotations
@@ -36,12 +35,6 @@ if hasattr(pytest, "StashKey") and "wrapper" in read_signature(pytest.hookimpl).
         pytest_runtest_makereport,
         swarm_seed,
     )
-    from pyswarm.testing.unproved_reports import (
-        pytest_fixture_setup,
-        pytest_make_collect_report,
-        pytest_runtest_makereport_if_unproved,
-        pytest_runtest_protocol,
-    )
 else:
 
     def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -70,10 +63,6 @@ __all__ = [
     "pytest_runtest_call",
     "pytest_runtest_makereport",
     "pytest_runtest_makereport_without_secrets",
-    "pytest_fixture_setup",
-    "pytest_make_collect_report",
-    "pytest_runtest_makereport_if_unproved",
-    "pytest_runtest_protocol",
 ]
 
 if TYPE_CHECKING:

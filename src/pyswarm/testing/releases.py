@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import json
+from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
 from pyswarm.errors import InvalidArgument, SwarmError, shown
@@ -25,6 +26,7 @@ def check_releases(
     Each example is stored by its own class. The other class must be able to read it, and to write
     it back without losing anything. An example can also be a pair of an old and a new spec that
     mean the same: each must then be read as the other, which finds a field that was renamed.
+    If one field goes and another comes, such a pair or a new version is required.
 
     With ``rollback=False``, the old class need not read what the new one stores, as after a new
     version without a ``downgrade``. Raises ``AssertionError`` with the example and what went wrong.
@@ -42,10 +44,12 @@ def check_releases(
             )
     if not cases:
         raise InvalidArgument("check_releases needs at least one example")
-    names = [kind_of_class(cls).name for cls in (old, new)]
-    # Without `kind`, a test may have had to give one of the two classes another name.
-    if names[0] != names[1] and names[0] != old.__name__ and names[1] != new.__name__:
-        raise AssertionError(f"the classes are stored as different kinds: {' and '.join(names)}")
+    before, after = map(kind_of_class, (old, new))
+    if before.name != after.name:
+        raise AssertionError(
+            f"the classes are stored as different kinds, {before.name} and {after.name}, so the "
+            "new one finds no object; if only this test renames a class, give it its @kind"
+        )
     for spec, expected in cases:
         if type(spec) is old:
             _check_example(spec, expected, old_codec, new_codec, "new", reads_back=rollback)
@@ -53,6 +57,35 @@ def check_releases(
             _check_example(spec, expected, new_codec, old_codec, "old", reads_back=True)
         else:
             _check_example(spec, spec, new_codec, new_codec, "new", reads_back=True)
+    is_converted = before.version != after.version or before.downgrade or after.downgrade
+    if not is_converted and all(expected is None for _, expected in cases):
+        for spec, _ in cases:
+            if type(spec) is old:
+                _check_no_rename(spec, old_codec, new_codec)
+            elif rollback:
+                _check_no_rename(spec, new_codec, old_codec)
+
+
+def _check_no_rename(spec: object, own: ObjectCodec[Any], other: ObjectCodec[Any]) -> None:
+    stored = own.write(spec, None)
+    rewritten = other.write(_read(other, stored), None)
+    for names in _replaced_fields(json.loads(stored.payload), json.loads(rewritten.payload)):
+        raise AssertionError(
+            f"one class has the field {names[0]} and the other has {names[1]}; a rename needs an "
+            "upgrade function, and otherwise pass a pair of an old and a new spec as an example"
+        )
+
+
+def _replaced_fields(one: object, other: object) -> Iterator[tuple[str, str]]:
+    """Yield a field of each value that the other lacks, wherever both have one."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        gone, added = sorted(one.keys() - other.keys()), sorted(other.keys() - one.keys())
+        yield from zip(gone, added, strict=False)
+        for key in sorted(one.keys() & other.keys()):
+            yield from _replaced_fields(one[key], other[key])
+    elif isinstance(one, list) and isinstance(other, list):
+        for items in zip(one, other, strict=False):
+            yield from _replaced_fields(*items)
 
 
 def _check_example(
@@ -69,6 +102,11 @@ def _check_example(
         stored = own.write(spec, None)
         step = f"the {other_name} class cannot read {spec!r}"
         seen = _read(other, stored)
+        if seen != _read(other, stored) and spec == _read(own, stored):
+            raise AssertionError(
+                f"the {other_name} class reads {spec!r} differently each time; give its new fields "
+                "fixed defaults"
+            )
         if expected is not None and seen != expected:
             raise AssertionError(
                 f"the {other_name} class reads {spec!r} as {seen!r}, not as {expected!r}"

@@ -25,7 +25,7 @@ import pytest
 from pyswarm._base.arguments import as_tuple
 from pyswarm._base.signatures import read_signature
 from pyswarm.testing.failure_reports import adding_to
-from pyswarm.testing.unproved_reports import PlacementReports
+from pyswarm.testing.placement_reports import PlacementReports
 from pyswarm.testing.virtual.history import History, collecting
 
 if TYPE_CHECKING:

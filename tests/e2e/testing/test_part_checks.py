@@ -121,7 +121,7 @@ class Bus:
         addr = addr or f"bus:{next(self.numbers)}"
         if addr in self.receivers:
             raise AlreadyExists(addr)
-        self.receivers[addr] = receive
+        self.receivers[addr] = receive, identity
         return Endpoint(self, addr, identity)
 
 
@@ -137,7 +137,10 @@ class Endpoint:
         if self.mistake == "blocks":
             time.sleep(0.02)
         if addr in self.receivers and not (self.mistake == "drops 1 MB" and len(data) > 1e6):
-            self.receivers[addr](*decode_message(data))
+            receive, identity = self.receivers[addr]
+            is_named = not node_id or (identity() and identity().node_id == node_id)
+            if is_named or self.mistake == "ignores the node":
+                receive(*decode_message(data))
         return None if self.mistake == "no result" else addr in self.receivers
 
     def serving(self, on_broken):
@@ -159,6 +162,7 @@ class Endpoint:
         ("drops 1 MB", "8 MiB"),
         ("blocks", "must not block"),
         ("no result", "True or False"),
+        ("ignores the node", "no other at its address"),
     ],
 )
 async def test_transport(mistake, rule):

@@ -1,7 +1,9 @@
 """Two releases of a class share an object: nothing is moved, misread or dropped."""
 
+import dataclasses
 import inspect
 import json
+import uuid
 from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import date, datetime
 from zoneinfo import ZoneInfo
@@ -268,6 +270,20 @@ def test_check_releases_passes_compatible_classes():
     check_releases(V1, Bridge, [V1(1500, "mine"), (V1(1024), Bridge("postgres", 1))])
     check_releases(Bridge, V2, [Bridge("postgres", 1), V2("mysql", 1)])
     check_releases(V1, V2, [V1(1024), V2("mysql", 1)], rollback=False)
+
+
+def test_check_releases_finds_another_kind_a_rename_and_a_random_default():
+    old, renamed = record("Plan", keep_days=(int, 7)), record("Plan", days=(int, 7))
+    with pytest.raises(AssertionError, match="different kinds, Plan and plans"):
+        check_releases(old, pyswarm.kind("plans")(record("Plan", keep_days=int)), [old(1)])
+    with pytest.raises(AssertionError, match="keep_days and the other has days"):
+        check_releases(old, renamed, [old(365)])
+    check_releases(old, renamed, [(old(), renamed())])
+    token = ("token", str, dataclasses.field(default_factory=lambda: uuid.uuid4().hex))
+    with pytest.raises(AssertionError, match="differently each time"):
+        check_releases(
+            old, dataclasses.make_dataclass("Plan", [token], bases=(old,), frozen=True), [old(1)]
+        )
 
 
 def test_check_releases_finds_incompatible_classes():

@@ -38,7 +38,9 @@ def apps(**keys):
 
 
 def test_a_priority_proves_the_drain_of_a_zone(only_proofs):
-    with pytest.raises(p.UnprovedWarning, match=r"no proof for db, .*priority.*taint.*accept_sim"):
+    with pytest.raises(
+        AssertionError, match=r"(?s)^unproved.*no proof for db, .*priority.*taint.*accept_sim"
+    ):
         p.fleet(zones(), [database(), *apps()]).assert_drains(any_of="zone")
     p.fleet(zones(), [database(priority=1), *apps()]).assert_drains(any_of="zone")
 
@@ -49,7 +51,7 @@ def test_a_priority_proves_nothing_against_a_budget_unless_one_victim_is_enough(
         p.fleet(zones(), services).assert_drains(any_of="zone")
 
     drain(cpus=1, budget=1)
-    with pytest.raises(p.UnprovedWarning, match="no proof for db,"):
+    with pytest.raises(AssertionError, match=r"(?s)^unproved.*no proof for db,"):
         drain(cpus=4, budget=1)
 
 
@@ -83,7 +85,7 @@ def test_a_priority_proves_an_update(only_proofs):
         p.fleet(zones(), [db[0], others[0]]).assert_rolls_out(db[1], others[1])
 
     roll_out(priority=1)
-    with pytest.raises(p.UnprovedWarning, match="no proof for db,"):
+    with pytest.raises(AssertionError, match=r"(?s)^unproved.*no proof for db,"):
         roll_out(priority=0)
 
 
@@ -121,7 +123,9 @@ def test_a_filter_weakens_the_proof_only_for_the_services_for_which_it_reads_tas
     fleet = p.fleet(zones(), [database(priority=1), *apps()], filters=[not_beside_db]).settled()
     fleet.assert_survives()
     fleet.assert_survives(any_of="zone", services=["db", "api"])
-    with pytest.raises(p.UnprovedWarning, match=r"no proof for web, .*reads other tasks for web,"):
+    with pytest.raises(
+        AssertionError, match=r"(?s)^unproved.*no proof for web, .*reads other tasks"
+    ):
         fleet.assert_drains(any_of="zone")
 
 
@@ -149,7 +153,7 @@ def test_a_filter_may_refuse_an_updated_task_the_room_that_its_slot_has_kept(onl
     old, new = (service_spec("web", image=image, replicas=4, reserve_cpu=1) for image in "ab")
     fleet = p.fleet(p.nodes(2, cpus=2), [old], filters=[not_beside_db])
     fleet.assert_rolls_out(new, accept_simulated=True)
-    with pytest.raises(p.UnprovedWarning, match="no proof for web,"):
+    with pytest.raises(AssertionError, match=r"(?s)^unproved.*no proof for web,"):
         fleet.assert_rolls_out(new)
 
 
@@ -267,7 +271,9 @@ def test_simulated_losses_and_releases_count_only_on_request(only_proofs):
 
     fleet = p.fleet(zones(), [web("web:1")], filters=[is_quiet]).settled()
     for assertion, argument in (fleet.assert_survives, "zone"), (fleet.assert_rolls_out, web("b")):
-        with pytest.raises(p.UnprovedWarning, match=r"no proof for web, .*`accept_simulated=True`"):
+        with pytest.raises(
+            AssertionError, match=r"(?s)^unproved.*no proof for web, .*`accept_simulated=True`"
+        ):
             assertion(argument)
         assertion(argument, accept_simulated=True)
     with pytest.raises(AssertionError, match="web lacks 1"):

@@ -236,12 +236,11 @@ def test_what_is_settled_or_outside_the_release_is_not_judged():
     deployed.assert_rolls_out(service_spec("api", image="api:2"))
 
 
-def test_a_spec_that_a_later_one_hides_is_logged(caplog):
+def test_a_spec_that_a_later_one_would_hide_is_refused():
     fleet = fleet_with()
     fleet.assert_rolls_out(*fleet.services, web(image="web:2"))
-    assert not caplog.records
-    fleet.assert_rolls_out(web(cpus=9), web(image="web:2"))
-    assert "service web is given more than once" in caplog.text
+    with pytest.raises(InvalidArgument, match="service web is given twice"):
+        fleet.assert_rolls_out(web(cpus=9), web(image="web:2"))
 
 
 def test_accept_simulated_must_be_a_boolean():

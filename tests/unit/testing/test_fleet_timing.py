@@ -139,8 +139,9 @@ def test_an_assertion_warns_if_a_rare_order_of_many_events_may_fail(monkeypatch)
     ]
     fleet = p.fleet(p.nodes(40, cpus=2), services).settled().remove("old")
     p.assert_placed(fleet, "free")
-    with pytest.raises(p.UnprovedWarning, match=r"^unproved placement assertion.*for fixed,"):
+    with pytest.raises(AssertionError, match=r"(?s)^unproved.*for fixed,"):
         p.assert_placed(fleet, "fixed")
+    p.assert_placed(fleet, "fixed", accept_simulated=True)
     p.assert_placed(fleet.ignoring_timing().deploy(p.service("other")).plan, "fixed")
 
 
@@ -207,7 +208,7 @@ def test_whole_tasks_are_proved_to_fit_where_counting_their_cpus_fails(
     fleet.assert_survives(any_of="zone")
     p.assert_spread(fleet.lose(zone="a"), "web", over="zone")
     monkeypatch.setattr(packing, "WORK_MAX", 0)
-    with pytest.raises(p.UnprovedWarning):
+    with pytest.raises(AssertionError, match=r"^unproved"):
         p.assert_placed(fleet.drain(zone="a"), "web")
 
 

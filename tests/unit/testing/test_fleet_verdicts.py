@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm import InvalidArgument, service_spec
+from pyswarm import InvalidArgument, NotFound, service_spec
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.testing import LocalSwarm, placement
-from pyswarm.testing.placement import PlacementWarning, UnprovedWarning
+from pyswarm.testing.placement import PlacementWarning
 from support.mixed_fleets import mixed_fleet
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "api"
@@ -73,15 +74,15 @@ async def test_assertions_agree_with_the_health_of_a_swarm_after_the_same_loss(e
         assert survives == (spec.name not in ever_unhealthy)
 
 
-def test_surviving_without_a_local_volume_warns():
+def test_a_volume_that_stays_behind_is_a_failure():
     db = service_spec("db", image="db", mounts=["data:/data"], sticky=False)
     agent = service_spec("agent", image="agent", mounts=["cache:/cache"], mode="global")
-    fleet = placement.fleet(edge_nodes(""), [db, agent]).settled()
-    with pytest.warns(PlacementWarning, match="db survives only .* data behind"):
-        fleet.assert_survives()
+    fleet = placement.fleet(edge_nodes(""), [db, agent])
+    for assertion in fleet.assert_survives, fleet.assert_drains:
+        with pytest.raises(AssertionError, match="local volume data behind"):
+            assertion()
+        assertion(may_lose_volumes="db")
     fleet.assert_survives(services="agent")
-    with pytest.warns(PlacementWarning, match="db survives only .* data behind"):
-        fleet.assert_drains()
 
 
 def test_the_quorum_can_be_left_out():
@@ -126,8 +127,7 @@ async def test_a_fleet_and_a_swarm_warn_about_rules_without_effect(rules, warnin
 @pytest.mark.long
 @pytest.mark.parametrize(("seed", "fullness"), [(9, 0.26), (14, 0.34), (24, 0.5)])
 def test_the_drains_of_an_ordinary_fleet_are_proved(seed, fullness):
-    with warnings.catch_warnings(action="error", category=UnprovedWarning):
-        mixed_fleet(seed, fullness).assert_drains()
+    mixed_fleet(seed, fullness).assert_drains()
 
 
 @pytest.mark.parametrize("cause", ["paused", "lower limit", "gang", "zone"])
@@ -153,7 +153,7 @@ def test_simulated_drains_count_only_on_request(monkeypatch):
     api = placement.service("api", replicas=3, reserve_cpu=2)
     only_few = lambda node, group: node.active_tasks < 9  # noqa: E731 - no proof covers it
     fleet = placement.fleet(placement.nodes(3, "n", cpus=8), [web, api], filters=[only_few])
-    with pytest.raises(UnprovedWarning, match="accept_simulated=True"):
+    with pytest.raises(AssertionError, match=r"(?s)^unproved.*accept_simulated=True"):
         fleet.assert_drains()
     fleet.assert_drains(accept_simulated=True)
     assert not passes(fleet.scale("web", 16).assert_drains, accept_simulated=True)
@@ -212,21 +212,53 @@ def test_load_explains_a_confusion_of_stack_and_stacks(keywords):
         placement.load(**keywords)
 
 
-def fleet_with_a_cache():
-    proxy = service_spec("proxy", image="nginx", replicas=2, mounts=["cache:/cache"], sticky=False)
-    return placement.fleet(placement.nodes(3), [proxy])
+def test_plugins_need_the_name_of_a_stack(stack, inspected):
+    seen = set()
+    options = {"nodes": inspected("nodes"), "stack": stack}
+    options["filters"] = [lambda node, group: not seen.add(group.service_name)]
+    with pytest.raises(InvalidArgument, match="name="):
+        placement.load(**options)
+    placement.load(name="shop", **options)
+    assert seen == {"shop_web"}
 
 
-@pytest.mark.parametrize("category", [Warning, UserWarning])
-def test_a_general_error_filter_only_shows_a_placement_warning(category):
-    with pytest.warns(PlacementWarning) as shown:
-        warnings.resetwarnings()
-        warnings.simplefilter("error", category)
-        fleet_with_a_cache().assert_survives()
-    assert shown[0].filename == __file__
+def test_a_node_without_the_label_can_be_lost():
+    nodes = [placement.node("boss", role="manager"), *placement.nodes(2, labels={"zone": "a"})]
+    with pytest.raises(AssertionError, match=r"loss of boss \(which has no zone\)"):
+        placement.fleet(nodes, [placement.service("web")]).assert_survives("zone")
 
 
-@pytest.mark.filterwarnings("error::pyswarm.errors.PlacementWarning")
-def test_a_filter_that_names_the_class_makes_a_placement_warning_an_error():
-    with pytest.raises(PlacementWarning):
-        fleet_with_a_cache().assert_survives()
+def test_a_service_may_lack_as_many_tasks_as_are_allowed():
+    db = service_spec("db", image="db", replicas=3, mounts=["data:/data"])
+    fleet = placement.fleet(
+        placement.nodes(3, cpus=2), [db, placement.service("web", reserve_cpu=2)]
+    )
+    assert not passes(fleet.assert_survives)
+    fleet.assert_survives(allow_missing={"db": 1})
+    with pytest.raises(AssertionError, match="db lacks 2"):
+        fleet.assert_survives(count=2, allow_missing={"db": 1})
+    with pytest.raises(AssertionError, match=r"node-1, web lacks 1 of its tasks\n"):
+        fleet.scale("web", 3).assert_survives(allow_missing={"db": 1})
+    for wrong in {"db": -1}, {"dB": 1}, ["db"]:
+        with pytest.raises((InvalidArgument, NotFound)):
+            fleet.assert_survives(allow_missing=wrong)
+
+
+def test_a_doubt_and_a_capacity_name_the_network_that_limits_them(monkeypatch):
+    monkeypatch.setattr("pyswarm.testing.placement.timing.WORK_MAX", 0)
+    nodes = [placement.node(f"n{n}", cpus=64, labels={"zone": n % 3}) for n in range(30)]
+    network = Network(
+        "back", NetworkSpec(name="back", ipam=IPAMOptions(configs=(IPAMConfig("10.9.0.0/24"),)))
+    )
+    web = service_spec("web", image="web", replicas=100, reserve_cpu=0.5, networks=["back"])
+    fleet = placement.fleet(nodes, [web], networks=[network])
+    with pytest.raises(AssertionError, match=r"(?s)^unproved.*network back may run out"):
+        fleet.assert_survives("zone")
+    capacity = fleet.capacity("web")
+    assert 200 < capacity < 254 and "back" in repr(capacity) and f"{capacity}".isdecimal()
+    assert (
+        "insufficient resources"
+        in placement.fleet(nodes[:1], [placement.service("big", reserve_cpu=32)])
+        .capacity("big")
+        .limited_by
+    )

@@ -180,7 +180,7 @@ def test_pytest_plugin_works_without_an_import(tmp_path: Path) -> None:
         "    fleet = placement.fleet(placement.nodes(2, cpus=1, labels={'rack': 3}),\n"
         "                            [placement.service('web', replicas=3, reserve_cpu=1)])\n"
         "    assert_pending(fleet, 'web', 1)\n"
-        "    assert_spread(fleet.plan, 'web')\n"
+        "    assert_spread(fleet.scale('web', 2), 'web')\n"
         "    assert_placed(fleet, 'web', on={'rack': 3})\n"
     )
     environment = {key: value for key, value in os.environ.items() if key != "PYTEST_ADDOPTS"}

@@ -87,13 +87,7 @@ class ClusterView:
         When a filter is asked for the second time, the result includes the other tasks that have a
         reservation or keep their slot's room. They have the state ``PENDING``.
         """
-        if (by_name := self._found.get((self._shown, stopping))) is None:
-            by_name = self._found[self._shown, stopping] = {}
-            for info in self._all_nodes().values():
-                self._work += 1 + len(info.tasks) // GLANCES_PER_UNIT
-                for task in _counted_tasks(info, stopping):
-                    by_name.setdefault(task.service_name, []).append(task)
-        tasks = by_name.get(service_name, [])
+        tasks = self._by_name(stopping).get(service_name, [])
         self._work += 1 + len(tasks) // GLANCES_PER_UNIT
         if not (self._is_copy or self._asker):
             return tasks.copy()
@@ -107,6 +101,27 @@ class ClusterView:
         ]:
             tasks = sorted(tasks + here, key=lambda task: nodes.get(task.node_id, asked).index)
         return tasks
+
+    def tasks_with_label(self, label: str, *, stopping: bool = False) -> list[Task]:
+        """Like :meth:`tasks_of`, for all services that have a label, given as ``KEY`` or
+        ``KEY=VALUE``. Unlike its name, a service's labels do not depend on its stack."""
+        key, has_value, value = label.partition("=")
+        samples = [tasks[0] for tasks in self._by_name(stopping).values()]
+        if self._is_copy and self._asked is not None:
+            samples += _counted_tasks(self._asked, stopping)
+        self._work += len(samples) // GLANCES_PER_UNIT
+        values = {task.service_name: self.service_labels(task).get(key) for task in samples}
+        names = (n for n, v in values.items() if (v == value if has_value else v is not None))
+        return [task for name in names for task in self.tasks_of(name, stopping=stopping)]
+
+    def _by_name(self, stopping: bool) -> dict[str, list[Task]]:
+        if (by_name := self._found.get((self._shown, stopping))) is None:
+            by_name = self._found[self._shown, stopping] = {}
+            for info in self._all_nodes().values():
+                self._work += 1 + len(info.tasks) // GLANCES_PER_UNIT
+                for task in _counted_tasks(info, stopping):
+                    by_name.setdefault(task.service_name, []).append(task)
+        return by_name
 
     def service_labels(self, task: Task) -> Mapping[str, str]:
         """Return the current labels of a task's service."""

@@ -32,6 +32,7 @@ from pyswarm.scheduler.tracking.state import ClusterState
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.balance import are_complete, mark_complete
 from pyswarm.testing.placement.bounds import Bounds, NoBounds, bounds_of
+from pyswarm.testing.placement.causes import EVENNESS, MIGRATION, Doubt
 from pyswarm.testing.placement.jobs import EndMigrations
 from pyswarm.testing.placement.messages import add_order, in_order
 from pyswarm.testing.placement.timing import (
@@ -169,16 +170,18 @@ class Step:
                     bounds.require_emptied_nodes()
                 step._bounds = bounds
         except NoBounds as error:
-            bounds = NoBounds(*error.args)  # without the frames of the proof
+            bounds = NoBounds(error.cause, *error.services)  # without the frames of the proof
             for step in steps:
                 step._bounds = step._bounds or bounds
         return bounds
 
-    def unproved(self, names: Iterable[str]) -> list[str]:
-        """Return the services that keep the bounds from proving that these ones are complete."""
+    def doubt(self, names: Sequence[str]) -> Doubt:
+        """Return what keeps the bounds from proving an assertion about these services."""
         if isinstance(bounds := self._prove(), NoBounds):
-            return list(bounds.args)
-        return [id for id in names if not are_complete(bounds, [id])]
+            return Doubt(bounds.services or list(names), bounds.cause)
+        if incomplete := [id for id in names if not are_complete(bounds, [id])]:
+            return Doubt(incomplete, bounds.cause_of_doubt(incomplete[0]))
+        return Doubt(list(names), EVENNESS)
 
     def other_outcomes(self, work_max: float = inf) -> Iterator[Outcome]:
         """Yield the states that the swarm may be in instead, after another order of events.
@@ -282,7 +285,7 @@ def _require_same_requests(actions: Iterable[Action], before: Bounds) -> None:
     for action in actions:
         for id in action.depends_on(before.store) if isinstance(action, EndMigrations) else ():
             if before.services[id].least < before.services[id].most:
-                raise NoBounds(id)
+                raise NoBounds(MIGRATION, id)
 
 
 def _with_commits(origin: Store, commits: Iterable[Commit]) -> Store:
