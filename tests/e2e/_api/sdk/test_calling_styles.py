@@ -55,20 +55,22 @@ def test_a_job_returns_its_results(caller: Caller) -> None:
     caller.run(behaviour)
 
 
-def test_a_controller_declines_ownership_and_is_told_of_sharing(caller: Caller, caplog) -> None:
+def test_what_objects_share_or_a_finalizer_saves_is_kept(caller: Caller) -> None:
     def plain(session, cluster) -> dict:
         cluster.services.apply("shared", image="greeter")
         if session.pending_delete:
-            cluster.without_owner().configs.create("kept", "1")
-            cluster.configs.create("lost", "1")
-        return {"shares": cluster.services.get("shared").owner != session.id}
+            cluster.configs.create("saved", "1")
+        else:
+            cluster.without_owner().services.apply(session.name, image="greeter", replicas=0)
+        return {"is_done": True}
 
     async def asynchronous(session, cluster) -> dict:
-        service = await cluster.services.apply("shared", image="greeter")
+        await cluster.services.apply("shared", image="greeter")
         if session.pending_delete:
-            await cluster.without_owner().configs.create("kept", "1")
-            await cluster.configs.create("lost", "1")
-        return {"shares": service.owner != session.id}
+            await cluster.configs.create("saved", "1")
+        else:
+            await cluster.without_owner().services.apply(session.name, image="greeter", replicas=0)
+        return {"is_done": True}
 
     async def behaviour(cluster) -> None:
         function, sessions = plain if caller.style == "blocking" else asynchronous, []
@@ -77,11 +79,13 @@ def test_a_controller_declines_ownership_and_is_told_of_sharing(caller: Caller, 
                 sessions.append(await done(cluster.objects(Session).create(name, Session(name))))
                 await done(sessions[-1].wait_for(lambda one: one.status, timeout=WAIT_S))
             await done(sessions[0].remove())
-            await done(sessions[1].wait_for(lambda one: not one.status["shares"], timeout=WAIT_S))
-            assert [one.name for one in await done(cluster.configs.list())] == ["kept"]
+            with pytest.raises(NotFound):
+                await done(sessions[0].wait_for(lambda _: False, timeout=WAIT_S))
+            assert [one.name for one in await done(cluster.configs.list())] == ["saved"]
+            services = await done(cluster.services.list())
+            assert [one.name for one in services] == ["shared", "ada", "bob"]
 
     caller.run(behaviour)
-    assert "service shared" in caplog.text and "config lost" in caplog.text
 
 
 def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> None:

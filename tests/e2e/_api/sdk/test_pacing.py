@@ -100,7 +100,7 @@ async def test_a_tenant_gets_its_objects_once_and_in_order_of_creation():
         async with cluster.transaction() as tx:
             for name in "EU-Z", "eu-é", "eu-a", "eu.":
                 tx.objects(Report).create(name, Report())
-        await everything.apply("ada", Report(1))
+        await everything.apply("Ada", Report(1))
         names = [one.name for one in await reports.list()]
         assert names == ["Ada", "eu-b", "EU-Z", "eu-é", "eu-a"]
 

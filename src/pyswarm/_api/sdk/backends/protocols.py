@@ -46,7 +46,6 @@ from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S, TimeLimit
 from pyswarm._io.ioutil.waiter import checked_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
-from pyswarm.model.labels import checked_label_filter
 
 if TYPE_CHECKING:
     from weakref import WeakSet
@@ -363,7 +362,7 @@ class StoreBackend(Backend, Protocol):
         if not self.serves_old_client:  # which may send `KEY=`
             for key in ("label", "node_label"):
                 if normalized.get(key) is not None:
-                    normalized[key] = checked_label_filter(normalized[key])
+                    normalized[key] = core.checked_label_filter(normalized[key])
         candidates, matches = await self.read(
             lambda store: core.lookup.search(store, kind, normalized, self_id=self.node_id),
             stale=stale,
