@@ -244,6 +244,20 @@ def test_a_service_may_lack_as_many_tasks_as_are_allowed():
             fleet.assert_survives(allow_missing=wrong)
 
 
+@pytest.mark.parametrize(("label", "placed"), [("licence", 3), ("licence=cfd", 4)])
+def test_a_filter_counts_the_tasks_of_all_services_with_a_label(label, placed):
+    def has_seat(node, group):
+        is_free = group.service_labels["licence"] != "cfd" and "=" in label
+        return is_free or len(group.cluster.tasks_with_label(label, stopping=True)) < 3
+
+    services = [
+        placement.service(name, replicas=replicas, labels={"licence": licence})
+        for name, replicas, licence in [("a", 1, "cad"), ("b", 2, "cfd"), ("c", 2, "cfd")]
+    ]
+    fleet = placement.fleet(placement.nodes(2), services, filters=[has_seat])
+    assert sum(fleet.missing.values()) == 5 - placed
+
+
 def test_a_doubt_and_a_capacity_name_the_network_that_limits_them(monkeypatch):
     monkeypatch.setattr("pyswarm.testing.placement.timing.WORK_MAX", 0)
     nodes = [placement.node(f"n{n}", cpus=64, labels={"zone": n % 3}) for n in range(30)]
