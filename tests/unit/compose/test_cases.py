@@ -28,6 +28,7 @@ from support.stack_cases import CASES, FOLDER, WRONG, load, sources
 from support.stack_form import differences, normal
 
 ENV = "TaskTemplate.ContainerSpec.Env"
+LOOPBACK = 'shop_web.EndpointSpec.Ports[{}].Name: expected null, got "@loopback"'
 DEPARTURES = {
     "env-files-odd-lines": [
         f'shop_a.{ENV}[0]: expected "A=shell", got "A="',
@@ -36,11 +37,14 @@ DEPARTURES = {
     "environment-sources": [
         f'shop_mapped.{ENV}[3]: expected "OVERRIDE=from shell", got "OVERRIDE="'
     ],
+    "ports-odd-forms": [LOOPBACK.format(2), LOOPBACK.format(4)],
+    "ports-short-forms": [LOOPBACK.format(7)],
     "restart-forms": [
         'shop_c.TaskTemplate.RestartPolicy: expected null, got {"Condition": "none"}'
     ],
 }
-"""The CLI fills an empty variable from the shell, and ignores ``restart: "no"``."""
+"""The CLI fills an empty variable from the shell, and ignores ``restart: "no"`` and the addresses
+of ports."""
 
 
 def as_the_cli(case: dict[str, Any]) -> Stack:
