@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyswarm._base.env import Rng
-from pyswarm._base.machine import Caller, Reason
+from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.admission import Admission
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers import control
@@ -56,10 +56,10 @@ class ControlHarness:
         self.store.install(tx)
         return written
 
-    def ask(self, body: Any, caller: Caller | None = None) -> Any:
+    def ask(self, body: Any) -> Any:
         self.now += 1.0
         tx = self.store.begin(self.store.version + 1, self.now)
-        tx.caller, written = caller, None
+        written = None
         if isinstance(body, Together):
             list(control.run_batch(tx, body, self._context(tx)))
         else:

@@ -46,6 +46,7 @@ from pyswarm._core.docker_api.operations import (
 from pyswarm._core.docker_api.rendering import array, created_response, fragment, json_response
 from pyswarm._core.docker_api.tasks import runtime_of
 from pyswarm._core.docker_api.versions import is_legacy_version
+from pyswarm._core.orchestrator.update_state import Phase, phase_of
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
@@ -244,8 +245,15 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     warnings = yield ListWarnings(spec)
-    yield Submit(UpdateService(current.id, version, spec))
+    yield Submit(UpdateService(current.id, version, spec, resume=_resumes(request, spec, current)))
     return json_response({"Warnings": [*warnings] or None})
+
+
+def _resumes(request: HttpRequest, spec: ServiceSpec, current: Service) -> bool:
+    """Return whether this is ``docker service update`` without options, which resumes a failed
+    update. Scaling and stacks can send the same spec too, but never ``registryAuthFrom``."""
+    is_failed = phase_of(current) in (Phase.FAILED, Phase.ROLLBACK_FAILED)
+    return is_failed and bool(request.param("registryAuthFrom")) and spec == current.spec
 
 
 def _with_job_limit(spec: ServiceSpec, current: ServiceSpec, format: int) -> ServiceSpec:

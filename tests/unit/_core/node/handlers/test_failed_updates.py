@@ -2,18 +2,16 @@
 
 import pytest
 
-from pyswarm._base.machine import Caller
 from pyswarm.model import UpdateState, UpdateStatus, replace, service_spec
 from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
 from support.control_harness import ControlHarness
+from unit._core.docker_api.in_memory_api import InMemoryApi
 
-DOCKER = Caller(via="engine-api")
 
-
-def update(harness, service, caller=None, **changes):
+def update(harness, service, **changes):
     request = UpdateService(service.id, service.version, changed(service.spec, changes))
-    return harness.ask(request, caller)
+    return harness.ask(request)
 
 
 def paused(harness, state=UpdateState.PAUSED, **changes):
@@ -23,12 +21,19 @@ def paused(harness, state=UpdateState.PAUSED, **changes):
 
 
 @pytest.mark.parametrize("state", [UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED])
-def test_a_docker_client_resumes_only_by_sending_the_same_spec(state):
-    harness = ControlHarness()
-    service = update(harness, paused(harness, state), DOCKER, replicas=5)
-    service = update(harness, service)
-    assert service.update_status.state is state
-    service = update(harness, service, DOCKER)
+def test_the_docker_cli_resumes_only_by_an_update_without_options(state):
+    api = InMemoryApi()
+    service_id = paused(api.desk, state).id
+
+    def send(replicas, query=""):
+        shown = api.get("/services/web")
+        spec = shown["Spec"] | {"Mode": {"Replicated": {"Replicas": replicas}}}
+        api.post(f"/services/web/update?version={shown['Version']['Index']}{query}", spec)
+        return api.desk.store.service(service_id)
+
+    assert send(5, "&registryAuthFrom=spec").update_status.state is state
+    assert send(5).update_status.state is state  # `docker service scale` to the current number
+    service = send(5, "&registryAuthFrom=spec")
     assert service.update_status.state.is_under_way
     assert service.previous_spec.task.container.image == "good"
 
