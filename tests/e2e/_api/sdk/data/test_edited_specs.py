@@ -7,6 +7,7 @@ import pytest
 
 from pyswarm import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable, admit, kind
 from pyswarm._api.sdk.object_requests import ObjectRequests
+from support.format_versions import found_swarms_in
 from support.held_objects import Member, intercept, one_node
 
 
@@ -119,6 +120,13 @@ async def test_admission_can_edit_its_argument_and_a_refused_spec_can_be_correct
         one.spec.load = 200
         await one.update(one.spec)
         assert (await members.get("a")).spec == Member(100)
+
+
+async def test_an_edit_by_admission_counts_only_once_every_leader_stores_it(monkeypatch):
+    found_swarms_in(monkeypatch, 12)
+    admission = [admit(Member, lambda spec, request: setattr(spec, "load", 1))]
+    async with one_node(admission=admission) as (_, _, members):
+        assert (await members.create("a", Member(5))).spec == Member(5)
 
 
 async def test_admission_that_only_reads_leaves_an_earlier_version_as_it_is():
