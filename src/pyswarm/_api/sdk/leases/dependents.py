@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.startable import StartedBlocks
 from pyswarm.errors import FailedPrecondition, LeaseLost, SwarmError
-
-if TYPE_CHECKING:
-    pass
-
 
 SERVICES_MAX = 16_384
 """How many services and unfinished jobs a lease remembers. It forgets the oldest, whose tasks have
