@@ -212,6 +212,7 @@ def plan_to_dict(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
             for service, count, reason in plan.placement.pending_counts()
         ],
         "warning": plan.warning,
+        "missing": dict(plan.missing),
         "unfinished_drains": dict(plan.unfinished_drains),
         "left_volumes": list(plan.left_volumes),
     }

@@ -324,23 +324,26 @@ def is_placed(task: Task) -> bool:
     return may_hold_node(task) and task.desired_state <= TaskState.COMPLETE
 
 
-def missing_tasks(view: Reader, among: Iterable[Service] | None = None) -> dict[str, int]:
+def missing_tasks(
+    view: Reader, among: Iterable[Service] | None = None, *, counts_successors: bool = True
+) -> dict[str, int]:
     """Return how many tasks each incomplete service lacks, by name: the tasks that wait for a node,
     and the tasks that ended and that the restart policy does not replace. A global service without
-    any task lacks one."""
+    any task lacks one. With ``counts_successors``, so does a slot with a pending successor."""
     services = view.services() if among is None else among
     return {
         service.spec.name: number
         for service in services
-        if (number := _missing_count(view, service))
+        if (number := _missing_count(view, service, counts_successors))
     }
 
 
-def _missing_count(view: Reader, service: Service) -> int:
+def _missing_count(view: Reader, service: Service, counts_successors: bool = True) -> int:
     tasks, mode = view.tasks_of_service(service.id), service.spec.mode
     waiting = sum(map(is_unplaced, tasks))
     if isinstance(mode, Replicated):
-        return max(waiting, mode.replicas - sum(map(is_placed, tasks)))
+        filled = len({task.slot for task in tasks if is_placed(task)})
+        return max(waiting if counts_successors else 0, mode.replicas - filled)
     if runs_nowhere(service, tasks):
         return 1
     return waiting + abandoned_slots(service, tasks)

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from pyswarm import AddService, CallableExecutor, ChangeService, Cluster, Remove, service_spec
+from pyswarm.testing import LocalSwarm
 from pyswarm.testing.placement import assert_placed
 
 
@@ -45,6 +46,20 @@ async def test_a_stack_update_may_use_the_room_of_the_task_that_it_stops(tmp_pat
             file.write_text(text % cpus)
             (change,) = (await cluster.stacks.diff("shop", file)).changes
             assert (len(change.starts), len(change.waits)) == (starts, 1 - starts)
+
+
+async def test_only_the_unfinished_tasks_of_a_job_would_stop():
+    async def work(task):
+        if task.slot == 0:
+            await trio.sleep_forever()
+
+    async with LocalSwarm(1, 1, images={"work": work}, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        job = await cluster.services.create("job", image="work", mode="replicated-job", replicas=3)
+        await swarm.advance(5)
+        (task,) = await job.running()
+        assert [one.id for one in (await cluster.plan(remove="job")).stopped] == [task.id]
+        assert "job.0 would move from" in str(await cluster.plan(drain=task.node_id))
 
 
 @pytest.mark.long
