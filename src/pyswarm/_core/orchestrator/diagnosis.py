@@ -62,7 +62,7 @@ from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm._core.orchestrator.job_state import JobState
-    from pyswarm.scheduler.explain import Explanation, Rejected
+    from pyswarm.scheduler.explain import Explanation
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
@@ -497,30 +497,28 @@ def specific_reason(found: Explanation) -> str:
 
     Only the nodes that fail the fewest filters are described, because they are the easiest to fix.
     """
-    if STICKY_WAIT in found.reason:
+    # Commands load the scheduler only for a pending task.
+    from pyswarm.scheduler.explain import all_shortages, together
+    from pyswarm.scheduler.queueing.reasons import MESSAGE_GANG
+
+    # If a member of a gang would fit alone, no single node is to blame.
+    if STICKY_WAIT in found.reason or (MESSAGE_GANG in found.reason and found.ranking):
         return found.reason
     rejected = [rejection for group in found.rejections.values() for rejection in group]
     fewest = min((len(rejection.also) for rejection in rejected), default=0)
-    closest = (
-        [rejection for rejection in group if len(rejection.also) == fewest]
-        for group in found.rejections.values()
-    )
-    return (
-        "; ".join(_describe_lack(group, len(rejected)) for group in closest if group)
-        or found.reason
-    )
-
-
-def _describe_lack(rejected: list[Rejected], nodes: int) -> str:
-    """Describe what the nodes that one filter rejected lack."""
-    needs = dict.fromkeys(" and ".join(NEED.findall(rejection.missing)) for rejection in rejected)
-    if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
-        subject = "no node has free" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
-        return f"needs {next(iter(needs))}, which {subject}"
-    from pyswarm.scheduler.explain import together  # commands load it only for a pending task
-
-    first, *others = together(rejected)
-    return f"{first}, …" if others else first
+    shortages, parts = all_shortages(found.rejections), []
+    for name, group in found.rejections.items():
+        closest = [rejection for rejection in group if len(rejection.also) == fewest]
+        needs = {frozenset(need := NEED.findall(rejection.missing)) for rejection in closest}
+        if len(closest) > 1 and len(needs) == 1 and need and name != "taints":
+            count = sum({*need} <= {*NEED.findall(other.missing)} for other in shortages[name])
+            nobody = "no node has free" if name in ("resources", "ports") else "no node offers"
+            subject = nobody if count == len(rejected) else f"{count} nodes lack"
+            parts.append(f"needs {' and '.join(need)}, which {subject}")
+        elif closest:
+            first, *others = together(closest)
+            parts.append(f"{first}, …" if others else first)
+    return "; ".join(parts) or found.reason
 
 
 def describe_activity(tasks: Collection[Task], nodes: Mapping[str, Node]) -> str:

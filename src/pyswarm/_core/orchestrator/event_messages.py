@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.conditions import is_cancelled
 from pyswarm._core.orchestrator.reasons import CODES, plain_sentence, sentence
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.backoff import exited_early, retry_note
@@ -153,7 +154,7 @@ def _describe_task_change(
     if old is None and because.code == "retry":
         return f"{name} {retry_note(new)}"
     if old is not None and old.state is new.state and old.err == new.err:
-        if not old.desired_state <= TaskState.RUNNING < new.desired_state:
+        if not old.desired_state <= TaskState.COMPLETE < new.desired_state:
             return ""
         if new.state > TaskState.RUNNING:
             return ""
@@ -176,6 +177,8 @@ def _describe_service_change(old: Service | None, new: Service | None) -> str:
         return f"{name} was created"
     if old.update_status != new.update_status and new.update_status is not None:
         return f"{name}: {describe_error(new.update_status.message)}"
+    if is_cancelled(new) and not is_cancelled(old):
+        return f"{name} was cancelled"
     if old.spec == new.spec:
         return ""
     before, after = old.spec.mode, new.spec.mode

@@ -36,6 +36,16 @@ async def summary(service, now=1e12, nodes=None):
     return summarize(service.value, [one.value for one in await service.tasks()], now, nodes or {})
 
 
+async def test_a_reason_counts_the_nodes_that_also_lack_something_else() -> None:
+    async with LocalSwarm(managers=1, workers=3, images=IMAGES, virtual_time=True) as swarm:
+        create = swarm["node-1"].services.create
+        await create("busy", image="web", replicas=2, reserve_memory="900MiB")
+        ssd = ["node.labels.disk==ssd"]
+        picky = await create("picky", image="web", constraints=ssd, reserve_memory="512MiB")
+        (found,) = await picky.explain()
+        assert specific_reason(found) == "needs node.labels.disk==ssd, which no node offers"
+
+
 async def test_summary_reports_job_progress_and_pending_tasks() -> None:
     labels = {"node-1": {"disk": "ssd"}}
     async with LocalSwarm(
@@ -55,6 +65,9 @@ async def test_summary_reports_job_progress_and_pending_tasks() -> None:
             await create("f", **huge): "needs 900 GiB of memory, which no node has free",
             await create("g", mode="replicated-job", **huge): "needs 900 GiB of memory, which",
             await create("h", constraints=ssd, **huge): "needs 900 GiB of memory, node-1 has",
+            await create("j", image="web", gang=True, replicas=9, reserve_memory="600MiB"): (
+                "no suitable node (the gang needs room"
+            ),
         }
         running = await create("i", image="web", mode="global")
         await swarm.advance(3)
