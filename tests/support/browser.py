@@ -44,8 +44,9 @@ class Navigated(AssertionError):
 class Browser:
     """One page in a browser."""
 
-    def __init__(self, socket: Any) -> None:
+    def __init__(self, socket: Any, port: int) -> None:
         self._socket = socket
+        self._port = port
         self._number = 0
 
     async def do(self, method: str, **params: Any) -> dict[str, Any]:
@@ -90,6 +91,14 @@ class Browser:
             await self.do("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
             await self.do("Input.dispatchKeyEvent", type="keyUp", **event)
 
+    @asynccontextmanager
+    async def window(self, url: str) -> AsyncIterator[Browser]:
+        """Open ``url`` in another window of the same browser, so that both pages are visible."""
+        found = await self.do("Target.createTarget", url=url, newWindow=True)
+        target = f"ws://127.0.0.1:{self._port}/devtools/page/{found['targetId']}"
+        async with open_websocket_url(target) as socket:
+            yield Browser(socket, self._port)
+
     async def screenshot(self, path: Path) -> None:
         """Save the visible part of the page as PNG."""
         found = await self.do("Page.captureScreenshot", format="png")
@@ -116,7 +125,7 @@ async def browser(url: str, *, width: int = 1280, height: int = 800) -> AsyncIte
             port = await _port(Path(profile) / "DevToolsActivePort")
             target = await trio.to_thread.run_sync(_page, port)
             async with open_websocket_url(target, max_message_size=2**26) as socket:
-                page = Browser(socket)
+                page = Browser(socket, port)
                 await page.do("Page.enable")
                 await page.do("Page.navigate", url=url)
                 yield page

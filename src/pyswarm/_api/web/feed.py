@@ -32,7 +32,7 @@ from pyswarm._core.store import Change
 from pyswarm._core.store.sizes import retained_size
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.errorgroups import leaves
-from pyswarm.errors import Compacted, SwarmError
+from pyswarm.errors import Compacted, SwarmError, Unavailable
 from pyswarm.model import Node, Service, Task
 from pyswarm.model.problems import kind_of
 
@@ -59,6 +59,7 @@ KEEPALIVE_S = 15.0
 """The longest pause between two messages, so that proxies keep the connection open."""
 
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
+STOPPED = "The node that serves this dashboard has stopped. Open the dashboard of another manager."
 VIEWERS_MAX = 64
 PROBLEMS_MAX = 100  # a swarm in which everything fails must not flood the viewers
 QUEUED_MAX = 100
@@ -186,7 +187,7 @@ class Feed:
         scope.cancel()
 
     async def _follow(self, cluster: Cluster) -> None:
-        status = await cluster.status()
+        status = await _status_of(cluster)
         if not status.leader_id:  # a stream of events cannot be opened without a leader
             await self._load(cluster, stale=True)
             while self.is_stale:
@@ -280,12 +281,19 @@ class Feed:
         self._send(message("status", self._status))
 
     async def _read_status(self, cluster: Cluster) -> None:
-        status = await cluster.status()
+        status = await _status_of(cluster)
         began = time.monotonic()
         if began >= self._health_due or status.leader_id != self._status["leader"]:
             self._health = await cluster.health()
             self._health_due = began + SLEEP_FACTOR * (time.monotonic() - began)
         self._status = status_row(status, self._health, self._clock.realtime())
+
+
+async def _status_of(cluster: Cluster) -> Status:
+    status = await cluster.status()
+    if cluster._backend.has_stopped:  # it knows no leader, but the swarm may have one
+        raise Unavailable(STOPPED)
+    return status
 
 
 async def _oldest_version(cluster: Cluster) -> int:

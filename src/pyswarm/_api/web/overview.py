@@ -8,7 +8,8 @@ that changed.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final
+from types import SimpleNamespace
+from typing import Any, Final, cast
 
 from pyswarm._base.steps import SERVICE_COST, Steps, compute, convert, finish
 from pyswarm._core.node.queries.explain import service_note
@@ -20,8 +21,19 @@ from pyswarm._core.orchestrator.diagnosis import (
     summarize,
 )
 from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
-from pyswarm._core.orchestrator.task import is_job, may_hold_node
-from pyswarm.model import Node, NodeState, Replicated, Resources, Service, Task, TaskState
+from pyswarm._core.orchestrator.task import Outdated, is_job, may_hold_node
+from pyswarm._core.store import Reader
+from pyswarm.model import (
+    Node,
+    NodeState,
+    Replicated,
+    Resources,
+    Service,
+    Task,
+    TaskOrigin,
+    TaskState,
+    UpdateState,
+)
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
 from pyswarm.model.label_settings import affects_health
@@ -180,7 +192,7 @@ def _summary(
     service: Service, tasks: list[Task], nodes: Mapping[str, Node], now: float, reason: str | None
 ) -> tuple[ServiceSummary, Row]:
     summary = summarize(service, tasks, now, nodes)
-    row = service_row(service, tasks, summary, reason if summary.pending_task else None)
+    row = service_row(service, tasks, nodes, summary, reason if summary.pending_task else None)
     if waits := budget_waits(service, tasks, nodes.get):
         row["note"] = row["note"] or next(iter(waits.values()))
     if MAX_UNAVAILABLE in service.spec.labels:
@@ -227,15 +239,20 @@ def amounts(resources: Resources) -> list[tuple[str, float]]:
 
 
 def service_row(
-    service: Service, tasks: Collection[Task], summary: ServiceSummary, reason: str | None
+    service: Service,
+    tasks: Collection[Task],
+    nodes: Mapping[str, Node],
+    summary: ServiceSummary,
+    reason: str | None,
 ) -> Row:
     """Return what the dashboard's list shows of a service."""
     spec, update = service.spec, service.update_status
     container = spec.task.container
+    is_outdated, view = Outdated(service), cast(Reader, SimpleNamespace(node=nodes.get))
+    outdated = {task.spec_version for task in tasks if is_current(task) and is_outdated(task, view)}
     updated = None
     if update is not None and update.state.is_under_way:
-        current = (task for task in tasks if task.spec_version == service.spec_version)
-        updated = sum(task.takes_traffic for task in current)
+        updated = sum(task.takes_traffic and not is_outdated(task, view) for task in tasks)
     return {
         "id": service.id,
         "name": spec.name,
@@ -243,6 +260,7 @@ def service_row(
         "mode": MODE_WORDS[type(spec.mode)],
         "image": container.image.partition("@")[0] if container is not None else "",
         "spec": service.spec_version,
+        "outdated": sorted(outdated),
         "state": _state(service, summary),
         "running": summary.running,
         "wanted": summary.wanted,
@@ -258,6 +276,8 @@ def service_row(
 def _state(service: Service, summary: ServiceSummary) -> str:
     """Return the one word that the list shows for a service."""
     update = service.update_status
+    if summary.job_state is not None and summary.job_state.value == "failed":
+        return "failed"
     if summary.problem:
         return "pending" if summary.pending_task else "failing"
     if (state := service_state(service, summary)) in ("completed", *RESTING_JOB_STATES):
@@ -267,12 +287,21 @@ def _state(service: Service, summary: ServiceSummary) -> str:
     if update is not None and update.state.is_paused:
         return "paused"
     if update is not None and update.state.is_under_way:
-        return "updating"
+        return "updating" if update.state is UpdateState.UPDATING else "rolling back"
     if summary.running > summary.wanted:
         return "stopping"
     if not summary.wanted:
         return "idle"
+    if update is not None and update.state is UpdateState.ROLLBACK_COMPLETED:
+        return "rolled back"
     return "starting" if is_job(service) and not summary.running else "running"
+
+
+def awaits_restart(task: Task) -> bool:
+    """Whether a task is the next attempt after one that ended, and waits for its delay."""
+    is_restart = task.origin is TaskOrigin.RESTARTED and not task.replaces
+    is_waiting = task.desired_state is TaskState.READY and task.state <= TaskState.READY
+    return is_waiting and (is_restart or task.failed_before > 0)
 
 
 def is_current(task: Task) -> bool:
@@ -290,7 +319,7 @@ def task_row(task: Task) -> Row:
         "node": task.node_id,
         "state": str(task.state),
         "wanted": str(task.desired_state),
-        "retries": task.failed_before > 0 and task.desired_state is TaskState.READY,
+        "retries": awaits_restart(task),
         "spec": task.spec_version,
         "error": describe_problem(task) or ("" if task.node_id else task.message),
         "reserves": amounts(task.spec.resources.reservations) if may_hold_node(task) else [],

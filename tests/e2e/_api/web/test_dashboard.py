@@ -12,6 +12,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 import trio
+from trio_websocket import open_websocket_url
 
 from pyswarm import Cluster, Grants
 from pyswarm._api.web import feed
@@ -154,7 +155,7 @@ async def check_changes(tab, cluster) -> None:
     await node.label(rack="3")
     await tab.run("document.querySelector('#suppose').click()")
     await tab.run(f"{CARD % 'node-1'}.click()")
-    await shows(tab, "#outcome", "2 tasks would stop, 2 would start")
+    await shows(tab, "#outcome", "2 tasks would stop, and 2 would start")
     for name in ("node-1", "node-2", "node-2"):  # a second click loses a node
         await tab.run(f"{CARD % name}.click()")
     await shows(tab, "#outcome", "1 of 3 managers would be left")
@@ -262,6 +263,25 @@ def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:
             assert await ask("whatif?scale=web") == 400
 
     trio.run(main)
+
+
+async def test_only_the_dashboards_own_pages_get_its_feed_as_a_websocket() -> None:
+    async with Cluster.init() as cluster, cluster.web("127.0.0.1:0") as page:
+        url, origin = f"ws{page.url[4:]}feed", page.url.rsplit("/", 2)[0]
+        for count in 0, 400:  # a frame has three ways to give its length
+            pending = {"constraints": ["node.role==worker"], "replicas": count}
+            await cluster.services.create(f"web{count}", image="host", command="true", **pending)
+            async with open_websocket_url(url, extra_headers=[("Origin", origin)]) as socket:
+                assert await socket.get_message() == feed.HEARTBEAT.decode()
+                while f"web{count}" not in await socket.get_message():
+                    pass
+        async with open_websocket_url(url, extra_headers=[("Origin", origin)]) as socket:
+            await socket.get_message()
+            assert len(await socket.get_message()) > 2**16
+        headers = {"Origin": "http://evil.example", "Upgrade": "websocket"}
+        foreign = Request(f"{page.url}feed", headers={**headers, "Sec-WebSocket-Key": "a2V5"})
+        with await trio.to_thread.run_sync(lambda: urlopen(foreign, timeout=30)) as answer:
+            assert answer.status == 200  # without CORS headers, so a browser withholds it
 
 
 async def test_on_loopback_only_metrics_need_no_token_and_it_survives_a_restart(tmp_path) -> None:

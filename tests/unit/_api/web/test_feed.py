@@ -42,6 +42,20 @@ async def test_a_viewer_may_leave_while_a_message_is_sent():
     assert not feed._viewers
 
 
+async def test_a_stopped_node_does_not_claim_that_the_swarm_has_no_leader():
+    async with LocalSwarm(managers=3, workers=0) as swarm, trio.open_nursery() as nursery:
+        cluster = swarm["node-1"]
+        feed = Feed(lambda: cluster)
+        nursery.start_soon(feed.run)
+        async with aclosing(feed.watch()) as events:
+            await receive(events, "all")
+            await swarm.stop("node-1")
+            with trio.fail_after(30):
+                while b"serves this dashboard has stopped" not in await receive(events, "trouble"):
+                    pass
+        nursery.cancel_scope.cancel()
+
+
 async def test_an_internal_error_is_reported_and_the_feed_starts_again(monkeypatch, caplog):
     async with LocalSwarm(managers=1, workers=0) as swarm, trio.open_nursery() as nursery:
         feed = Feed(lambda: swarm["node-1"])

@@ -41,6 +41,15 @@ def _row(overview: Overview, now: float = 0.0) -> dict:
     return overview.full()["service"][0]
 
 
+def test_only_another_template_makes_a_task_outdated() -> None:
+    scaled = attrs.evolve(_service(), spec_version=2)
+    overview = Overview([scaled, _task("a", spec_version=1)])
+    assert _row(overview)["outdated"] == []
+    spec = ServiceSpec("web", TaskSpec(force_update=1))
+    overview.put(attrs.evolve(scaled, spec=spec, version=3, spec_version=3))
+    assert _row(overview)["outdated"] == [1]
+
+
 def test_a_service_shows_the_latest_error_until_its_tasks_are_forgotten() -> None:
     overview = Overview([_service()])
     first = _task("a", state=TaskState.FAILED, desired_state=TaskState.SHUTDOWN, err="exit 1")

@@ -49,7 +49,7 @@ TABLE = {
     JobState.NO_NODE: (Blocked, False, False, "failing", "failing"),
     JobState.EMPTY: (Converged, True, True, "running", "idle"),
     JobState.COMPLETED: (Converged, True, True, "completed", "completed"),
-    JobState.FAILED: (Failed, False, True, "failing", "failing"),
+    JobState.FAILED: (Failed, False, True, "failing", "failed"),
     JobState.STOPPING: (None, False, False, "stopping", "stopping"),
     JobState.CANCELLED: (Failed, False, True, "cancelled", "cancelled"),
 }
@@ -102,6 +102,6 @@ async def test_everything_agrees_on_the_state_of_a_job(state, options, action):
         tasks, nodes = store.tasks_of_service(job.id), {node.id: node for node in store.nodes()}
         summary = summarize(job.value, tasks, jobs.cluster.now(), nodes)
         assert service_state(job.value, summary) == word
-        assert service_row(job.value, tasks, summary, None)["state"] == badge
+        assert service_row(job.value, tasks, {}, summary, None)["state"] == badge
         await jobs.advance(100)
         assert (await jobs.cluster.services.list() == []) == is_removed

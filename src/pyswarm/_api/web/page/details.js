@@ -11,8 +11,9 @@ import { labelsOf, toneOf } from "./swarm.js";
 const REFRESH_MS = 1000; // the least time between two queries for an object that keeps changing
 
 export class Details {
-  /** `highlight` is called with the id of the service that is shown, or with "". */
-  constructor(swarm, highlight) {
+  /** `highlight` is called with the id of the service that is shown, or with "". `go` is called
+   * with the path of what the user wants to see, or with "". */
+  constructor(swarm, highlight, go) {
     this.swarm = swarm;
     this.highlight = highlight;
     this.panel = $("details");
@@ -20,13 +21,13 @@ export class Details {
     this.keys = new ArrowList(this.content, ".rows li"); // no object has more than one list
     this.shown = null;
     this.logs = new Map();
-    $("close").addEventListener("click", () => this.close());
+    $("close").addEventListener("click", () => go(""));
     this.content.addEventListener("click", (event) => {
       const { kind, id } = event.target.closest("button[data-kind]")?.dataset ?? {};
       if (kind === "log") {
         this.shown.wantsLog = true;
         this.draw();
-      } else if (kind) this.open(kind, id);
+      } else if (kind) go(`${kind}/${id}`);
     });
   }
 
@@ -35,11 +36,15 @@ export class Details {
     return this.panel.contains(document.activeElement) || document.activeElement === document.body;
   }
 
-  open(kind, id) {
+  /** Shows an object, by its id or its name. A task's link may also name its service. */
+  open(kind, reference, service) {
+    const rows = this.swarm[kind];
+    const named = rows.has(reference) || kind === "task" ? null : [...rows.values()].find((one) => one.name === reference);
+    const id = named?.id ?? reference;
+    if (this.shown?.kind === kind && this.shown.id === id) return;
     if (!this.shown || !this.hasFocus) this.returnFocus = rememberFocus();
     this.closeLogs();
-    this.shown = { kind, id, path: `${kind}/${encodeURIComponent(id)}` };
-    history.replaceState(null, "", `#${this.shown.path}`);
+    this.shown = { kind, id, service, path: `${kind}/${encodeURIComponent(id)}` };
     this.highlight(kind === "service" ? id : "");
     this.panel.hidden = false;
     this.panel.scrollTop = 0;
@@ -51,7 +56,6 @@ export class Details {
   close() {
     if (!this.shown) return;
     this.closeLogs();
-    if (location.hash === `#${this.shown.path}`) history.replaceState(null, "", location.pathname);
     this.shown = null;
     const { hasFocus } = this;
     this.panel.hidden = true;
@@ -85,7 +89,13 @@ export class Details {
       await ask(shown.path).then((found) => Object.assign(shown, { found, error: "" }),
         (error) => Object.assign(shown, { error: error.message }));
     }
-    if (this.shown === shown) this.draw();
+    if (this.shown !== shown) return;
+    if (shown.kind === "service" && shown.found && shown.found.id !== shown.id) {
+      this.highlight((shown.id = shown.found.id)); // it was opened by name before the feed had it
+    }
+    // The link outlives the task.
+    if (shown.found?.service) history.replaceState(null, "", `#${shown.path}/${shown.found.service}`);
+    this.draw();
   }
 
   draw() {
@@ -95,10 +105,10 @@ export class Details {
       .map((element) => [element, element.scrollTop]);
     const focused = this.content.contains(document.activeElement) ? document.activeElement : null;
     const [heading, ...rest] = shown.kind === "node" ? this.node(shown.id)
-      : shown.found ? this[shown.kind](shown.found) : [title(shown.kind, "Not available")];
+      : shown.found ? this[shown.kind](shown.found) : this.unavailable(shown);
     const stale = warning(swarm);
     const notice = stale ? [`${stale[0]}. This is the last known state, from `, moment(swarm.shownAt), "."]
-      : shown.error ? [shown.error, shown.found ? ". This is its last known state." : ""] : null;
+      : shown.error ? [shown.error.replace(/\.$/, ""), shown.found ? ". This is its last known state." : "."] : null;
     const parts = [heading, notice && make("p", { className: "notice" }, ...notice), ...rest];
     this.keys.redraw(() => this.content.replaceChildren(...parts.filter(Boolean)));
     for (const [name, log] of this.logs) {
@@ -110,6 +120,11 @@ export class Details {
     if (!focused || this.content.contains(document.activeElement)) return;
     const same = [...this.content.querySelectorAll("button")].find((one) => one.dataset.id === focused.dataset.id);
     (focused.isConnected ? focused : same ?? this.panel).focus({ preventScroll: true });
+  }
+
+  unavailable({ kind, service }) {
+    const row = this.swarm.service.get(service);
+    return [title(kind, "Not available"), row && facts([["Service", [link("service", row.id, row.name)]]])];
   }
 
   task(task) {
@@ -127,6 +142,8 @@ export class Details {
       task.why && placement(task.why),
       task.earlier.length ? section("Other attempts", rows(task.earlier.map((one) =>
         link("task", one.id, ...this.state(one))))) : null,
+      task.failed && section("Last output of the attempt that failed",
+        this.log(task.failed, `log/${encodeURIComponent(task.failed)}`)),
       section("Log", this.log("task", `log/${encodeURIComponent(task.id)}`)),
       events(task.events),
     ];
@@ -139,7 +156,7 @@ export class Details {
       const [dot, text] = this.state(task, row ? [row.problem, row.error] : []);
       return link("task", task.id, dot, make("strong", {}, task.name), text);
     });
-    const failed = row?.state === "failing" && !swarm.isStale ? found.failed : null;
+    const failed = ["failing", "failed"].includes(row?.state) ? found.failed : null;
     const source = ({ slot }) => `${found.name}.${swarm.node.get(slot)?.name ?? slot}`;
     const log = found.more && !this.shown.wantsLog ? link("log", "", "Read the logs of all tasks")
       : this.log("service", `service-log/${encodeURIComponent(found.id)}`, source);
@@ -197,9 +214,13 @@ export class Details {
 
   /** Returns the element of a log, which stays open while the panel is redrawn. */
   log(name, path, prefix) {
-    if (this.swarm.isStale) return make("p", { className: "empty" }, "Logs cannot be read at present.");
-    if (!this.logs.has(name)) this.logs.set(name, new Log(path, prefix));
-    return this.logs.get(name).output;
+    const { isStale } = this.swarm;
+    if (isStale && !this.logs.has(name)) return make("p", { className: "empty" }, "Logs cannot be read at present.");
+    const log = this.logs.get(name) ?? new Log(path, prefix);
+    this.logs.set(name, log);
+    if (isStale) log.close(); // its lines stay on the screen
+    else log.follow();
+    return log.output;
   }
 }
 

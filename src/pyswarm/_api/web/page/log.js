@@ -1,6 +1,7 @@
 // The live log of a task, or the combined log of a service in order of time.
 
 import { make } from "./elements.js";
+import { Stream } from "./stream.js";
 
 const LINES_MAX = 2000;
 const ESCAPES = /\x1b\[[0-9;:?]*[ -/]*[@-~]/g; // terminal colours and cursor movements
@@ -10,14 +11,24 @@ export class Log {
   constructor(path, prefix = null) {
     this.prefix = prefix;
     this.output = make("pre", { tabIndex: 0 });
-    this.source = new EventSource(path);
-    // After a reconnection, the server sends the last lines again.
-    this.source.addEventListener("open", () => this.output.replaceChildren());
-    this.source.addEventListener("lines", (event) => this.add(JSON.parse(event.data)));
-    this.source.addEventListener("end", (event) => {
-      const { reason } = JSON.parse(event.data);
-      if (reason) this.output.append(make("em", {}, reason));
-      this.close();
+    this.path = path;
+  }
+
+  /** Follows the log, unless it does so already or has reached its end. */
+  follow() {
+    let isRepeated = false; // after a reconnection, the server sends the last lines again
+    this.source ??= new Stream(this.path, {
+      opened: () => (isRepeated = true),
+      lines: (lines) => {
+        if (isRepeated) this.output.replaceChildren();
+        isRepeated = false;
+        this.add(lines);
+      },
+      end: ({ reason }) => {
+        this.output.querySelector("em")?.remove();
+        if (reason) this.output.append(make("em", {}, reason));
+        this.source.close();
+      },
     });
   }
 
@@ -36,6 +47,7 @@ export class Log {
   }
 
   close() {
-    this.source.close();
+    this.source?.close();
+    this.source = null;
   }
 }

@@ -8,6 +8,7 @@ import { Lists, TITLES } from "./lists.js";
 import { Nodes } from "./nodes.js";
 import { select } from "./search.js";
 import { Services } from "./services.js";
+import { Stream } from "./stream.js";
 import { Swarm } from "./swarm.js";
 import { WhatIf } from "./whatif.js";
 
@@ -15,13 +16,15 @@ const RECONNECT_MS = 10000;
 
 const swarm = new Swarm();
 const lists = new Lists();
-const details = new Details(swarm, highlight);
-const services = new Services(swarm, (id) =>
-  (document.body.dataset.service === id ? details.close() : details.open("service", id)));
+const details = new Details(swarm, highlight, go);
+const services = new Services(swarm, (id) => go(document.body.dataset.service === id ? "" : `service/${id}`));
 const nodes = new Nodes(swarm, {
-  chooseTask: (id) => details.open("task", id),
-  chooseNode: (id) => details.open("node", id),
-  suppose: () => whatIf.ask(),
+  chooseTask: (id) => go(`task/${id}`),
+  chooseNode: (id) => go(`node/${id}`),
+  suppose: () => {
+    saveView();
+    whatIf.ask();
+  },
 });
 const whatIf = new WhatIf(swarm, nodes);
 
@@ -59,6 +62,7 @@ function drawStatus(isForced = false) {
   details.draw();
   details.refresh();
   lists.refresh();
+  whatIf.changed();
 }
 
 function drawChange(rows) {
@@ -68,6 +72,7 @@ function drawChange(rows) {
   if (services.shown) applySearch();
   drawSummary(swarm);
   details.changed(touched);
+  whatIf.changed();
 }
 
 // -- the feed
@@ -80,30 +85,31 @@ let connectedAt;
 
 function connect() {
   feed?.close();
-  feed = new EventSource("feed");
   connectedAt = Date.now();
-  const on = (name, handle) => feed.addEventListener(name, (event) => handle(JSON.parse(event.data)));
-  on("all", (rows) => {
-    const isFirst = !swarm.status;
-    swarm.load(rows);
-    drawStatus(true);
-    if (isFirst) followUrl();
-  });
-  on("change", (rows) => {
-    const began = performance.now();
-    drawChange(rows);
-    if (updates.push(performance.now() - began) > 1000) updates.shift();
-  });
-  on("status", (status) => {
-    swarm.status = status;
-    drawStatus();
-  });
-  on("trouble", ({ text }) => fail(text));
   let refusal = ""; // the server ends the connection after it
-  on("refused", ({ text }) => (refusal = text));
-  feed.addEventListener("error", () => {
-    fail(refusal || "The connection to the server was lost. The dashboard keeps trying to reconnect.");
-    refusal = "";
+  feed = new Stream("feed", {
+    all(rows) {
+      const isFirst = !swarm.status;
+      swarm.load(rows);
+      drawStatus(true);
+      if (isFirst) followUrl();
+    },
+    change(rows) {
+      const began = performance.now();
+      drawChange(rows);
+      if (updates.push(performance.now() - began) > 1000) updates.shift();
+    },
+    status(status) {
+      swarm.status = status;
+      drawStatus();
+    },
+    trouble: ({ text }) => fail(text),
+    refused: ({ text }) => (refusal = text),
+    end: ({ reason }) => (refusal = reason),
+    lost() {
+      fail(refusal || "The connection to the server was lost. The dashboard keeps trying to reconnect.");
+      refusal = "";
+    },
   });
 }
 
@@ -113,39 +119,83 @@ function fail(text) {
 }
 
 setInterval(() => {
-  // A browser does not notice a host that vanishes, and does not retry after an HTTP error.
-  const isStuck = swarm.isSilent || feed.readyState === EventSource.CLOSED;
-  if (isStuck && Date.now() - connectedAt > RECONNECT_MS) connect();
+  // A browser does not notice a host that vanishes.
+  if (swarm.isSilent && Date.now() - connectedAt > RECONNECT_MS) connect();
   if (swarm.status) drawStatus();
 }, 1000);
 
 // -- navigation
 
-/** Shows the view or the details that the URL names after its #. */
+/** Shows the details at `path`, or none. Back returns from there. */
+function go(path) {
+  if (location.hash.slice(1) !== path) history.pushState(null, "", path ? `#${path}` : location.pathname + location.search);
+  followUrl();
+}
+
+/** Writes the search, the grouping and the what-if into the URL's query. */
+function saveView() {
+  const query = new URLSearchParams(whatIf.marks);
+  for (const name of ["search", "filter"]) if ($(name).value) query.set(name, $(name).value);
+  if (nodes.chosen !== undefined) query.set("group", nodes.chosen);
+  if (!$("stacks").firstChild.checked) query.set("stacks", "no");
+  if (whatIf.isOn) query.set("whatif", "yes");
+  history.replaceState(null, "", `${location.pathname}${query.size ? `?${query}` : ""}${location.hash}`);
+}
+
+/** Shows what the URL names: a list or details after its #, and the view in its query. */
 function followUrl() {
-  const [name, id] = location.hash.slice(1).split("/");
+  const [name, id, service] = location.hash.slice(1).split("/").map(decoded);
+  const query = new URLSearchParams(location.search);
+  for (const field of ["search", "filter"]) $(field).value = query.get(field) ?? "";
+  $("stacks").firstChild.checked = !query.has("stacks");
+  nodes.chosen = query.get("group") ?? undefined;
   const list = TITLES.has(name) ? name : "";
   if (list !== lists.kind) lists.show(list);
   $("overview").hidden = Boolean(list);
   for (const link of document.querySelectorAll("nav a")) {
     link.ariaCurrent = link.hash === `#${list || "overview"}` ? "page" : null;
   }
-  if (list) whatIf.turn(false);
-  if (!id || !["service", "task", "node"].includes(name)) details.close();
-  else if (swarm.status) details.open(name, id);
+  if (!swarm.status) return;
+  const isSupposing = query.has("whatif") && !list;
+  whatIf.turn(isSupposing, [...query].filter(([mark]) => isSupposing && ["drain", "lose"].includes(mark)));
+  applySearch();
+  nodes.keys.redraw(() => nodes.arrange());
+  if (id && ["service", "task", "node"].includes(name)) details.open(name, id, service);
+  else details.close();
 }
 
-addEventListener("hashchange", followUrl);
-$("filter").addEventListener("change", applySearch);
-$("search").addEventListener("input", () => {
-  applySearch();
-  lists.refresh();
+function decoded(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part; // it has a % that is no escape
+  }
+}
+
+function suppose(on) {
+  whatIf.turn(on);
+  saveView();
+}
+
+addEventListener("popstate", followUrl);
+$("stacks").addEventListener("change", saveView);
+$("group").addEventListener("change", () => {
+  nodes.chosen = $("group").value;
+  nodes.keys.redraw(() => nodes.arrange());
+  saveView();
 });
+for (const [name, event] of [["filter", "change"], ["search", "input"]]) {
+  $(name).addEventListener(event, () => {
+    applySearch();
+    lists.refresh();
+    saveView();
+  });
+}
 $("suppose").addEventListener("click", () => {
-  details.close();
-  whatIf.turn(!whatIf.isOn);
+  if (details.shown) go("");
+  suppose(!whatIf.isOn);
 });
-$("really").addEventListener("click", () => whatIf.turn(false));
+$("really").addEventListener("click", () => suppose(false));
 
 let leaveSearch = null; // returns the focus to where "/" was pressed
 
@@ -156,9 +206,9 @@ document.addEventListener("keydown", (event) => {
     leaveSearch = rememberFocus();
     $("search").focus();
   } else if (event.key === "Escape") {
-    if (details.shown) details.close();
+    if (details.shown) go("");
     else if (leaveSearch && !$("search").value) leaveSearch(); // the browser first clears the box
-    else whatIf.turn(false);
+    else suppose(false);
   }
 });
 

@@ -10,6 +10,12 @@ const NAMED_MAX = 24; // a node with more tasks shows them as small squares with
 
 const button = (id) => make("button", { type: "button", tabIndex: -1, dataset: { id } });
 
+const selectAll = (group) =>
+  make("button", { type: "button", tabIndex: -1, ariaLabel: `Select all of ${group}` }, "Select all");
+
+const groupOf = (node, label) =>
+  (label ? `${label}: ${Object.hasOwn(node.labels, label) ? node.labels[label] : "(none)"}` : "");
+
 /** A node's role and state as badges. */
 export function nodeBadges(swarm, node) {
   const { leader, reach } = swarm.status;
@@ -37,25 +43,28 @@ export class Nodes {
     this.cards = new Map();
     this.chips = new Map();
     this.supposed = new Map(); // id of a node -> "drain" or "lose"
+    this.targets = new Set(); // the nodes on which tasks would start in a what-if
     this.shown = null; // the ids that pass the search and the filter, by kind; null for all
     this.order = "";
     this.keys = new ArrowList($("cards"), ".node");
     this.select = $("group");
-    this.select.addEventListener("change", () => {
-      this.chosen = this.select.value;
-      this.keys.redraw(() => this.arrange());
-    });
     $("map").addEventListener("click", (event) => {
       const id = event.target.closest(".node")?.dataset.id;
       const chip = event.target.closest("button.task");
+      const isForGroup = (event.shiftKey && this.select.value) || event.target.closest(".group > h3 button");
+      const group = isForGroup && event.target.closest(".group");
       if (!document.body.classList.contains("supposing")) {
         if (chip) chooseTask(chip.dataset.id);
         else if (id) chooseNode(id);
-      } else if (id) {
-        const next = MARKS[(MARKS.indexOf(this.supposed.get(id)) + 1) % MARKS.length];
-        if (next) this.supposed.set(id, next);
-        else this.supposed.delete(id);
-        this.drawNode(id);
+      } else if (id || group) {
+        const ids = !group ? [id] : [...this.swarm.node.values()]
+          .filter((node) => groupOf(node, this.select.value) === group.dataset.name).map((node) => node.id);
+        const next = MARKS[(MARKS.indexOf(this.supposed.get(ids[0])) + 1) % MARKS.length];
+        for (const one of ids) {
+          if (next) this.supposed.set(one, next);
+          else this.supposed.delete(one);
+          this.drawNode(one);
+        }
         suppose();
       }
     });
@@ -116,9 +125,8 @@ export class Nodes {
     const label = this.groupLabel();
     const groups = new Map();
     for (const node of [...this.swarm.node.values()].sort((a, b) => byName(a.name, b.name))) {
-      if (this.shown && !this.shown.node.has(node.id)) continue;
-      const value = Object.hasOwn(node.labels, label) ? node.labels[label] : "(none)";
-      const name = label ? `${label}: ${value}` : "";
+      if (this.shown && ![this.shown.node, this.targets, this.supposed].some((ids) => ids.has(node.id))) continue;
+      const name = groupOf(node, label);
       if (!groups.has(name)) groups.set(name, []);
       groups.get(name).push(node.id);
     }
@@ -127,8 +135,8 @@ export class Nodes {
     const order = JSON.stringify(sorted);
     if (order === this.order) return;
     this.order = order;
-    $("nodes").replaceChildren(...sorted.map(([name, ids]) => make("div", { className: "group" },
-      name ? make("h3", {}, name) : null, ...ids.map((id) => this.cards.get(id)))));
+    $("nodes").replaceChildren(...sorted.map(([name, ids]) => make("div", { className: "group", dataset: { name } },
+      name ? make("h3", {}, name, selectAll(name)) : null, ...ids.map((id) => this.cards.get(id)))));
   }
 
   drawNode(id) {
@@ -170,7 +178,7 @@ export class Nodes {
     const place = card.lastElementChild;
     if (chip.parentNode !== place) place.append(chip);
     const service = swarm.service.get(task.service);
-    const old = service && task.spec !== service.spec ? " old" : "";
+    const old = service?.outdated.includes(task.spec) ? " old" : "";
     const mine = document.body.dataset.service === task.service ? " mine" : "";
     const leaving = chip.classList.contains("leaving") ? " leaving" : ""; // in a what-if
     const [name, state] = [swarm.label(task), swarm.describe(task)];

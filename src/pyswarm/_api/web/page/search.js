@@ -3,6 +3,7 @@
 import { isBroken, isMoving } from "./services.js";
 import { labelsOf } from "./swarm.js";
 
+const ID_PREFIX_MIN = 6; // a shorter word would match IDs by chance
 const FILTERS = new Map([
   ["broken", isBroken],
   ["moving", isMoving],
@@ -16,17 +17,19 @@ const FILTERS = new Map([
 export function select(swarm, search, filter) {
   const words = search.toLowerCase().split(/\s+/).filter(Boolean);
   if (!words.length && !filter) return null;
+  const hasId = (row, word) => word.length >= ID_PREFIX_MIN && row.id.toLowerCase().startsWith(word);
   const matching = (rows, describe) => new Set([...rows.values()].filter((row) => {
     const text = describe(row).join(" ").toLowerCase();
-    return words.every((word) => text.includes(word));
+    return words.every((word) => text.includes(word) || hasId(row, word));
   }).map((row) => row.id));
   const services = matching(swarm.service, (one) => [one.name, one.stack, one.image, one.state, one.problem]);
-  const nodes = matching(swarm.node, (one) => [one.name, one.address, one.role, one.state, ...labelsOf(one)]);
+  const nodes = matching(swarm.node, (one) =>
+    [one.name, one.address, one.role, one.id === swarm.status.leader ? "leader" : "", one.state, ...labelsOf(one)]);
   const passes = (id) => swarm.service.has(id) && (FILTERS.get(filter)?.(swarm.service.get(id)) ?? true);
   const shown = { service: new Set([...services].filter(passes)), node: new Set(nodes), task: new Set() };
   for (const task of swarm.task.values()) {
     const isFound = services.has(task.service) || nodes.has(task.node)
-      || (words.length === 1 && [task.id, swarm.label(task).toLowerCase()].includes(words[0]));
+      || (words.length === 1 && (hasId(task, words[0]) || swarm.label(task).toLowerCase() === words[0]));
     if (!isFound || !passes(task.service)) continue;
     shown.task.add(task.id);
     shown.node.add(task.node);

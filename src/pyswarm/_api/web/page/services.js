@@ -4,13 +4,14 @@ import { $, badge, byName, make, update } from "./elements.js";
 import { ArrowList } from "./focus.js";
 
 const TONES = {
-  failing: "failed", pending: "waiting", paused: "waiting", running: "running",
+  failing: "failed", failed: "failed", pending: "waiting", paused: "waiting", running: "running",
   starting: "coming", updating: "coming", stopping: "coming", completed: "done",
-  suspended: "waiting", cancelled: "ended",
+  suspended: "waiting", cancelled: "ended", "rolling back": "waiting", "rolled back": "waiting",
 };
 
 export const isBroken = (service) => Boolean(service.problem);
-export const isMoving = (service) => TONES[service.state] === "coming" || service.state === "paused";
+export const isMoving = (service) =>
+  TONES[service.state] === "coming" || ["paused", "rolling back"].includes(service.state);
 const rankOf = (service) => (isBroken(service) ? 0 : isMoving(service) ? 1 : 2);
 
 /** The state of a service as a badge, in the past tense if it may be outdated. */

@@ -48,7 +48,7 @@ export class Swarm {
         else this[kind].delete(id);
         touched[kind].add(id);
         if (kind === "task") this.moveTask(old, row, touched);
-        else if (old && row && (kind === "node" ? old.state !== row.state : old.spec !== row.spec)) {
+        else if (old && row && (kind === "node" ? old.state !== row.state : `${old.outdated}` !== `${row.outdated}`)) {
           for (const task of this.task.values()) if (task[kind] === id) touched.task.add(task.id);
         }
       }

@@ -8,16 +8,21 @@ the number of connections. A client above a limit gets an error and is disconnec
 A function ``respond(method, target, headers, body)`` returns the response: a complete
 :class:`Response`, or a :class:`Streaming` whose items are written as they come, until the client
 disconnects. A stream may also take the connection over (``Upgrade: tcp``): then a client that has
-finished sending still receives, and its input is fed to the stream.
+finished sending still receives, and its input is fed to the stream. A page may also
+ask for server-sent events over a WebSocket, since a browser opens only six HTTP/1.1 connections to
+a server for all its tabs.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import struct
+from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from email.utils import formatdate
+from hashlib import sha1
 from http import HTTPStatus
 from typing import Any, Protocol, TypeAlias
 from urllib.parse import urlsplit
@@ -66,6 +71,14 @@ _UPGRADED = (
 )
 _TAKEN_OVER = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\n\r\n"
 """Both heads are as Docker writes them; h11 would frame the bytes that follow."""
+
+_WEBSOCKET = (
+    b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    b"Sec-WebSocket-Accept: %b\r\n\r\n"
+)
+_WEBSOCKET_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # from RFC 6455, as are the frames
+_TEXT_FRAME = 0x81
+_CLOSE_FRAME = b"\x88\x00"
 
 _REASONS = {int(status): status.phrase.encode() for status in HTTPStatus}
 
@@ -318,6 +331,9 @@ class _Connection:
         elif answer.head.takes_over:
             await self._send_raw_stream(answer, head.headers)
             return False
+        elif answer.head.content_type == "text/event-stream" and _wants_websocket(head.headers):
+            await self._send_messages(answer, head.headers["sec-websocket-key"])
+            return False
         elif not await self._send_stream(answer):
             return False
         if self._h11.their_state is not h11.DONE:
@@ -471,6 +487,27 @@ class _Connection:
                 await self._send_items(answer.head, items, is_raw=True)
                 nursery.cancel_scope.cancel()
 
+    async def _send_messages(self, answer: Streaming, key: str) -> None:
+        """Send each item as one message of a WebSocket. A page sends nothing but its close frame,
+        so any input ends the stream."""
+
+        async def end_at_input(scope: trio.CancelScope) -> None:
+            with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                await self._stream.receive_some(CHUNK_BYTES)
+            scope.cancel()
+
+        self._scope.deadline = math.inf
+        digest = sha1(key.encode("latin-1") + _WEBSOCKET_GUID, usedforsecurity=False).digest()
+        head = attrs.evolve(answer.head, encode=lambda item: _frame(answer.head.encode(item)))
+        async with aclosing(answer.items) as items:  # type: ignore[type-var]
+            await self._send_part(_WEBSOCKET % b64encode(digest))
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(end_at_input, nursery.cancel_scope)
+                await self._send_items(head, items, is_raw=True)
+                with suppress(trio.BrokenResourceError, trio.TooSlowError):
+                    await self._send_part(_CLOSE_FRAME)
+                nursery.cancel_scope.cancel()
+
     async def _send_items(self, head: Streamed, items: AsyncIterator[Any], *, is_raw: bool) -> None:
         """Send all items, then the end of the body. If the source or the client fails, the end is
         not sent, so that the client sees that the body is incomplete."""
@@ -517,6 +554,22 @@ class _Connection:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         scope.cancel()
+
+
+def _wants_websocket(headers: Mapping[str, str]) -> bool:
+    """Return whether a page of this server asks for a WebSocket. Browsers would let any site read
+    one."""
+    is_own_page = headers.get("origin", "").partition("://")[2] == headers.get("host")
+    is_upgrade = headers.get("upgrade", "").lower() == "websocket"
+    return is_own_page and is_upgrade and "sec-websocket-key" in headers
+
+
+def _frame(text: bytes) -> bytes:
+    """Return a WebSocket's frame with the shortest encoding of the length."""
+    if (size := len(text)) < 126:
+        return bytes((_TEXT_FRAME, size)) + text
+    layout, marker = ("!BBH", 126) if size < 2**16 else ("!BBQ", 127)
+    return struct.pack(layout, _TEXT_FRAME, marker, size) + text
 
 
 async def _discard(data: bytes) -> None:
