@@ -146,7 +146,8 @@ async def test_every_monitor_reports_work_in_trouble_until_it_has_recovered(tmp_
         scrapes = [collected(leader), collected(child)]
         scrapes += [partial(fetch, f"{url}metrics") for url in urls]
         has_series = await enter(prometheus(tmp_path, urls))
-        tabs = [await enter(browser(url)) for url in (urls[0], urls[3])]
+        await until((address := tmp_path / "daemon/page-address").exists)
+        tabs = [await enter(browser(url)) for url in (urls[0], address.read_text().strip())]
         assert leader.is_leader and (await status(socket, "--check")).returncode == 0
 
         await trio.run_process([sys.executable, "-c", MAILER, socket])
