@@ -14,6 +14,7 @@ from pyswarm._core.orchestrator.address_usage import (
     has_custom_ipam,
 )
 from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.task import needs_networks
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
@@ -25,7 +26,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ipam import Subnet
 from pyswarm.ipam.cidr import check_ipam_config
-from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, TaskState, replace
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, replace
 from pyswarm.model.limits import check_spec
 from pyswarm.model.objects import PREDEFINED_LABEL
 from pyswarm.model.requests import AssignSubnets, CreateNetwork, RemoveNetwork, SubnetsReleased
@@ -170,5 +171,5 @@ def _check_unused(reader: Reader, network: Network) -> None:
     for service in reader.services_using("network", network.id):
         raise FailedPrecondition(f"network {network.id} is in use by service {service.id}")
     for task in reader.tasks_using_network(network.id):
-        if task.desired_state <= TaskState.RUNNING and task.state <= TaskState.RUNNING:
+        if needs_networks(reader, task):
             raise FailedPrecondition(f"network {network.id} is in use by task {task.id}")
