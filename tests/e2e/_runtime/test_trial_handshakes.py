@@ -10,6 +10,7 @@ from pyswarm import Cluster, InvalidArgument, TlsNetwork
 from pyswarm._runtime import bootstrap
 from pyswarm._runtime.tls.trial import is_usable
 from pyswarm.ca import RootCA
+from support.expiring import DAY_S, intermediate_ending_in
 from support.swarms import WAIT_S, executor, until
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="needs the openssl command")
@@ -87,3 +88,11 @@ async def test_a_node_keeps_its_certificate_if_the_new_one_fails_the_trial(tmp_p
 
         await until(is_reported)
         assert endpoint.credentials.chain_pem == before
+
+
+async def test_a_single_node_rotates_to_an_intermediate_whose_issuer_names_both_roots():
+    root = RootCA.create(time.time())
+    network = TlsNetwork(external_ca=signing_with(intermediate_ending_in(900 * DAY_S, root)))
+    async with Cluster.init(network=network, executor=executor(), **OPTIONS) as cluster:
+        await (await cluster.rotate_ca(cert=root.cert_pem)).wait(timeout=WAIT_S)
+        assert (await cluster.swarm()).root_ca.cert == root.cert_pem
