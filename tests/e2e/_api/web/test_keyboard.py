@@ -44,7 +44,6 @@ async def dashboard(services: int, nodes: int):
         for number in range(services):
             stack = {"com.docker.stack.namespace": f"stack{number // 10}"}
             await create(cluster, f"s{number}", labels=stack)
-            await (await cluster.services.get(f"s{number}")).wait_converged()
         async with cluster.web("127.0.0.1:0") as page, browser(page.url) as tab:
             await tab.until(f"document.querySelectorAll('.task.running').length == {services}")
             yield cluster, tab
