@@ -22,7 +22,7 @@ async def work(task):
         await trio.sleep_forever()
     finally:
         with trio.CancelScope(shield=True):
-            await trio.sleep(task.slot % 3)
+            await trio.sleep(1)  # a plan assumes that all tasks take equally long to stop
 
 
 async def finish(task):

@@ -109,7 +109,8 @@ class Swarm:
         return CliRunner().invoke(pyswarm, ["--on", str(self.folder / node), "status", "--check"])
 
     def dashboard_is_green(self) -> bool:
-        with self.get("http://127.0.0.1:8090/feed") as feed:
+        url = (self.folder / "n1/page-address").read_text().strip()
+        with self.get(f"{url}feed") as feed:
             rows = json.loads(next(line for line in feed if line.startswith(b"data:"))[5:])
         return (
             bool(rows["status"]["leader"])
