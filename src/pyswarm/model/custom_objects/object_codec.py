@@ -141,12 +141,13 @@ class ObjectCodec(Generic[T]):
 
     def is_edited(self, spec: T, decode: Callable[[], T]) -> bool:
         """Return whether ``spec``, which ``decode`` has returned, was changed in place since."""
-        if is_immutable(spec) or spec == (stored := decode()):
+        if is_immutable(spec):
             return False
-        try:  # a class may lack `==`
-            return _differs(*(to_data(one, self.cls, "json") for one in (spec, stored, decode())))
-        except ConversionError:  # an edit has made the spec invalid
-            return True
+        try:  # a class may lack `==`, or leave fields out of it
+            data, stored = (to_data(one, self.cls, "json") for one in (spec, decode()))
+            return data != stored and _differs(data, stored, to_data(decode(), self.cls, "json"))
+        except ConversionError:  # an edit may have made the spec invalid
+            return spec != decode()
 
     def check_version(self, version: int, name: str) -> None:
         """Raise ``UndecodableObject`` if ``version`` is later than that of the class."""

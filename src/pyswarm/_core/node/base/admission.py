@@ -183,9 +183,10 @@ class _ObjectAdmission(Generic[T]):
         stored = StoredForm(spec.payload, spec.class_version)
         decode = partial(codec.decode, spec.payload, request.name, spec.class_version)
         result = _result(self.function(argument := decode(), request), self.cls)
-        if result is None and format >= OBJECTS_FORMAT and codec.is_edited(argument, decode):
+        keeps_argument = result is None or result is argument
+        if keeps_argument and format >= OBJECTS_FORMAT and codec.is_edited(argument, decode):
             result = argument
-        if result is None or result == decode():
+        elif result is None or result == decode():
             return spec
         payload, version = codec.write(result, stored, request.name)
         return replace(spec, payload=payload, class_version=version)

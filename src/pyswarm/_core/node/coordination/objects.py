@@ -18,6 +18,7 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
+from pyswarm._base.ids import ID_LENGTH
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.coordination.locks import RENEWED
 from pyswarm._core.orchestrator.owners import discard
@@ -272,7 +273,14 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
 
 def expires(resource: Resource) -> bool:
     """Return whether an object has a lifetime that has yet to end."""
-    return bool(resource.ttl or resource.deadline) and not resource.pending_delete
+    has_lifetime = resource.ttl or resource.deadline or is_held(resource)
+    return bool(has_lifetime) and not resource.pending_delete
+
+
+def is_held(resource: Resource) -> bool:
+    """Return whether a lease owns an object, for callers that lack the store. The id of a lease is
+    shorter than that of an object, and the name of a removed owner has a slash."""
+    return 0 < len(resource.owner) < ID_LENGTH and "/" not in resource.owner
 
 
 def can_apply(request: CreateObject, stored: Resource) -> bool:

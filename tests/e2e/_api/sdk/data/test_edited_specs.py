@@ -51,6 +51,48 @@ async def test_an_update_that_would_drop_an_edit_is_refused():
             await one.update(one.spec)
 
 
+async def test_a_wait_that_would_discard_an_edit_is_refused():
+    async with one_node() as (_, _, members):
+        one = await members.create("a", Member(1))
+        one.spec.load = 2
+        with pytest.raises(InvalidArgument, match="would discard"):
+            await one.wait_for(lambda current: True)
+        await one.update(one.spec)
+        assert (await members.get("a")).spec == Member(2)
+
+
+async def test_a_wait_discards_an_edit_that_was_stored_or_has_failed():
+    async with one_node() as (_, cluster, members):
+        one = await members.create("a", Member(1))
+        one.spec.load = 2
+        await members.apply("a", one.spec)
+        await one.wait_for(lambda current: True)
+        one.spec.load = 3
+        await update_in_transaction(cluster, one, one.spec)
+        await members.apply("a", Member(4))
+        await one.wait_for(lambda current: True)
+        await members.apply("a", Member(5))
+        one.spec.load = 6
+        with pytest.raises(OutOfSequence):
+            await one.update(one.spec)
+        assert (await one.wait_for(lambda current: True)).spec == Member(5)
+
+
+@pytest.mark.parametrize("returns", [True, False])
+async def test_an_edit_counts_even_if_equality_ignores_its_field(returns):
+    def strip(spec, request):
+        spec.password = ""
+        return spec if returns else None
+
+    cls = make_dataclass("Login", [("password", str, field(compare=False))])
+    async with one_node(admission=[admit(cls, strip)]) as (_, cluster, _):
+        one = await cluster.objects(cls).create("a", cls("secret"))
+        assert one.spec.password == ""
+        one.spec.password = "other"
+        with pytest.raises(InvalidArgument, match="would not store it"):
+            await one.update(labels={"a": "b"})
+
+
 @pytest.mark.parametrize("has_eq", [True, False])
 async def test_a_generated_default_is_no_edit_and_hides_none(has_eq):
     serial = "serial", int, field(default_factory=count().__next__)

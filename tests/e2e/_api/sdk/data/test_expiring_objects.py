@@ -176,6 +176,16 @@ async def test_a_held_object_can_neither_expire_nor_become_permanent():
         assert held.is_held
 
 
+async def test_an_apply_that_could_outlast_a_hold_is_refused():
+    async with one_node() as (_, _, members), members.hold("a", Member()) as held:
+        for spec in Member(), Member(1):
+            with pytest.raises(FailedPrecondition, match="would create a permanent object"):
+                await members.apply("a", spec)
+        await members.apply("a", Member(2), if_version=held.version)
+        owned = await members.get("a")
+        assert (owned.spec, owned.owner) == (Member(2), held.owner)
+
+
 async def test_watches_caches_controllers_and_admission_do_not_see_a_renewal():
     calls = []
 

@@ -287,7 +287,7 @@ async def test_a_failing_removal_goes_on_after_the_block(ttl, waited, monkeypatc
         async with members.hold("me", Member(), ttl=ttl):
             pass
         assert round(trio.current_time() - calls[0][0]) == waited
-        await members.apply("me", Member(1))
+        await (await members.get("me")).update(Member(1))
         await trio.sleep(6 - waited)
         assert (await names(members), pauses(calls)[:2], register.call_count) == (
             ["other"],
