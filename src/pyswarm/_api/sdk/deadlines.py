@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from pyswarm._io.ioutil.calls import STOPPED, Call
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.outcomes import MAY_BE_APPLIED, with_unknown_outcome
 from pyswarm._io.ioutil.startable import Startable
 from pyswarm._io.ioutil.time_limit import CLEAN_UP_S, TimeLimit, time_left
@@ -147,15 +148,20 @@ async def end_within(
         await run_limited(backend, failure, stack.aclose, is_write=True)
 
 
-async def run_shielded(backend: Backend, function: Callable[[], Awaitable[T]]) -> T:
+async def run_shielded(
+    backend: Backend,
+    function: Callable[[], Awaitable[T]],
+    until: Callable[[], Awaitable[None]] | None = None,
+) -> T:
     """Return ``await function()``, which no cancellation interrupts.
 
-    If the current call or the backend's ``timeout`` leaves too little time, this raises
-    ``DeadlineExceeded``, and the function continues in the background. Later calls and the end of
-    the cluster then wait briefly for it, which is enough while the swarm answers.
+    If the current call or the backend's ``timeout`` leaves too little time, or ``until`` returns
+    first, this raises ``DeadlineExceeded``, and the function continues in the background. Later
+    calls and the end of the cluster then wait briefly for it, which is enough while the swarm
+    answers.
     """
     seconds = min(time_left(), backend.timeout or inf)
-    if seconds == inf:
+    if seconds == inf and until is None:
         with trio.CancelScope(shield=True):
             return await function()
     outcome, ended = Call(function, ()), trio.Event()
@@ -171,8 +177,14 @@ async def run_shielded(backend: Backend, function: Callable[[], Awaitable[T]]) -
         with trio.move_on_after(seconds, shield=True):
             await ended.wait()
 
+    async def give_up() -> None:
+        await (until or trio.sleep_forever)()
+        waiting.cancel()
+
     backend.loop.spawn(run, on_done=ended.set)
-    await wait(seconds)
+    with trio.move_on_after(seconds, shield=True) as waiting:
+        async with run_alongside(give_up):
+            await ended.wait()
     if not ended.is_set():
         backend.clean_up_later(partial(wait, CLEAN_UP_S))
         message = "the swarm did not answer in time; the request continues in the background"

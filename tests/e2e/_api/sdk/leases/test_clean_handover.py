@@ -125,6 +125,20 @@ async def test_a_view_with_a_timeout_keeps_the_lock_in_the_background():
             assert not writing
 
 
+async def test_a_release_without_a_quorum_continues_in_the_background():
+    async with LocalSwarm(2, 0, virtual_time=True) as swarm:
+        cluster = await swarm.leader()
+        (other,) = (one for one in swarm.managers if one is not cluster)
+        async with cluster.lock("database", ttl=600) as lease:
+            await cluster.services.create("writer", image="writer", owner=lease, replicas=0)
+            await swarm.crash(other)
+            began_at = trio.current_time()
+        assert trio.current_time() - began_at < 10
+        await swarm.restart(other)
+        async with cluster.lock("database", timeout=60):
+            assert not await cluster.services.list()
+
+
 async def test_an_operator_can_end_the_wait():
     async def revoke():
         await trio.sleep(1)
