@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable
 from functools import partial
@@ -42,7 +43,7 @@ class UserFunctions:
 
     def _call_plain(self, loop: TrioLoop, function: Callable[..., Any], *arguments: object) -> Any:
         result = function(*to_blocking(loop, arguments))
-        if not inspect.isawaitable(result):
+        if not inspect.isawaitable(result) or asyncio.isfuture(result):  # a future has begun
             return result
         # It only calls an async function, as a lambda may, and has given it the wrong objects.
         if inspect.iscoroutine(result):

@@ -95,3 +95,23 @@ def test_a_function_that_only_calls_an_async_one_gives_it_async_objects(run):
         assert seen == [(Lease, threading.current_thread())] * 2
 
     run(test)
+
+
+def test_a_function_that_returns_a_started_future_is_called_once():
+    leases = []
+
+    async def main():
+        loop, has_run = asyncio.get_running_loop(), threading.Event()
+
+        def work(lease):
+            leases.append(lease)
+            has_run.set()
+
+        async with LocalSwarm(1, 0, virtual_time=False) as swarm:
+            cluster = await swarm.leader()
+            async with cluster.singleton("a", functools.partial(loop.run_in_executor, None, work)):
+                await asyncio.to_thread(has_run.wait)
+                await asyncio.sleep(0.1)
+
+    asyncio.run(main())
+    assert len(leases) == 1
