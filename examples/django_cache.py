@@ -18,7 +18,6 @@ import functools
 import os
 import pickle
 import threading
-from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
@@ -97,13 +96,14 @@ class PyswarmCache(BaseCache):
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         """Add atomically. The update keeps the deadline, so a rate limit's window ends in time."""
-        name = self._name(key, version)
-        while entry := self.entries.get(name, default=None):
-            value = pickle.loads(entry.spec.data) + delta
-            with suppress(pyswarm.NotFound, pyswarm.OutOfSequence):
-                entry.update(CacheEntry(pickle.dumps(value)))
-                return value
-        raise ValueError(f"Key '{key}' not found")
+
+        def add(entry: CacheEntry) -> CacheEntry:
+            return CacheEntry(pickle.dumps(pickle.loads(entry.data) + delta))
+
+        try:
+            return pickle.loads(self.entries.modify(self._name(key, version), add).data)
+        except pyswarm.NotFound:
+            raise ValueError(f"Key '{key}' not found") from None
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         """Django's default is not atomic."""

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from workflow_engine import SUM_OF_SQUARES, TRY_AGAIN, Step, Workflow, reconcile
+from workflow_engine import SUM_OF_SQUARES, Step, Workflow, reconcile
 
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
@@ -23,7 +23,7 @@ async def slow_square(number: int) -> int:
 
 
 async def unavailable() -> None:
-    raise SystemExit(TRY_AGAIN)
+    raise ConnectionError("the database is down")
 
 
 SLOW = {**SUM_OF_SQUARES, "square": Step(f"{__name__}:slow_square", ("numbers",), for_each=True)}

@@ -1,25 +1,13 @@
 """A workflow engine: each step runs as a job, and gets the results of earlier ones."""
 
 import asyncio
-import json
 import pkgutil
-from contextlib import suppress
 from dataclasses import dataclass
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
 
-from pyswarm import (
-    AlreadyExists,
-    Cluster,
-    Converged,
-    Failed,
-    ObjectHandle,
-    ServiceHandle,
-    TaskContext,
-)
-
-TRY_AGAIN = 75  # a step exits with this code after a temporary failure
+from pyswarm import Cluster, Converged, Failed, ObjectHandle, ServiceHandle
 
 
 @dataclass(frozen=True)
@@ -35,34 +23,22 @@ class Workflow:
     is_cancelled: bool = False
 
 
-async def run_step(task: TaskContext) -> Any:
+async def run_step(call: tuple[str, list[Any]]) -> Any:
     """Run on a worker. The swarm stores the return value together with the task's completion."""
-    function, config = task.args
-    arguments = json.loads(task.configs[config])[task.slot]
-    result = await pkgutil.resolve_name(function)(*arguments)
-    json.dumps(result)  # fail this step if the next one could not get its result
-    return result
+    function, arguments = call
+    return await pkgutil.resolve_name(function)(*arguments)
 
 
 async def start(cluster: Cluster, name: str, step: Step, inputs: list[Any]) -> ServiceHandle:
-    calls = [[item, *inputs[1:]] for item in inputs[0]] if step.for_each else [inputs]
-    with suppress(AlreadyExists):  # an earlier call was interrupted after this step
-        await cluster.configs.create(name, json.dumps(calls).encode())
-    return await cluster.services.create(
+    arguments = [[item, *inputs[1:]] for item in inputs[0]] if step.for_each else [inputs]
+    return await cluster.map(
         name,
-        function="workflow_engine:run_step",
+        "workflow_engine:run_step",
+        [(step.function, each) for each in arguments],
         code=[Path(__file__)],
-        args=[step.function, name],
-        configs=[name],
-        mode="replicated-job",
-        replicas=len(calls),
         max_concurrent=4,
-        result_limit="4k",
         time_limit="10m",
-        retry_exit_codes=[TRY_AGAIN],
-        restart_max_attempts=3,
-        restart_delay=1,
-        affects_health=False,
+        retries=3,
     )
 
 

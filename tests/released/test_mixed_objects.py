@@ -29,6 +29,8 @@ async def check_new_rules(cluster: pyswarm.Cluster) -> None:
     async with notes.hold("Held", Note("")), cluster.transaction() as tx:
         tx.objects(Note).update(await notes.get("Ab"), labels={"a": "b"})
     assert (await notes.get("Ab")).spec == Note("first") and await notes.list(label=[]) == []
+    with pytest.raises(FailedPrecondition, match=r"a transaction with reads|needs pyswarm 2\.0"):
+        await notes.modify("Ab", lambda old: Note("second"))
     assert (await cluster.swarm()).format == 12
 
 

@@ -29,8 +29,12 @@ def echo(task) -> None:
     task.log(task.command[0])
 
 
+def invert(n: int) -> float:
+    return 1 / n
+
+
 def executor() -> CallableExecutor:
-    return CallableExecutor({"echo": echo, "greeter": greeter})
+    return CallableExecutor({"echo": echo, "greeter": greeter, f"{__name__}:invert": invert})
 
 
 @asynccontextmanager

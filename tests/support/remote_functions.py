@@ -105,5 +105,9 @@ def fork_twice() -> list[int]:
     return [os.waitstatus_to_exitcode(status) for status in (first, os.wait()[1])]
 
 
+def invert(n: int) -> Decimal:
+    return Decimal(1 / n)
+
+
 def slot_of(task) -> int:
     return task.slot

@@ -94,8 +94,35 @@ async def mistaken(cluster: Cluster, web: ServiceHandle, task: TaskHandle) -> No
     placement.node("a", cpu=4)  # mistake
 
 
+def invert(n: int) -> float:
+    return 1 / n
+
+
+async def count_paths(tx: pyswarm.ClusterTransaction) -> int:
+    assert_type((await tx.objects(Path).get("a")).spec, Path)
+    return len(await tx.objects(Path).list())
+
+
+def first_path(tx: blocking.ClusterTransaction) -> Path:
+    return tx.objects(Path).get("a").spec
+
+
+async def typed_by_functions(cluster: Cluster) -> ServiceHandle:
+    job = await cluster.map("m", invert, [1])
+    assert_type(await job.results(), dict[int, float])
+    async for _, result in job.as_completed():
+        assert_type(result, float | pyswarm.RemoteError)
+    assert_type(await (await cluster.map("m", count_paths, [])).results(), dict[int, int])
+    assert_type(await cluster.transact(count_paths), int)
+    assert_type(await cluster.objects(Path).modify("a", lambda old: old.parent), Path)
+    await cluster.objects(Path).modify("a", invert)  # mistake
+    return job
+
+
 def in_blocking_code() -> None:
     with blocking.Cluster.init() as cluster:
+        assert_type(cluster.map("m", invert, [1]).results(), dict[int, float])
+        assert_type(cluster.transact(first_path), Path)
         web = cluster.services.get("web")
         assert_type(web.spec, ServiceSpec)
         assert_type(cluster.explain(web), tuple[Explanation, ...])

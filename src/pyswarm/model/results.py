@@ -4,7 +4,8 @@ A job declares the size of one result in advance. The total is therefore checked
 submitted, and whether a result fits never depends on the other tasks.
 
 The swarm keeps only the results that can be read: those of the current run, and for each index that
-of its first completion. So a job never keeps more than :func:`reserved_bytes`.
+of its first completion, or else the traceback of its last failure. So a job never keeps more than
+:func:`reserved_bytes`.
 """
 
 from __future__ import annotations
@@ -35,6 +36,12 @@ JOB_RESULT_BYTES = Limit(
 
 ENCODING_BYTES = 20
 """The encoding adds at most this much to a string or to bytes. It does not count for the limit."""
+
+Ended = tuple[int, bytes, str]
+"""An index, the reply of its task, and the error if it has no result."""
+
+Position = tuple[int, float]
+"""The version and stamp up to which ends were read. A restore may repeat only the version."""
 
 
 def size_label(size: int | str) -> str:

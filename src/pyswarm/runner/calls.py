@@ -62,7 +62,7 @@ def run_and_reply(name: str) -> NoReturn:
     except BaseException as error:
         if os.getpid() != pid:
             raise  # a child that the function has forked ends as it would in any program
-        reply = pack({"error": _describe_error(error)})
+        reply = pack({"error": describe_error(error)})
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()
@@ -116,7 +116,7 @@ def _reply(function: Callable[..., Any], result: object) -> bytes:
         raise TypeError(f"the result cannot be sent: {error}") from None
 
 
-def _describe_error(error: BaseException) -> list[str]:
+def describe_error(error: BaseException) -> list[str]:
     """Return an exception's class, message and traceback, whatever its own methods do."""
     import traceback
 

@@ -11,15 +11,18 @@ from collections.abc import Callable, Sequence
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
-from pyswarm._core.agent.executor import Exited
-from pyswarm.model.functions import RUNNER, SERVE
+from pyswarm._core.agent.executor import Exited, TaskContext
+from pyswarm.model.functions import RUNNER, SERVE, items_of
 from pyswarm.model.label_settings import RETRY_EXIT_CODES, may_retry
 from pyswarm.model.objects import Task
 from pyswarm.model.results import result_limit
 from pyswarm.model.states import EndCause
+from pyswarm.runner.calls import describe_error
 from pyswarm.runner.packing import pack
 
 STOPPED = 128 + signal.SIGTERM  # the exit code of a function that was interrupted
+
+TRACEBACK_BYTES_MAX = 8192
 
 INTERRUPTED = Exited(STOPPED, "the function was told to stop", cause=EndCause.INTERRUPTED)
 """The end of a job's function that has seen a request to stop, whatever it has returned."""
@@ -63,9 +66,30 @@ def after_return(task: Task, value: object) -> Exited:
     return Exited(code, reason, cause=EndCause.FINAL)
 
 
+def call_in_task(function: Callable[..., Any], task: TaskContext) -> Any:
+    """Call the function of a task with its context, or that of a map with its item."""
+    if items_of(task.task.spec.container) is None:
+        return function(task)
+    from pyswarm.runner.maps import call_with_item  # other tasks need not load the converters
+
+    return call_with_item(function, task)
+
+
 def failure_reply(exited: Exited) -> bytes:
     """Return the reply of a function whose task fails."""
     return pack({"reason": exited.reason, "cause": exited.cause.value})
+
+
+def exception_reply(task: Task, error: BaseException) -> bytes:
+    """Return the reply of a function that has raised. The reason is only the class, since a message
+    may quote a secret. The rest takes the place of the result, and so must fit its limit."""
+    reply: dict[str, object] = {"reason": type(error).__name__, "cause": ""}
+    if size := min(result_limit(task.service_labels), TRACEBACK_BYTES_MAX):
+        kind, message, trace = (text.encode() for text in describe_error(error))
+        kind, message = kind[: size // 4], message[: size // 4]
+        trace = trace[-max(size - len(kind) - len(message), 1) :]
+        reply["raised"] = [part.decode(errors="ignore") for part in (kind, message, trace)]
+    return pack(reply)
 
 
 def result_reply(function: Callable[..., Any], result: object) -> bytes:

@@ -23,7 +23,7 @@ _VALUES_BY_MODULE = {
     "pyswarm._base.machine": "Caller Reason",
     "pyswarm.model.differences": "Difference",
     "pyswarm.model.object_filter": "ObjectFilter",
-    "pyswarm.model.requests": "Fence RequestScope",
+    "pyswarm.model.requests": "Fence ObjectRead RequestScope",
     "pyswarm._core.node.queries.convergence_results": "Blocked Converged Failed Progress",
     "pyswarm._core.node.queries.stack_diff": "StackChange StackDiff",
     "pyswarm._core.node.handlers.stacks": "DeployedStack",

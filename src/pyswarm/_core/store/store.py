@@ -87,6 +87,14 @@ class Store(Reader):
         tx.is_fork = True
         return tx
 
+    @classmethod
+    def under(cls, tx: Transaction) -> Store:
+        """Return the committed objects on which a transaction builds, only for reading."""
+        store = cls()
+        store._tables, store.version = dict(tx._tables), tx.based_on
+        store._find_swarm()
+        return store
+
     def install(self, tx: Transaction) -> Commit:
         """Install a committed transaction, which must have begun on this very state."""
         assert not tx.is_fork, "a fork is never installed"
@@ -276,6 +284,10 @@ class Store(Reader):
                 if changed_kind == kind and old is not None and old.id == id:
                     return old if old.version == version else None
         return None
+
+    def commits_after(self, version: int) -> list[Commit]:
+        """Return the commits after a version that the history still has."""
+        return [*self._history.after(version)]
 
     def stamp_of(self, version: int) -> float | None:
         """Return the time of the commit with this version, or None if the history lacks it."""

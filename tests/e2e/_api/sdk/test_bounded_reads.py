@@ -123,6 +123,13 @@ async def scrape(w):
 
 
 # By the names on the control socket. Each call takes the namespace of `populated`.
+
+
+async def read_twice(tx) -> None:
+    await tx.objects(Key).list()
+    await tx.objects(Key).list(label="a")
+
+
 READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "cluster._health": lambda w: w.cluster.health(),
     "cluster._wait_for_job": lambda w: briefly(w.cluster._wait_for_job("job", 0, "")),
@@ -159,6 +166,8 @@ READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "service.outcome": lambda w: each(w.service.outcome(), w.unplaced.outcome()),
     "service.progress": lambda w: each(w.service.progress(), w.unplaced.progress()),
     "service._results": lambda w: w.job._results(),
+    "service._wait_ended": lambda w: drained(w.job.as_completed()),
+    "transactions._read": lambda w: w.cluster.transact(read_twice),
     "service.running": lambda w: w.service.running(),
     "service.tasks": lambda w: w.service.tasks(),
     "service.update_progress": lambda w: drained(w.service.update_progress()),

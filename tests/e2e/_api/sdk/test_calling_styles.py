@@ -20,7 +20,16 @@ import pyswarm
 from pyswarm import Converged, blocking
 from pyswarm._io.ioutil.calls import Workers
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence, Unavailable
-from support.calling_styles import Caller, caller as caller, daemon, done, entered, executor, first
+from support.calling_styles import (
+    Caller,
+    caller as caller,
+    daemon,
+    done,
+    entered,
+    executor,
+    first,
+    invert,
+)
 from support.swarms import WAIT_S
 
 pytestmark = pytest.mark.long
@@ -51,6 +60,34 @@ def test_a_job_returns_its_results(caller: Caller) -> None:
         job = await done(cluster.services.create("job", command=["hello"], **options))
         await done(job.wait_converged(timeout=60, check=True))
         assert await done(job.results()) == {0: None, 1: None}
+
+    caller.run(behaviour)
+
+
+def test_a_map_streams_its_results_and_is_retried(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        job = await done(cluster.map("m", invert, [2, 0], max_concurrent=2))
+        await done(job.retry_failed())
+        async with entered(job.as_completed()) as stream:
+            ends = dict([await first(stream), await first(stream)])
+            assert await first(stream) is None
+        assert ends[0] == 0.5 and ends[1].remote_type == "ZeroDivisionError"
+
+    caller.run(behaviour)
+
+
+def test_a_transaction_is_a_plain_or_an_async_function(caller: Caller) -> None:
+    def plain(tx) -> str:
+        return tx.objects(Session).get("s").spec.user
+
+    async def in_loop(tx) -> str:
+        return (await tx.objects(Session).list())[0].spec.user
+
+    async def behaviour(cluster) -> None:
+        sessions = cluster.objects(Session)
+        await done(sessions.modify("s", lambda old: Session(old.user + "b"), default=Session("a")))
+        for function in plain, in_loop, lambda tx: in_loop(tx):
+            assert await done(cluster.transact(function)) == "ab"
 
     caller.run(behaviour)
 

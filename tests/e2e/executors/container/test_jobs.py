@@ -92,6 +92,9 @@ async def test_a_container_of_any_user_leaves_its_result(an_engine: EngineProces
         )
         await job.wait_converged(timeout=WAIT_S, check=True)
         assert await job.results() == {0: 0}
+        job = await cluster.map("m", remote.invert, [2, 0], networks=["host"], **WITH_PYTHON)
+        ends = {index: result async for index, result in job.as_completed()}
+        assert ends[0] == 0.5 and "Decimal(1 / n)" in ends[1].remote_traceback
         for service in await cluster.services.list():
             await service.remove(wait=True, timeout=WAIT_S)
         await until(lambda: not an_engine.containers())

@@ -30,6 +30,23 @@ async def test_only_a_regular_file_within_the_limit_is_a_result():
 
 
 @pytest.mark.long
+async def test_new_code_repairs_the_failed_indexes_of_a_map(tmp_path):
+    module = tmp_path / "trials.py"
+    module.write_text("import os\ndef invert(n): return 1 / n if n >= 0 else os.abort()")
+    async with Cluster.init() as cluster:
+        job = await cluster.map("m", "trials:invert", [2, 0, -1], code=[module])
+        ends = {index: result async for index, result in job.as_completed()}
+        assert ends[0] == 0.5 and "1 / n" in ends[1].remote_traceback
+        assert "index 2 of job m has no result: task: non-zero exit" in str(ends[2])
+        module.write_text("async def invert(n, task): return task.slot")
+        await job.update(code=[module])
+        await job.retry_failed()
+        await job.wait_converged(timeout=WAIT_S)
+        again = await cluster.map("m", "trials:invert", [2, 0, -1], code=[module])
+        assert await again.results() == {0: 0.5, 1: 1, 2: 2}
+
+
+@pytest.mark.long
 async def test_a_function_returns_its_result_unless_that_cannot_be_encoded(tmp_path):
     (tmp_path / "steps.py").write_text(STEPS)
     options = {**JOB, "code": [tmp_path / "steps.py"]}

@@ -32,7 +32,9 @@ Feature = Literal[
     "recover",
     "reschedule",
     "resolve",
+    "maps",
     "results",
+    "retries",
     "state_quota",
     "task_commands",
     "transactions",
@@ -161,11 +163,13 @@ DOCKER: Unsupported = {
         "reschedule()", "Docker's scheduler has no plug-ins, and retries by itself"
     ),
     "resolve": _not_on_docker("resolve()", _NEEDS_A_NODE),
+    "maps": _not_on_docker("map()", "create a replicated job, whose tasks read their own items"),
+    "retries": _not_on_docker("retry_failed()", "update the job with force=True"),
     "results": _not_on_docker("results()", "let the tasks write their results to shared storage"),
     "state_quota": _not_on_docker("state_quota", "Docker's managers do not limit their state"),
     "task_commands": _not_on_docker("task.run()", "use `docker exec` on the task's node"),
     "volumes": _not_on_docker("volumes", "use `docker volume` on the node"),
-    "transactions": _not_on_docker("transaction()", "make the changes one by one"),
+    "transactions": _not_on_docker("a transaction", "make the changes one by one"),
     "usage": _not_on_docker("usage()", _NEEDS_A_NODE),
     "wait_stopped": _not_on_docker(
         "wait_stopped()", "wait for what you need: service.wait_converged()"

@@ -10,8 +10,9 @@ from collections.abc import Collection, Iterator
 from itertools import chain, islice, product
 from typing import TYPE_CHECKING
 
+from pyswarm._base.steps import STEP_OBJECTS, Steps, batches, select
 from pyswarm._core.node.coordination.objects import find_object, is_exact, objects_of, stored_name
-from pyswarm._core.store import Store
+from pyswarm._core.store import Store, Transaction
 from pyswarm.model import Resource
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.model.object_names import name_key
@@ -65,6 +66,28 @@ class ObjectSearch:
         if is_sorted:
             return [*islice(matching, min(where.limit or count, count))]
         return where.select([*matching])
+
+    def run_in_steps(self, view: Store | Transaction, now: float) -> Steps[list[Resource]]:
+        """Like :meth:`run`, but only a page is sorted, and a transaction's writes count."""
+        store = view if isinstance(view, Store) else Store.under(view)
+        written = {} if isinstance(view, Store) else view.overlays["resource"]
+
+        def is_found(resource: Resource) -> bool:
+            return not 0 < resource.deadline <= now and self.matches(resource)
+
+        while not self.prepare(store):
+            yield STEP_OBJECTS
+        _, candidates, is_sorted = self._plan(store)
+        found: list[Resource] = []
+        for batch in batches(candidates):
+            found += [one for one in batch if one.id not in written and is_found(one)]
+            yield len(batch)
+            if is_sorted and self.where.limit and len(found) >= self.where.limit:
+                break
+        found += yield from select(
+            is_found, filter(None, [new for _, _, new, _ in written.values()])
+        )
+        return self.where.select(found) if self.where.is_paged else found
 
     def size(self, store: Store) -> tuple[int, int]:
         """Return how many objects :meth:`run` returns at most, and how many more objects and grants

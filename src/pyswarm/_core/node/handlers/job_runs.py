@@ -1,7 +1,8 @@
 """Decides whether a change of a job starts a new run. Every update and rollback passes this table.
 
 A job's *work* is what it computes: its image, command, code, environment, mounts and configs, and
-whether it has replicas and keeps results. Secrets, limits and placement are not work.
+whether it has replicas and keeps results. A map's is its function, items and code.
+Secrets, limits and placement are not work.
 
 =========================  ================================================================
 Change                     Effect
@@ -18,25 +19,31 @@ Anything else              The run continues, unless it has failed with nothing 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import attrs
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.batch import resolve_references
-from pyswarm._core.orchestrator.conditions import has_never_run, slots_of_run
-from pyswarm._core.orchestrator.job_state import JobState, read_run_status
+from pyswarm._core.orchestrator.conditions import has_never_run, is_pinned, slots_of_run
+from pyswarm._core.orchestrator.job_state import JobState, is_given_up_on_node, read_run_status
+from pyswarm._core.orchestrator.runs import SlotState, slot_state
+from pyswarm._core.orchestrator.task import tasks_of_slot
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, InvalidArgument
-from pyswarm.model import JobStatus, ReplicatedJob, Service, ServiceSpec, replace
+from pyswarm.model import JobStatus, ReplicatedJob, Service, ServiceSpec, Task, TaskState, replace
 from pyswarm.model.code import code_digest, is_part, parts_of
 from pyswarm.model.format_gates import RUNS_FORMAT
 from pyswarm.model.formats import within
+from pyswarm.model.functions import items_of
 from pyswarm.model.images import ImageReference
 from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.limits import check_spec
 from pyswarm.model.objects import run_spec
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import CreateService, Together, UpdateService
+from pyswarm.model.requests import CreateService, RetryJob, Together, UpdateService
 from pyswarm.model.results import check_result_limit, result_limit
 from pyswarm.model.specs import total_completions
 
@@ -94,11 +101,15 @@ def _work_of(spec: ServiceSpec) -> dict[str, object]:
     }
     if (container := spec.task.container) is None:
         return work
+    work["command"], work["code"] = (
+        (container.command, container.args),
+        code_digest(container.configs),
+    )
+    if (items := items_of(container)) is not None:
+        return work | {"items": items.secret_id}
     configs = [one for one in container.configs if not is_part(one)]
     return work | {
         "image": _image_of(container.image),
-        "command": (container.command, container.args),
-        "code": code_digest(container.configs),
         "environment": dict(entry.partition("=")[::2] for entry in container.env),
         "mounts": container.mounts,
         "configs": sorted((one.config_id, one.target) for one in configs),
@@ -131,6 +142,11 @@ def status_after(
             name = job.spec.name
             raise InvalidArgument(f"service {name} is not a job, so it has no run to continue")
         return None
+    if items_of(spec.task.container) and replace(job, spec=spec).replicas != job.replicas:
+        raise InvalidArgument(
+            f"job {spec.name} is a map, which has one replica for each of its items",
+            hint="change max_concurrent, or map further items under another name",
+        )
     schedule = schedule_of(spec)
     if schedule is not None and schedule != schedule_of(job.spec):
         status = attrs.evolve(status, scheduled_until=wall, missed=0)
@@ -191,6 +207,42 @@ def _check_result_limit_stays(job: Service, spec: ServiceSpec) -> None:
             "cannot be added, lowered or removed",
             hint=FORCE_HINT,
         )
+
+
+def failed_tasks(view: Reader, job: Service) -> list[str] | None:
+    """Return the id of the last task in each slot of a job's run that has failed for good. Return
+    None while the tasks of a cancelled run are stopping."""
+    if job.job_status is None:
+        raise InvalidArgument(
+            f"service {job.spec.name} is not a job, so it has no indexes to retry",
+            hint="update it with force=True to replace its tasks",
+        )
+    if (run := read_run_status(view, job)).state is JobState.STOPPING:
+        return None
+    return [tasks[-1].id for tasks in run.unfinished if _is_given_up(job, tasks)]
+
+
+def _is_given_up(job: Service, tasks: Sequence[Task]) -> bool:
+    if any(task.state is TaskState.COMPLETE for task in tasks):
+        return False
+    return is_given_up_on_node(tasks) if is_pinned(job) else slot_state(tasks) is SlotState.OVER
+
+
+def retry_job(tx: Transaction, request: RetryJob, context: Context) -> Service:
+    """Delete the tasks of slots that have failed, so that the reconciler fills them afresh."""
+    job: Service = tx.need("service", request.service_id)
+    if (status := job.job_status) is None:
+        raise InvalidArgument(f"service {job.spec.name} is not a job")
+    reason = Reason("update-service", (job.spec.name,))
+    for last in filter(None, map(tx.task, request.task_ids)):
+        slot = tasks_of_slot(tx, job, last.slot, last.node_id)
+        tasks = [task for task in slot if task.job_iteration == status.iteration]
+        if last in tasks and _is_given_up(job, tasks):
+            for task in tasks:
+                tx.delete("task", task.id, Reason("remove-task"))
+    if not status.is_cancelled:
+        return job
+    return tx.change(job, reason, job_status=attrs.evolve(status, is_cancelled=False))
 
 
 def for_format_12(view: Reader, request: Any) -> Any:

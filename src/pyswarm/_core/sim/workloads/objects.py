@@ -1,9 +1,11 @@
 """Transactions on objects of an application's kind, and a watcher that moves between managers.
 
 Each transaction moves an amount between two accounts, or opens or closes an empty account, so the
-sum of all balances is zero at every version. The watcher is the application's own code. It follows
-whichever manager is up from its last bookmark, and now and then loses its bookmark, as after a
-restore.
+sum of all balances is zero at every version. Some write without conditions, as functions of
+``transact`` may, so that only the check of their reads keeps that sum.
+
+The watcher is the application's own code. It follows whichever manager is up from its last
+bookmark, and now and then loses its bookmark, as after a restore.
 """
 
 from __future__ import annotations
@@ -12,14 +14,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from pyswarm._base.env import Rng
+from pyswarm._base.steps import finish
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.coordination.object_watch import Bookmark, ObjectCursor, ObjectMirror
-from pyswarm._core.node.coordination.objects import objects_of
+from pyswarm._core.node.coordination.objects import object_name, objects_of
+from pyswarm._core.node.coordination.reads import answer
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import World
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.model.requests import CreateObject, RemoveObject, Together, UpdateObject
 
 KIND = "Account"
@@ -65,6 +70,7 @@ class ObjectWorkload(Workload):
             self._transfer,
             self._empty_account,
             self._contend,
+            self._transact,
         )
 
     def _open(self, store: Store) -> Any:
@@ -92,6 +98,32 @@ class ObjectWorkload(Workload):
 
     def _empty_account(self, store: Store) -> Any:
         return self._transfer(store, everything=True)
+
+    def _transact(self, store: Store) -> Any:
+        """Send several transactions that have read the same state."""
+        makers = (self._pay, self._pay, self._settle)
+        last, *others = [self._rng.choice(makers)(store) for _ in range(3)]
+        for body in others:
+            self._world.request(self._choose(self._world.managers()), body, self._on_answer)
+        return last
+
+    def _pay(self, store: Store) -> Together:
+        """Move an amount between two accounts. One that is missing counts as empty."""
+        source = self._rng.choice(NAMES)
+        target = self._choose(name for name in NAMES if name != source)
+        amount, steps, reads = 1 + self._rng.below(9), [], []
+        for name, added in (source, -amount), (target, amount):
+            found, read = finish(answer(store, KIND, ObjectFilter(name=name), store.stamp))
+            steps.append(_with_balance(name, sum(map(_balance, found)) + added))
+            reads.append(read)
+        return Together(tuple(steps), reads=tuple(reads))
+
+    def _settle(self, store: Store) -> Together:
+        """Give one account the balance that makes up for all others."""
+        found, read = finish(answer(store, KIND, EVERYTHING, store.stamp))
+        name = self._rng.choice(NAMES)
+        others = sum(_balance(one) for one in found if object_name(one) != name)
+        return Together((_with_balance(name, -others),), reads=(read,))
 
     def _on_answer(self, value: Any, error: Any) -> None:
         super()._on_answer(None, error)  # accounts that were confirmed may be closed again
@@ -155,6 +187,10 @@ def _states(accounts: Iterable[Resource]) -> dict[str, tuple[int, ResourceSpec]]
 
 def _balance(account: Resource) -> int:
     return int(account.spec.payload)
+
+
+def _with_balance(name: str, balance: int) -> CreateObject:
+    return CreateObject(KIND, name, b"%d" % balance, known_fields="null")
 
 
 def _with_amount_added(account: Resource, amount: int) -> UpdateObject:
