@@ -1,9 +1,10 @@
-"""The spec that applies while a service's update waits for its turn in an ordered deployment."""
+"""Updates that wait for an approval or for their turn, and the spec that applies meanwhile."""
 
 from __future__ import annotations
 
-from pyswarm.model.objects import Service
+from pyswarm.model.objects import Service, UpdateStatus
 from pyswarm.model.replace import replace
+from pyswarm.model.states import UpdateState
 
 
 def is_update_deferred(service: Service) -> bool:
@@ -18,3 +19,13 @@ def in_force(service: Service) -> Service:
         return service
     version = service.previous_spec_version
     return replace(service, spec=service.previous_spec, spec_version=version, ordered_after=())
+
+
+def is_approved(status: UpdateStatus | None) -> bool:
+    """Return whether somebody has resumed the update after it was held."""
+    return status is not None and 0.0 < status.held_at < status.resumed_at
+
+
+def is_paused_for_approval(status: UpdateStatus) -> bool:
+    """Return whether the update is HELD or DEFERRED, rather than paused by failures."""
+    return status.state is UpdateState.PAUSED and bool(status.held_at) and not is_approved(status)

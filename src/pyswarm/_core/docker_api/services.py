@@ -46,11 +46,11 @@ from pyswarm._core.docker_api.operations import (
 from pyswarm._core.docker_api.rendering import array, created_response, fragment, json_response
 from pyswarm._core.docker_api.tasks import runtime_of
 from pyswarm._core.docker_api.versions import is_legacy_version
-from pyswarm._core.orchestrator.update_state import Phase, phase_of
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import NodeState, Service, ServiceSpec, Task, limits
+from pyswarm.model import NodeState, Service, ServiceSpec, Task, UpdateState, limits
 from pyswarm.model.build import with_options
+from pyswarm.model.deferred_updates import is_paused_for_approval, is_update_deferred
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
 from pyswarm.model.formats import within
 from pyswarm.model.references import with_container, with_networks
@@ -252,7 +252,10 @@ def update(request: HttpRequest, reference: str) -> Conversation:
 def _resumes(request: HttpRequest, spec: ServiceSpec, current: Service) -> bool:
     """Return whether this is ``docker service update`` without options, which resumes a failed
     update. Scaling and stacks can send the same spec too, but never ``registryAuthFrom``."""
-    is_failed = phase_of(current) in (Phase.FAILED, Phase.ROLLBACK_FAILED)
+    status = current.update_status
+    if status is None or is_update_deferred(current) or is_paused_for_approval(status):
+        return False
+    is_failed = status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
     return is_failed and bool(request.param("registryAuthFrom")) and spec == current.spec
 
 

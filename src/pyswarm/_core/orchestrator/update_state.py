@@ -15,7 +15,7 @@ from enum import Enum, auto
 
 import attrs
 
-from pyswarm.model.deferred_updates import is_update_deferred
+from pyswarm.model.deferred_updates import is_approved, is_paused_for_approval, is_update_deferred
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, UpdateStatus
 from pyswarm.model.replace import replace
@@ -136,16 +136,6 @@ def with_progress(service: Service, **counts: int | tuple[str, ...]) -> Service:
     """Return the service with new values for ``slots_total``, ``slots_done`` or ``failed``."""
     assert service.update_status is not None
     return replace(service, update_status=replace(service.update_status, **counts))
-
-
-def is_approved(status: UpdateStatus | None) -> bool:
-    """Return whether somebody has resumed the update after it was held."""
-    return status is not None and 0.0 < status.held_at < status.resumed_at
-
-
-def is_paused_for_approval(status: UpdateStatus) -> bool:
-    """Return whether the update is HELD or DEFERRED, rather than paused by failures."""
-    return status.state is UpdateState.PAUSED and bool(status.held_at) and not is_approved(status)
 
 
 def awaits_approval(service: Service) -> bool:

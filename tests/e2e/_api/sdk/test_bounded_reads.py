@@ -94,7 +94,8 @@ async def each(*calls):
 
 
 async def get(server, target):
-    response = await server.respond("GET", f"/t{target}", {"host": "localhost"}, b"")
+    token = "/t" if isinstance(server, WebServer) else ""
+    response = await server.respond("GET", token + target, {"host": "localhost"}, b"")
     assert response.status == 200, response.body
 
 
@@ -140,6 +141,7 @@ READS: dict[str, Callable[[SimpleNamespace], Awaitable[object]]] = {
     "cluster.explain": lambda w: each(
         w.cluster.explain("big.1"), w.cluster.explain("shop_part0"), w.cluster.explain("spread.1")
     ),
+    "cluster._dashboard_token": lambda w: w.cluster._dashboard_token(),
     "cluster.join_token": lambda w: w.cluster.join_token(),
     "cluster.plan": lambda w: w.cluster.plan(scale={"shop_part1": 2}),
     "cluster.resolve": lambda w: each(

@@ -42,17 +42,17 @@ def ended_indexes(
     return [ended for _, ended in sorted(ends)], total
 
 
-def _changed_slots(store: Store, job: Service, after: Position | None) -> Steps[set[int] | None]:
+def _changed_slots(store: Store, job: Service, after: Position | None) -> Steps[list[int] | None]:
     """Return the slots whose tasks have changed, or None if any may have."""
     if after is None or store.stamp_of(after[0]) != after[1]:
         return None
-    slots: set[int] = set()
+    slots: dict[int, None] = {}
     for commit in store.commits_after(after[0]):
         for kind, old, new, _ in commit.changes:
             if kind == "task" and (new or old).service_id == job.id:
-                slots.add((new or old).slot)
+                slots[(new or old).slot] = None
         yield len(commit.changes)
-    return slots
+    return [*slots]
 
 
 def _end_of(slot: int, tasks: Sequence[Task], is_over: bool) -> tuple[float, Ended] | None:
